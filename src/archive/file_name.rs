@@ -179,9 +179,10 @@ impl FileName {
         let (_, file) = path.rsplit_once('/')?;
         let (stem, extension) = file.trim_end_matches(ENCRYPTED_SUFFIX).split_once('.')?;
         let mut fields: Vec<&str> = stem.split('-').collect();
-        let key_set = match file.ends_with(ENCRYPTED_SUFFIX) {
-            true => Some(KeySetId(u32::from_str_radix(fields.pop()?, 16).ok()?)),
-            false => None,
+        let key_set = if file.ends_with(ENCRYPTED_SUFFIX) {
+            Some(KeySetId(u32::from_str_radix(fields.pop()?, 16).ok()?))
+        } else {
+            None
         };
         let [after, index, term, wall, log_ms, cluster_hash, tag] = fields[..] else { return None };
         let number = |text: &str| text.parse::<u64>().ok().filter(|number| *number <= MAX_COUNTER);

@@ -145,14 +145,17 @@ fn dispatch(args: &CliArgs, open: OpenMachineFn<'_>, output: &LineQueue) -> Resu
 fn load_config(args: &CliArgs, output: &LineQueue) -> Result<LoadedConfig, u8> {
     let path = args.config_path();
     let loaded = config::load(&path, &args.overrides(), env::vars_os().chain(args.extra_env()));
-    let loaded = loaded.and_then(|loaded| match daemon::is_supervised() {
-        true => Ok(loaded),
-        false => loaded.check_start(
-            args.node.as_deref(),
-            // The cluster may have its name for long: on other hosts.
-            args.join.is_some() || args.check_config,
-            raft_server::holds_data,
-        ),
+    let loaded = loaded.and_then(|loaded| {
+        if daemon::is_supervised() {
+            Ok(loaded)
+        } else {
+            loaded.check_start(
+                args.node.as_deref(),
+                // The cluster may have its name for long: on other hosts.
+                args.join.is_some() || args.check_config,
+                raft_server::holds_data,
+            )
+        }
     });
     let loaded = loaded.map_err(|errors| {
         output.print_with_level(Level::Error, &format!("{errors}\n"));
@@ -189,9 +192,10 @@ fn check_config(args: &CliArgs, output: &LineQueue) -> Result<u8, u8> {
     local_host::warn_if_unreachable(&args.config_path(), &loaded.config, nodes, output);
     // If the reader closes the pipe, it has read enough.
     let _ = stdout().write_all(loaded.effective().as_bytes());
-    match certificates::check(&loaded, node.as_ref(), output) {
-        true => Ok(exit::CLEAN),
-        false => Err(exit::CONFIGURATION),
+    if certificates::check(&loaded, node.as_ref(), output) {
+        Ok(exit::CLEAN)
+    } else {
+        Err(exit::CONFIGURATION)
     }
 }
 
@@ -272,9 +276,8 @@ fn run_node(args: &CliArgs, open: OpenMachineFn<'_>, output: &LineQueue) -> Resu
         ignore_permissions: args.ignore_permissions,
         is_terminal: daemon::stderr_is_terminal(),
         recorder: log.recorder(),
-        on_started: Box::new(move |banner| match is_brief {
-            true => banner.print_brief(&banner_log),
-            false => banner.print(&banner_log),
+        on_started: Box::new(move |banner| {
+            if is_brief { banner.print_brief(&banner_log) } else { banner.print(&banner_log) }
         }),
         ..StartOptions::new(machine, loaded, node.id, args.config_path(), args.overrides())
     };

@@ -136,9 +136,10 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
     /// If the options have no endpoint.
     #[must_use]
     pub fn new(options: Options, handshake: HandshakeOptions, seed: u64) -> Dispatcher<S, T> {
-        let probe: Option<Arc<dyn LeaderProbe>> = match options.fixed {
-            true => None,
-            false => Some(ThreadedLeaderProbe::shared(&options.endpoints, &handshake)),
+        let probe: Option<Arc<dyn LeaderProbe>> = if options.fixed {
+            None
+        } else {
+            Some(ThreadedLeaderProbe::shared(&options.endpoints, &handshake))
         };
         Dispatcher::with_probe(options, handshake, seed, probe)
     }

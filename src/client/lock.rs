@@ -277,9 +277,10 @@ impl Lock {
                 is_queued |= index == token;
                 token.0.checked_sub(index.0)
             })?;
-        match is_queued {
-            true => Ok(predecessor.map(|record| (record.key, read_index))),
-            false => Err(lock_lost_error()),
+        if is_queued {
+            Ok(predecessor.map(|record| (record.key, read_index)))
+        } else {
+            Err(lock_lost_error())
         }
     }
 }

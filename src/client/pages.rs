@@ -163,10 +163,11 @@ impl Iterator for InspectedPages<'_> {
 
 /// The lowest key that can come after this one.
 fn next_key_after(key: &[u8]) -> Vec<u8> {
-    match key.len() < MAX_KEY_BYTES as usize {
-        true => [key, &[0]].concat(),
+    if key.len() < MAX_KEY_BYTES as usize {
+        [key, &[0]].concat()
+    } else {
         // No key is longer, so the next one doesn't begin with this one.
-        false => KeyRange::prefix(key).end().unwrap_or(key).to_vec(),
+        KeyRange::prefix(key).end().unwrap_or(key).to_vec()
     }
 }
 

@@ -283,9 +283,10 @@ impl RequestTracker {
 
     /// The node has decided the request, so the next one goes there without a search.
     fn prefer_node(&self, finder: &mut LeaderFinder, node: &Endpoint) {
-        match self.request.can_use_any_node() {
-            true => finder.on_any_node_success(node),
-            false => finder.on_success(node),
+        if self.request.can_use_any_node() {
+            finder.on_any_node_success(node)
+        } else {
+            finder.on_success(node)
         }
     }
 
@@ -426,9 +427,10 @@ impl RequestTracker {
         }
         // If any node can answer, the next one is asked instead.
         AttemptDecision::Retry(
-            match should_retry_same_node(code) && !self.request.can_use_any_node() {
-                true => RetryTarget::SameNode(endpoint.clone()),
-                false => RetryTarget::OtherNode(leader),
+            if should_retry_same_node(code) && !self.request.can_use_any_node() {
+                RetryTarget::SameNode(endpoint.clone())
+            } else {
+                RetryTarget::OtherNode(leader)
             },
         )
     }
@@ -444,9 +446,10 @@ impl RequestTracker {
         if self.request.has_effect() {
             self.unknown_reason = Some(unknown_reason);
         }
-        match self.request.is_repeatable() {
-            true => AttemptDecision::Retry(RetryTarget::OtherNode(None)),
-            false => AttemptDecision::Complete(self.give_up()),
+        if self.request.is_repeatable() {
+            AttemptDecision::Retry(RetryTarget::OtherNode(None))
+        } else {
+            AttemptDecision::Complete(self.give_up())
         }
     }
 

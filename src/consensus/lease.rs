@@ -23,10 +23,7 @@ pub(super) fn usable_lease_duration(grant: Duration) -> Duration {
 impl Raft {
     /// How long a lease this node grants with each answer to a leader.
     const fn configured_lease_grant(&self) -> Duration {
-        match self.config.lease_reads {
-            true => self.config.election_timeout,
-            false => Duration::ZERO,
-        }
+        if self.config.lease_reads { self.config.election_timeout } else { Duration::ZERO }
     }
 
     /// Whether a leader may rely on this node to vote for nobody else.

@@ -100,9 +100,10 @@ impl Executor for StoreService {
     }
 
     fn try_read(&self, read: &ExecutorRead) -> Result<ReadOutput, TryReadError> {
-        let max_inline_bytes = match is_etcd_request(&read.request.bytes) {
-            true => etcd::MAX_INLINE_REQUEST_BYTES,
-            false => MAX_INLINE_QUERY_BYTES,
+        let max_inline_bytes = if is_etcd_request(&read.request.bytes) {
+            etcd::MAX_INLINE_REQUEST_BYTES
+        } else {
+            MAX_INLINE_QUERY_BYTES
         };
         if read.request.bytes.len() > max_inline_bytes || !needs_execution(&read.request.bytes) {
             return Err(TryReadError::TooSlow);

@@ -180,9 +180,10 @@ impl MachineService for StoreService {
 
     fn validate_command(&self, command: &[u8], limits: &NodeLimits) -> Result<u32, RequestError> {
         if executor::needs_execution(command) {
-            let (level, max_bytes) = match executor::is_etcd_request(command) {
-                true => (etcd::MIN_FEATURE_LEVEL, MAX_COMMAND_BYTES),
-                false => (MAPS_LEVEL, MAX_REDIS_BATCH_BYTES),
+            let (level, max_bytes) = if executor::is_etcd_request(command) {
+                (etcd::MIN_FEATURE_LEVEL, MAX_COMMAND_BYTES)
+            } else {
+                (MAPS_LEVEL, MAX_REDIS_BATCH_BYTES)
             };
             check_size("the command", command.len(), max_bytes as u64)?;
             executor::decode_session(command).map_err(InvalidCommandError::Malformed)?;

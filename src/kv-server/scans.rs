@@ -238,9 +238,10 @@ impl ScanQueue {
                 RequestError::TooManyScans.encode(read.request_id, out);
             }
         });
-        match page.is_last {
-            true => host.clients.complete_request(read.client),
-            false => self.active.push_back(scan),
+        if page.is_last {
+            host.clients.complete_request(read.client)
+        } else {
+            self.active.push_back(scan)
         }
         reply_bytes + page.counted * WORK_PER_COUNTED_KEY
     }

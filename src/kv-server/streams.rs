@@ -164,10 +164,11 @@ impl StreamService for StoreService {
         if !self.watches.is_progress_due(host.now, host.history_bytes) {
             return;
         }
-        match is_isolated {
+        if is_isolated {
             // A client can't tell a node that is cut off from one where nothing changes.
-            true => self.cancel_all_watches(host, &RequestError::Isolated),
-            false => self.watches.send_progress(host.now, self.history.last_index(), host.clients),
+            self.cancel_all_watches(host, &RequestError::Isolated)
+        } else {
+            self.watches.send_progress(host.now, self.history.last_index(), host.clients)
         }
     }
 

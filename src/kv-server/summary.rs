@@ -122,9 +122,10 @@ fn describe_executed(
     body_offset: usize,
 ) -> MessageSummary {
     let body = request.slice(body_offset..);
-    match executor::is_etcd_request(request) {
-        true => describe_etcd(with_command(summary, "etcd", None), body),
-        false => describe_redis(with_command(summary, "redis", None), &body),
+    if executor::is_etcd_request(request) {
+        describe_etcd(with_command(summary, "etcd", None), body)
+    } else {
+        describe_redis(with_command(summary, "redis", None), &body)
     }
 }
 

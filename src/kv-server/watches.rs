@@ -391,9 +391,10 @@ impl Watch {
             reply_bytes == 0 || reply_bytes + detailed.encoded_len() <= MAX_REPLY_BYTES
         }) {
             reply_bytes += detailed.encoded_len();
-            match self.is_detailed {
-                true => detailed.encode(out),
-                false => detailed.event.encode(out),
+            if self.is_detailed {
+                detailed.encode(out)
+            } else {
+                detailed.event.encode(out)
             }
             if detailed.event.index > self.next_index {
                 self.advance_to(detailed.event.index);

@@ -301,9 +301,10 @@ impl Bootstrapper {
         }
         let (is_founder, join_only) = (self.is_lowest_voter(), self.plan.join_only);
         if self.connected.len() + 1 == self.plan.initial_members.len() {
-            return match is_founder {
-                true => join_only.then_some(LOCAL_JOIN_HINT),
-                false => Some(PEER_JOIN_HINT),
+            return if is_founder {
+                join_only.then_some(LOCAL_JOIN_HINT)
+            } else {
+                Some(PEER_JOIN_HINT)
             };
         }
         let form_flag_would_help = !join_only && !self.needs_all_nodes && self.has_quorum();
@@ -327,9 +328,12 @@ impl Bootstrapper {
     }
 
     fn members(&self) -> Vec<MemberInfo> {
-        let incarnation = |id| match id == self.local_member.id {
-            true => Some(self.local_member.incarnation),
-            false => self.connected.get(&id).map(|peer| peer.incarnation),
+        let incarnation = |id| {
+            if id == self.local_member.id {
+                Some(self.local_member.incarnation)
+            } else {
+                self.connected.get(&id).map(|peer| peer.incarnation)
+            }
         };
         let member_info = |node: &InitialMember| MemberInfo {
             id: node.id,
@@ -376,12 +380,13 @@ pub(crate) fn check_cluster_switch(
     if is_decided || configuration.has_slot_for(local_member) {
         return Ok(());
     }
-    Err(match configuration.members().iter().any(|member| member.id == local_member.id) {
-        true => format!(
+    Err(if configuration.members().iter().any(|member| member.id == local_member.id) {
+        format!(
             "node {} is a member of the offered cluster, with a different data directory",
             local_member.id
-        ),
-        false => format!("node {} isn't a member of the offered cluster", local_member.id),
+        )
+    } else {
+        format!("node {} isn't a member of the offered cluster", local_member.id)
     })
 }
 
@@ -484,9 +489,10 @@ pub(crate) fn describe_missing_votes(
     if absent.is_empty() || configuration.is_joint() || shortfall == 0 || down.len() < shortfall {
         return None;
     }
-    let remedy = match down.len() == shortfall {
-        true => format!("start {}", format_node_list(&down)),
-        false => format!("start {shortfall} of {}", format_node_list(&down)),
+    let remedy = if down.len() == shortfall {
+        format!("start {}", format_node_list(&down))
+    } else {
+        format!("start {shortfall} of {}", format_node_list(&down))
     };
     Some(format!(
         "no leader can be elected: that takes {quorum} of {} votes, and nodes that were absent \

@@ -136,9 +136,10 @@ impl<D: Disk> LockedDirectory<D> {
         let (from, to) = (Some((plan.cluster, plan.from)), Some((plan.cluster, plan.to)));
         let current = log_cluster(&self.log);
         if current == to {
-            return match self.was_started_by(plan)? {
-                true => Ok(EpochStart::Before),
-                false => mismatch(format!("epoch {} was begun here by another plan", plan.to)),
+            return if self.was_started_by(plan)? {
+                Ok(EpochStart::Before)
+            } else {
+                mismatch(format!("epoch {} was begun here by another plan", plan.to))
             };
         }
         if [current, identity.cluster, self.hard_state.record.identity.cluster] != [from; 3] {

@@ -224,9 +224,10 @@ impl Corruption {
     /// The command that shows all damage of the file.
     #[must_use]
     pub fn verify_command(&self) -> String {
-        match self.is_in("snapshots") {
-            true => format!("raft-ctl snapshot verify {}", self.path().display()),
-            false => format!("raft-ctl log verify {}", self.directory.display()),
+        if self.is_in("snapshots") {
+            format!("raft-ctl snapshot verify {}", self.path().display())
+        } else {
+            format!("raft-ctl log verify {}", self.directory.display())
         }
     }
 

@@ -43,9 +43,12 @@ impl LogListing {
         for name in names.unwrap_or_default() {
             if let Some((ordinal, first_index)) = parse_segment_name(&name) {
                 // A segment under another segment's name isn't trusted, not even its reset flag.
-                let check_name = |header: SegmentHeader| match header.file_name() == name {
-                    true => Ok(header),
-                    false => Err(PageError::WrongSegment { ordinal: header.ordinal }),
+                let check_name = |header: SegmentHeader| {
+                    if header.file_name() == name {
+                        Ok(header)
+                    } else {
+                        Err(PageError::WrongSegment { ordinal: header.ordinal })
+                    }
                 };
                 let header = read_header(disk, &log.join(&name), access)?.and_then(check_name);
                 listing.segments.push(SegmentFile { name, ordinal, first_index, header });

@@ -126,9 +126,10 @@ impl LogMap {
 
     /// The id of the entry at `index`, if the log holds it.
     pub(super) fn id_at(&self, index: Index) -> Option<LogId> {
-        match index == self.base.index {
-            true => Some(self.base),
-            false => self.term_at(index).map(|term| LogId { term, index }),
+        if index == self.base.index {
+            Some(self.base)
+        } else {
+            self.term_at(index).map(|term| LogId { term, index })
         }
     }
 

@@ -91,9 +91,10 @@ impl<D: Disk> LogWriter<D> {
 
     /// How much the log has grown since the open segment had this ordinal and this end.
     fn growth_since(&self, (ordinal, end): (u64, u64)) -> u64 {
-        match self.segment.header.ordinal == ordinal {
-            true => self.segment.end() - end,
-            false => self.segment.end(),
+        if self.segment.header.ordinal == ordinal {
+            self.segment.end() - end
+        } else {
+            self.segment.end()
         }
     }
 

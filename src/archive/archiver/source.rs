@@ -88,9 +88,10 @@ impl LogSource {
                 let entries = Batch::parse(page.entries).map_err(|_| ENTRIES_UNAVAILABLE)?;
                 let entry = entries.entry(id.index).ok_or(ENTRIES_UNAVAILABLE)?;
                 let fingerprint = EntryFingerprint::from_entry(entry);
-                return Ok(match is_match(fingerprint, entry.time()) {
-                    true => EntryLookup::Found(fingerprint),
-                    false => EntryLookup::Absent,
+                return Ok(if is_match(fingerprint, entry.time()) {
+                    EntryLookup::Found(fingerprint)
+                } else {
+                    EntryLookup::Absent
                 });
             }
             let probe = self.request_log(vec![id], id)?;

@@ -49,16 +49,13 @@ impl LocalNodes {
             for (NodeConfig { id, label, .. }, reason) in &self.port_conflicts {
                 error!(target: log_target::CLI, node:% = id, label, reason; "not_started");
             }
-            let hint = match all_ports_in_use {
-                true => {
-                    "nothing was started or changed: the nodes run already, or another program \
-                     uses their ports"
-                }
-                false => {
-                    "nothing was started or changed, since a new cluster needs all of its nodes: \
-                     stop the process that uses these ports (another raft --all?), or change the \
-                     ports in raft.ini"
-                }
+            let hint = if all_ports_in_use {
+                "nothing was started or changed: the nodes run already, or another program uses \
+                 their ports"
+            } else {
+                "nothing was started or changed, since a new cluster needs all of its nodes: stop \
+                 the process that uses these ports (another raft --all?), or change the ports in \
+                 raft.ini"
             };
             output.print_with_level(Level::Error, &format!("error: {hint}\n"));
             return Err(exit::UNAVAILABLE);

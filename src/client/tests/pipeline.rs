@@ -137,9 +137,12 @@ fn permanent_rejections_do_not_affect_other_writes() {
 fn receive_times_out_and_can_succeed_later() {
     let is_unresponsive = Arc::new(AtomicBool::new(true));
     let node_flag = Arc::clone(&is_unresponsive);
-    let node = start_session_node(move |seq| match node_flag.load(Ordering::Relaxed) {
-        true => Reaction::Ignore,
-        false => reply_to_write(seq, &PUT_RESPONSE),
+    let node = start_session_node(move |seq| {
+        if node_flag.load(Ordering::Relaxed) {
+            Reaction::Ignore
+        } else {
+            reply_to_write(seq, &PUT_RESPONSE)
+        }
     });
     let (mut pipeline, started_at) = (open_pipeline(&node, SHORT_TIMEOUT, 1), Instant::now());
     assert!(matches!(pipeline.receive(), Err(ClientError::Unknown(_))));
@@ -217,9 +220,12 @@ fn writes_rejected_by_follower_and_leader_are_reported_as_rejected() {
 #[test]
 fn session_end_is_unknown_only_after_a_lost_response() {
     let mut is_first = true;
-    let node = start_session_node(move |seq| match std::mem::take(&mut is_first) {
-        true => Reaction::Disconnect,
-        false => reply_to_write(seq, &Response::Refused(CommandRejection::SessionForgotten)),
+    let node = start_session_node(move |seq| {
+        if std::mem::take(&mut is_first) {
+            Reaction::Disconnect
+        } else {
+            reply_to_write(seq, &Response::Refused(CommandRejection::SessionForgotten))
+        }
     });
     let mut pipeline = open_pipeline(&node, LONG_TIMEOUT, 0);
     for is_unknown in [true, false] {

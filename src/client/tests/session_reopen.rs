@@ -205,9 +205,10 @@ fn session_closed_or_replaced_by_another_client_is_not_reopened() {
     for is_closed in [true, false] {
         with_each_client(|server, mut write| {
             let mut other_client = server.node.client(LONG_TIMEOUT);
-            match is_closed {
-                true => assert!(other_client.end_session(SESSION_NAME).unwrap()),
-                false => other_client.open_session(SESSION_NAME).unwrap(),
+            if is_closed {
+                assert!(other_client.end_session(SESSION_NAME).unwrap())
+            } else {
+                other_client.open_session(SESSION_NAME).unwrap()
             }
             assert!(is_orphaned_write(&write(WriteKind::Increment).unwrap_err()));
             server.store().expire_sessions();

@@ -245,9 +245,10 @@ impl TlsSession {
         if count == 0 {
             self.is_eof = true;
             if !self.is_established {
-                return Err(match self.has_received_record {
-                    true => self.fail(TlsError::Closed),
-                    false => self.fail_on_early_close(),
+                return Err(if self.has_received_record {
+                    self.fail(TlsError::Closed)
+                } else {
+                    self.fail_on_early_close()
                 });
             }
         } else if !self.has_received_record {

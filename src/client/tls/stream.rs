@@ -58,9 +58,10 @@ impl<S: Read + Write> TlsStream<S> {
 
     /// Sends everything that waits, or returns `WouldBlock`.
     fn flush_session(&mut self) -> io::Result<()> {
-        match self.session.flush(&mut self.socket)? {
-            true => Ok(()),
-            false => Err(io::ErrorKind::WouldBlock.into()),
+        if self.session.flush(&mut self.socket)? {
+            Ok(())
+        } else {
+            Err(io::ErrorKind::WouldBlock.into())
         }
     }
 }

@@ -106,9 +106,12 @@ impl ScriptState {
     pub(super) fn install_time_check(self: &Rc<ScriptState>, lua: &Lua) -> Result<()> {
         let state = Rc::clone(self);
         let triggers = HookTriggers::new().every_nth_instruction(INSTRUCTIONS_PER_CHECK);
-        lua.set_global_hook(triggers, move |lua, _| match state.is_out_of_time() {
-            true => Err(state.abort(lua, state.time_limit_error())),
-            false => Ok(VmState::Continue),
+        lua.set_global_hook(triggers, move |lua, _| {
+            if state.is_out_of_time() {
+                Err(state.abort(lua, state.time_limit_error()))
+            } else {
+                Ok(VmState::Continue)
+            }
         })
     }
 

@@ -445,9 +445,10 @@ impl<'a> Keyspace<'a> {
     /// Runs a call. After an `Err`, the caller must roll it back.
     fn run_call(&mut self, call: &Call) -> std::result::Result<CompletedCall, AbortError> {
         self.start_call(call);
-        let result = match call.is_transaction {
-            true => self.run_transaction(call),
-            false => self.run_command(&call.commands[0]),
+        let result = if call.is_transaction {
+            self.run_transaction(call)
+        } else {
+            self.run_command(&call.commands[0])
         };
         match result {
             Ok(reply) | Err(CommandError::Redis(reply)) => {

@@ -309,11 +309,12 @@ fn parse_urls(text: &str) -> Result<Vec<String>, String> {
         host.is_some_and(|host| !host.is_empty() && host.bytes().all(is_host_byte))
     };
     let urls: Vec<&str> = text.split(',').map(|url| url.trim().trim_end_matches('/')).collect();
-    match urls.iter().all(is_url) {
-        true => Ok(urls.into_iter().map(str::to_owned).collect()),
-        false => Err("must be URLs with commas between them, such as \
+    if urls.iter().all(is_url) {
+        Ok(urls.into_iter().map(str::to_owned).collect())
+    } else {
+        Err("must be URLs with commas between them, such as \
                       http://10.0.0.1:2379,http://10.0.0.2:2379"
-            .to_owned()),
+            .to_owned())
     }
 }
 

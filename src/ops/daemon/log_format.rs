@@ -207,9 +207,10 @@ impl<'v> VisitValue<'v> for FieldValue {
     }
 
     fn visit_f64(&mut self, value: f64) -> Result<(), kv::Error> {
-        *self = match value.is_finite() {
-            true => FieldValue::Unquoted(value.to_string()),
-            false => FieldValue::Text(value.to_string()),
+        *self = if value.is_finite() {
+            FieldValue::Unquoted(value.to_string())
+        } else {
+            FieldValue::Text(value.to_string())
         };
         Ok(())
     }

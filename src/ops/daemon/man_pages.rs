@@ -53,9 +53,12 @@ fn preserve_tables(page: &str) -> String {
     let (extra, rest) = extra.split_at(extra.find("\n.SH ").unwrap_or(extra.len()));
     let paragraphs: Vec<String> = extra
         .split("\n\n")
-        .map(|paragraph| match paragraph.contains("  ") {
-            true => format!(".nf\n{}\n.fi", paragraph.trim_end()),
-            false => paragraph.to_owned(),
+        .map(|paragraph| {
+            if paragraph.contains("  ") {
+                format!(".nf\n{}\n.fi", paragraph.trim_end())
+            } else {
+                paragraph.to_owned()
+            }
         })
         .collect();
     format!("{head}{HEADING}{}{rest}", paragraphs.join("\n\n"))

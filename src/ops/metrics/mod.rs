@@ -259,9 +259,10 @@ pub struct Sample {
 impl fmt::Display for Sample {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Sample { name, labels, value } = self;
-        match labels.0.is_empty() {
-            true => write!(f, "{name} {value}"),
-            false => write!(f, "{name}{{{labels}}} {value}"),
+        if labels.0.is_empty() {
+            write!(f, "{name} {value}")
+        } else {
+            write!(f, "{name}{{{labels}}} {value}")
         }
     }
 }

@@ -155,9 +155,10 @@ fn resolve(address: &Address) -> io::Result<Vec<SocketAddr>> {
             addresses.push(socket_addr);
         }
     }
-    match addresses.is_empty() {
-        true => Err(io::Error::new(io::ErrorKind::NotFound, "the name has no address")),
-        false => Ok(addresses),
+    if addresses.is_empty() {
+        Err(io::Error::new(io::ErrorKind::NotFound, "the name has no address"))
+    } else {
+        Ok(addresses)
     }
 }
 

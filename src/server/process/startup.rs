@@ -197,12 +197,13 @@ fn persist_events_in(directory: &Path, recorder: &EventRecorder) {
 /// another working directory, it finds an empty one there.
 fn describe_data_directory(directory: &Path, is_relative: bool) -> String {
     let description = format!("The node's data directory is {}", directory.display());
-    match is_relative {
-        true => format!(
+    if is_relative {
+        format!(
             "{description}: DataDirectory is relative to the directory in which the node is \
              started"
-        ),
-        false => description,
+        )
+    } else {
+        description
     }
 }
 
@@ -364,9 +365,10 @@ fn bind(configured_address: &Address, signals: &mut Signals) -> Result<Vec<Socke
     .ok_or(ExitReason::Clean)?;
     let (bound_sockets, bind_errors) =
         sockets::bind(&addresses).map_err(|BindError { address, error }| {
-            let place = match address.ip().to_string() == host {
-                true => address.to_string(),
-                false => format!("{address} ({host})"),
+            let place = if address.ip().to_string() == host {
+                address.to_string()
+            } else {
+                format!("{address} ({host})")
             };
             ExitReason::Listen { address: place, error }
         })?;

@@ -43,9 +43,10 @@ impl<O: Io> Server<O> {
         };
         let needs_restart = self.settings.reload(new_config, &node);
         self.dialer.clear_configuration();
-        match self.phase.is_serving() {
-            true => self.dial_members(),
-            false => self.dial_configured_nodes(),
+        if self.phase.is_serving() {
+            self.dial_members()
+        } else {
+            self.dial_configured_nodes()
         }
         let (limits, is_full) = (self.settings.limits(), self.is_at_client_limit());
         if let NodePhase::Serving(serving) = &mut self.phase {

@@ -187,8 +187,9 @@ impl<'a> Action<'a> {
 
 #[inline(always)]
 fn read_operation<'a>(tag: u8, reader: &mut ByteReader<'a>) -> Result<Operation<'a>, DecodeError> {
-    match Operation::is_valid_tag(tag) {
-        true => Operation::decode(tag, reader),
-        false => Err(reader.invalid("step", 1, u64::from(tag))),
+    if Operation::is_valid_tag(tag) {
+        Operation::decode(tag, reader)
+    } else {
+        Err(reader.invalid("step", 1, u64::from(tag)))
     }
 }

@@ -136,10 +136,7 @@ impl<'a> Scan<'a> {
     /// The query for the next page, given the cursor of the last one.
     #[must_use]
     pub const fn next_page(self, cursor: &'a [u8]) -> Scan<'a> {
-        match self.backward {
-            true => Scan { to: cursor, ..self },
-            false => Scan { from: cursor, ..self },
-        }
+        if self.backward { Scan { to: cursor, ..self } } else { Scan { from: cursor, ..self } }
     }
 }
 

@@ -103,11 +103,10 @@ impl<'a> LiveView<'a> {
         empty_page: EmptyPagePolicy,
         out: &mut BytesMut,
     ) -> PageEnd<'a> {
-        match scan.backward {
-            false => put_page(scan, self.iter_from(scan.prefix.max(scan.from)), empty_page, out),
-            true => {
-                put_page(scan, self.iter_before(scan.upper_bound().as_deref()), empty_page, out)
-            }
+        if scan.backward {
+            put_page(scan, self.iter_before(scan.upper_bound().as_deref()), empty_page, out)
+        } else {
+            put_page(scan, self.iter_from(scan.prefix.max(scan.from)), empty_page, out)
         }
     }
 
@@ -116,9 +115,10 @@ impl<'a> LiveView<'a> {
         self,
         scan: &'a Scan<'_>,
     ) -> impl Iterator<Item = (&'a [u8], Option<Item<'a>>)> {
-        let items: Box<dyn Iterator<Item = _>> = match scan.backward {
-            false => Box::new(self.iter_from(scan.prefix.max(scan.from))),
-            true => Box::new(self.iter_before(scan.upper_bound().as_deref())),
+        let items: Box<dyn Iterator<Item = _>> = if scan.backward {
+            Box::new(self.iter_before(scan.upper_bound().as_deref()))
+        } else {
+            Box::new(self.iter_from(scan.prefix.max(scan.from)))
         };
         items.take_while(|(key, _)| scan.covers(key))
     }

@@ -171,9 +171,10 @@ impl<'a> Response<'a> {
                 let (items, cursor) = item::read_page(&mut reader)?;
                 Response::Page { items, cursor }
             }
-            EXPIRY => Response::KeyEnd(match reader.bool("present")? {
-                true => Some(Expiry::decode(&mut reader)?),
-                false => None,
+            EXPIRY => Response::KeyEnd(if reader.bool("present")? {
+                Some(Expiry::decode(&mut reader)?)
+            } else {
+                None
             }),
             other => match SessionResponse::decode_body(other, &mut reader)? {
                 SessionResponse::Session(state) => Response::Session(state),

@@ -215,10 +215,7 @@ fn check_count(
     bound: usize,
 ) -> Result<(), DecodeError> {
     let (found, bound) = (found as u64, bound as u64);
-    match found > bound {
-        true => Err(DecodeError::TooLarge { field, offset, found, bound }),
-        false => Ok(()),
-    }
+    if found > bound { Err(DecodeError::TooLarge { field, offset, found, bound }) } else { Ok(()) }
 }
 
 /// The items of a list that was checked.

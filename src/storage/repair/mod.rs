@@ -252,10 +252,7 @@ impl<D: Disk> LogRepair<D> {
             }
             salvaged.parts.pop_front();
         }
-        match salvaged.is_tail_lost {
-            true => RepairNeed::Everything,
-            false => RepairNeed::Nothing,
-        }
+        if salvaged.is_tail_lost { RepairNeed::Everything } else { RepairNeed::Nothing }
     }
 
     /// Writes the next missing entries, which follow the entry `prev`.

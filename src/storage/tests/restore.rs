@@ -114,9 +114,10 @@ fn restore_is_atomic_under_crashes() {
     let (mut empty, mut restored) = (0, 0);
     for (fault_op, disk) in failed_runs(&FaultyDisk::new(), DiskFault::PowerLoss, restore) {
         for crashed_disk in crash_outcomes(&disk, 0..8) {
-            match recover_or_restore(&crashed_disk, &format!("operation {fault_op}")) {
-                true => restored += 1,
-                false => empty += 1,
+            if recover_or_restore(&crashed_disk, &format!("operation {fault_op}")) {
+                restored += 1
+            } else {
+                empty += 1
             }
         }
     }

@@ -172,10 +172,7 @@ impl<D: Disk> BlockReader<'_, D> {
             // That entry is damaged or forgotten, or doesn't exist.
             None => prev.index <= runs.last,
         };
-        match is_continuous {
-            true => Ok(()),
-            false => Err(block.header.describe_missing_predecessor()),
-        }
+        if is_continuous { Ok(()) } else { Err(block.header.describe_missing_predecessor()) }
     }
 
     fn hard_state_term(&self) -> Term {

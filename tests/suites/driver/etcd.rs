@@ -73,9 +73,10 @@ pub(super) fn request_body(request: &Request, session: Option<SessionHeader<'_>>
         }
         out.put_slice(&request.encode_to_vec());
     });
-    match request.is_read_only() {
-        true => RequestBody::Read { consistency: Consistency::Linearizable, query: payload },
-        false => RequestBody::Write(payload),
+    if request.is_read_only() {
+        RequestBody::Read { consistency: Consistency::Linearizable, query: payload }
+    } else {
+        RequestBody::Write(payload)
     }
 }
 

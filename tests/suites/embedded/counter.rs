@@ -37,10 +37,8 @@ impl Counter {
     pub(crate) fn open(directory: &Path) -> Result<Counter, Error> {
         fs::create_dir_all(directory)?;
         let path = directory.join("counter");
-        let (value, bookmark) = match path.exists() {
-            true => from_cbor(&fs::read(&path)?)?,
-            false => Default::default(),
-        };
+        let (value, bookmark) =
+            if path.exists() { from_cbor(&fs::read(&path)?)? } else { Default::default() };
         let calls = CallLog::default();
         Ok(Counter {
             path,

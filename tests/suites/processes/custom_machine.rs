@@ -412,9 +412,10 @@ fn state_machine_panic_stops_embedded_node_and_ends_leadership() {
         let timeout = Duration::from_millis(500);
         let mut client = Client::new(Options { timeout, ..cluster.client_options([1]) });
         wait_for("it stops", || {
-            match is_query {
-                true => assert!(client.query_bytes("faulty", b"").is_err()),
-                false => assert!(client.propose_bytes("faulty", b"").is_err()),
+            if is_query {
+                assert!(client.query_bytes("faulty", b"").is_err())
+            } else {
+                assert!(client.propose_bytes("faulty", b"").is_err())
             }
             node.has_stopped().then_some(())
         });

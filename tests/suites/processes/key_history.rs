@@ -59,9 +59,10 @@ async fn evicted_value_is_reported_as_unknown() {
     let mut blocking = cluster.retrying_client();
     for (index, number) in written.iter().copied().zip(0..) {
         let (value, version) = (vec![number; 256 << 10], u64::from(number) + 1);
-        let expected = match indexes.contains(&index) {
-            true => ValueAt::Known(Some(Value { value, version, mod_index: index })),
-            false => ValueAt::KnownSince(indexes[0]),
+        let expected = if indexes.contains(&index) {
+            ValueAt::Known(Some(Value { value, version, mod_index: index }))
+        } else {
+            ValueAt::KnownSince(indexes[0])
         };
         assert!(blocking.get_at(b"hot", index).unwrap().answer == expected, "entry {index}");
     }

@@ -19,9 +19,10 @@ fn read_all_files(directory: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     let mut files = Vec::new();
     for entry in fs::read_dir(directory).expect("it is a directory") {
         let path = entry.expect("it is readable").path();
-        match path.is_dir() {
-            true => files.extend(read_all_files(&path)),
-            false => files.push((path.clone(), fs::read(&path).expect("it can be read"))),
+        if path.is_dir() {
+            files.extend(read_all_files(&path))
+        } else {
+            files.push((path.clone(), fs::read(&path).expect("it can be read")))
         }
     }
     files.sort();

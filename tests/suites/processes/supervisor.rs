@@ -65,9 +65,10 @@ fn all_nodes_start_together_and_one_signal_stops_all() {
 /// How much disk space a directory takes.
 fn disk_usage(path: &Path) -> u64 {
     let metadata = fs::symlink_metadata(path).expect("it is there");
-    let entries = match metadata.is_dir() {
-        true => fs::read_dir(path).expect("it can be read").map(|entry| entry.expect("an entry")),
-        false => return metadata.blocks() * 512,
+    let entries = if metadata.is_dir() {
+        fs::read_dir(path).expect("it can be read").map(|entry| entry.expect("an entry"))
+    } else {
+        return metadata.blocks() * 512;
     };
     entries.map(|entry| disk_usage(&entry.path())).sum()
 }

@@ -89,11 +89,9 @@ fn parse_with_env(args: &[OsString]) -> Result<Cli, clap::Error> {
         // The environment sets only one of the two, which is meant for other commands.
         env_option_ids.retain(|id| !PAIRED_OPTIONS.contains(&id.as_str()));
     }
-    with_env =
-        with_env.mut_args(|option| match env_option_ids.contains(option.get_id().as_str()) {
-            true => option,
-            false => without_env(option),
-        });
+    with_env = with_env.mut_args(|option| {
+        if env_option_ids.contains(option.get_id().as_str()) { option } else { without_env(option) }
+    });
     let mut matches = with_env.try_get_matches_from_mut(args).map_err(add_env_var_hint)?;
     let mut cli =
         Cli::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut with_env))?;

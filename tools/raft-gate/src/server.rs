@@ -365,9 +365,10 @@ impl Server {
             }
             return;
         }
-        let client = match is_sentinel {
-            true => self.gate.connect_sentinel_client(accepted.address.clone(), self.max_clients),
-            false => Some(self.gate.connect(accepted.address.clone())),
+        let client = if is_sentinel {
+            self.gate.connect_sentinel_client(accepted.address.clone(), self.max_clients)
+        } else {
+            Some(self.gate.connect(accepted.address.clone()))
         };
         let Some(client) = client else { return };
         let token = Token(FIRST_CLIENT_TOKEN + client.slot);

@@ -40,9 +40,10 @@ impl FieldChange {
 
     /// A command about everything from `first` to `last`, which may be the same.
     pub(super) fn range(command_name: &'static str, first: &[u8], last: &[u8]) -> FieldChange {
-        match first == last {
-            true => FieldChange::command(command_name, &[first]),
-            false => FieldChange::command(command_name, &[first, b"to", last]),
+        if first == last {
+            FieldChange::command(command_name, &[first])
+        } else {
+            FieldChange::command(command_name, &[first, b"to", last])
         }
     }
 }

@@ -9,14 +9,15 @@ impl Handshaker {
     /// Checks that both nodes want to form the same cluster.
     pub(super) fn check_bootstrap_plan(&self, peer: &PeerInfo) -> Result<(), HandshakeError> {
         if peer.nodes_hash != self.local_node.nodes_hash {
-            let message = match self.local_node.join_only {
-                true => format!(
+            let message = if self.local_node.join_only {
+                format!(
                     "node {} is itself waiting to be added to a cluster (--join), and knows of none",
                     self.local_node.member.id
-                ),
-                false => "the cluster hasn't formed, and the raft.ini files of the two nodes list \
-                     different nodes, addresses or roles: they must agree on all nodes that form it"
-                    .to_owned(),
+                )
+            } else {
+                "the cluster hasn't formed, and the raft.ini files of the two nodes list \
+                 different nodes, addresses or roles: they must agree on all nodes that form it"
+                    .to_owned()
             };
             return Err(reject(HelloRejection::WRONG_NODES, message));
         }

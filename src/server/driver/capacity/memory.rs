@@ -300,11 +300,12 @@ impl CapacityTracker {
         if transient <= estimate / RESERVE_STEP_DIVISOR && growth.is_same_size {
             return None;
         }
-        let free = match growth.uses_lock_reserve {
-            true => with_allocator_overhead(
+        let free = if growth.uses_lock_reserve {
+            with_allocator_overhead(
                 self.spare_memory(consensus, replica).for_locks.max(0).cast_unsigned(),
-            ),
-            false => limit.saturating_sub(estimate),
+            )
+        } else {
+            limit.saturating_sub(estimate)
         };
         if transient < free {
             return None;
@@ -422,9 +423,10 @@ impl CapacityTracker {
 
     pub(crate) fn check_memory(&mut self, consensus: &mut RaftHandle, replica: &Replica) {
         let is_rejecting_data = consensus.is_leader() && self.free_memory(consensus, replica) <= 0;
-        self.memory.baseline = match is_rejecting_data {
-            true => self.memory.baseline.advance(consensus, replica, data_size(replica)),
-            false => ReserveBaseline::Inactive,
+        self.memory.baseline = if is_rejecting_data {
+            self.memory.baseline.advance(consensus, replica, data_size(replica))
+        } else {
+            ReserveBaseline::Inactive
         };
         self.report_memory(consensus, replica);
     }

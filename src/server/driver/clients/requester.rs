@@ -115,9 +115,10 @@ impl Requester {
     }
 
     pub fn check_key(&self, right: AccessRight, key: &[u8]) -> Result<(), AuthorizeError> {
-        match self.permits_key(right, key) {
-            true => Ok(()),
-            false => Err(self.denial_error(DeniedAction::Key(right, DisplayKey::new(key)))),
+        if self.permits_key(right, key) {
+            Ok(())
+        } else {
+            Err(self.denial_error(DeniedAction::Key(right, DisplayKey::new(key))))
         }
     }
 
@@ -151,12 +152,10 @@ impl Requester {
     }
 
     pub(crate) fn require_admin(&self, action: &str) -> Result<(), AuthorizeError> {
-        match self.is_admin() {
-            true => Ok(()),
-            false => {
-                Err(self
-                    .denial_error(DeniedAction::Other(format!("{action}, which needs `admin`"))))
-            }
+        if self.is_admin() {
+            Ok(())
+        } else {
+            Err(self.denial_error(DeniedAction::Other(format!("{action}, which needs `admin`"))))
         }
     }
 

@@ -32,9 +32,10 @@ impl JobScheduler {
     }
 
     fn expire_reads(&mut self, consensus: &RaftHandle, clients: &mut Clients, replica: &Replica) {
-        let error = match replica.has_custom_machine() {
-            true => RequestError::MachineBusy,
-            false => RequestError::ExecutorBusy,
+        let error = if replica.has_custom_machine() {
+            RequestError::MachineBusy
+        } else {
+            RequestError::ExecutorBusy
         };
         for read in mem::take(&mut self.reads) {
             if consensus.now() < read.deadline {

@@ -128,11 +128,10 @@ impl ArchiveMonitor {
         if !self.remaining_validity(freshest, now).is_zero() {
             return None;
         }
-        Some(match freshest.age(now) >= self.age_limit() {
-            true => {
-                format!("hasn't been up to date for {} s or longer", freshest.age(now).as_secs())
-            }
-            false => format!("hasn't listed its files for {} s", freshest.audit_age(now).as_secs()),
+        Some(if freshest.age(now) >= self.age_limit() {
+            format!("hasn't been up to date for {} s or longer", freshest.age(now).as_secs())
+        } else {
+            format!("hasn't listed its files for {} s", freshest.audit_age(now).as_secs())
         })
     }
 

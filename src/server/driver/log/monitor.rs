@@ -142,12 +142,10 @@ impl Log {
     }
 
     pub(super) fn next_check(&self) -> Option<Time> {
-        let file_check_at = match self.monitor.reported_slow_files {
-            false => self.files.busy_deadline(SLOW_DISK_THRESHOLD),
-            true => self
-                .files
-                .busy_deadline(STALL_TIMEOUT)
-                .filter(|_| self.files.is_blocking_progress()),
+        let file_check_at = if self.monitor.reported_slow_files {
+            self.files.busy_deadline(STALL_TIMEOUT).filter(|_| self.files.is_blocking_progress())
+        } else {
+            self.files.busy_deadline(SLOW_DISK_THRESHOLD)
         };
         earliest([self.monitor.next_check_at, file_check_at])
     }

@@ -145,9 +145,10 @@ fn target_members_with(
     if let Some(other) = members.iter().find(|info| info.address == joiner.address) {
         return Err(JoinError::AddressInUse(other.id));
     }
-    let is_voter = match replaced.is_empty() {
-        true => joiner.is_voter,
-        false => replaced.iter().any(|info| info.standing.votes()),
+    let is_voter = if replaced.is_empty() {
+        joiner.is_voter
+    } else {
+        replaced.iter().any(|info| info.standing.votes())
     };
     members.push(MemberInfo {
         id,

@@ -221,9 +221,10 @@ impl Replica {
     }
 
     pub(crate) fn replay_problem(&self) -> Option<HealthProblem> {
-        let message = match self.is_loading_in_place {
-            true => "the node loads a snapshot in place of its data".to_owned(),
-            false => format!("the node {}", self.replay_progress()?),
+        let message = if self.is_loading_in_place {
+            "the node loads a snapshot in place of its data".to_owned()
+        } else {
+            format!("the node {}", self.replay_progress()?)
         };
         Some(("replaying", message))
     }

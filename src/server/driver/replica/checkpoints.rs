@@ -229,11 +229,11 @@ impl Replica {
         log: &Log,
         is_snapshot_due: bool,
     ) {
-        let proposal = match is_snapshot_due {
-            true => self.checkpoints.propose_for_snapshot(),
-            false => self
-                .checkpoints
-                .propose_if_due(consensus.now(), || next_expiry_at(consensus, &*self.machine)),
+        let proposal = if is_snapshot_due {
+            self.checkpoints.propose_for_snapshot()
+        } else {
+            self.checkpoints
+                .propose_if_due(consensus.now(), || next_expiry_at(consensus, &*self.machine))
         };
         let Some(checkpoint) = proposal else { return };
         let mut payload = BytesMut::new();

@@ -123,9 +123,10 @@ impl SnapshotManager {
         {
             load.has_started = true;
             let id = load.id;
-            let sink = match replica.has_custom_machine() {
-                true => self.start_restore(replica),
-                false => SnapshotLoader::sink(&replica.machine().machine_type()),
+            let sink = if replica.has_custom_machine() {
+                self.start_restore(replica)
+            } else {
+                SnapshotLoader::sink(&replica.machine().machine_type())
             };
             log.files().load_retained(id, sink);
         }

@@ -112,9 +112,10 @@ impl HttpServer {
     pub(crate) fn timeout(&self, now: Time) -> Option<Duration> {
         let connections = || self.connections.iter().flatten();
         let deadline =
-            match self.is_accept_ready || connections().any(|connection| connection.is_ready) {
-                true => Some(self.next_round),
-                false => connections().map(|connection| connection.deadline).min(),
+            if self.is_accept_ready || connections().any(|connection| connection.is_ready) {
+                Some(self.next_round)
+            } else {
+                connections().map(|connection| connection.deadline).min()
             };
         deadline.map(|deadline| deadline.since(now))
     }

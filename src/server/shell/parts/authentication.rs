@@ -52,13 +52,14 @@ impl Authenticator<'_> {
         let is_tls_required = self.tls.mode() == TlsMode::Require;
         let auth_error = |text| Err(reject(HelloRejection::AUTHENTICATION, text));
         let Transport::Tls(session) = transport else {
-            return match is_tls_required {
-                true => auth_error(format!(
+            return if is_tls_required {
+                auth_error(format!(
                     "node {} accepts only TLS connections: use TLS, with a certificate of this cluster",
                     self.local_node.member.id
-                )),
-                false => Ok(client_token
-                    .map_or(ClientIdentity::Anonymous, |(token, _)| ClientIdentity::Token(token))),
+                ))
+            } else {
+                Ok(client_token
+                    .map_or(ClientIdentity::Anonymous, |(token, _)| ClientIdentity::Token(token)))
             };
         };
         // The handshake may have begun with earlier credentials.
@@ -138,13 +139,14 @@ fn check_certificate(
         };
     };
     if let Some(node) = node {
-        return match certificate.is_for_node(&label, node.id) {
-            true => Ok(ClientIdentity::Anonymous),
-            false => Err(format!(
+        return if certificate.is_for_node(&label, node.id) {
+            Ok(ClientIdentity::Anonymous)
+        } else {
+            Err(format!(
                 "the sender says that it is node {} of the cluster {cluster}, but its certificate \
                  names {certificate}: use the certificate of that node there, or see NodeNames in [Tls]",
                 node.id
-            )),
+            ))
         };
     }
     match certificate.subjects(Some(&label)).next() {

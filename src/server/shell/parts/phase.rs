@@ -153,9 +153,10 @@ impl NodePhase {
         let missing = self.missing_nodes().into_iter();
         let missing = missing.map(|node| format!("node {} ({})", node.id, node.why));
         let missing: Vec<String> = missing.collect();
-        match missing.is_empty() {
-            true => "the cluster is forming".to_owned(),
-            false => format!("the cluster waits for {}", missing.join(", ")),
+        if missing.is_empty() {
+            "the cluster is forming".to_owned()
+        } else {
+            format!("the cluster waits for {}", missing.join(", "))
         }
     }
 

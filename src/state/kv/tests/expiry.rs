@@ -204,9 +204,10 @@ fn deleting_keys_of_expired_sessions_is_spread_over_entries() {
 fn open_next_session(replica: &mut TestReplica, name: &str, has_key: bool) -> String {
     replica.time += SECOND;
     let id = SessionId { name: name.as_bytes(), opened_at: LogTime(replica.time) };
-    replica.apply_command(&match has_key {
-        true => session_write(id, 1, put_with_expiry(name.as_bytes(), ExpiryPolicy::Session)),
-        false => Command::OpenSession { id, timeout: None },
+    replica.apply_command(&if has_key {
+        session_write(id, 1, put_with_expiry(name.as_bytes(), ExpiryPolicy::Session))
+    } else {
+        Command::OpenSession { id, timeout: None }
     });
     (b'a'..=b'h')
         .filter(|name| replica.machine.session(&[*name]).is_some())

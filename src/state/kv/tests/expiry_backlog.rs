@@ -25,13 +25,14 @@ fn with_expired_and_extra_keys(
         let mut replica = TestReplica::at_time(SECOND);
         replica.raise_level(level);
         for key in (0..key_count).map(key_name) {
-            match has_expiring_keys {
-                true => drop(replica.apply_operation(Operation::PutFor {
+            if has_expiring_keys {
+                drop(replica.apply_operation(Operation::PutFor {
                     key: &key,
                     value: b"7",
                     lifetime: ttl_secs(1),
-                })),
-                false => drop(replica.apply_entry(EntryKind::NOOP, b"")),
+                }))
+            } else {
+                drop(replica.apply_entry(EntryKind::NOOP, b""))
             }
         }
         replica.put(b"k00100+", b"v");

@@ -254,9 +254,10 @@ impl ReferenceModel {
             self.sessions.iter().filter(|session| self.is_eviction_exempt(session)).count();
         let max_leases = self.settings.max_sessions * if self.level >= 8 { 16 } else { 1 };
         if leases >= max_leases as usize && is_lease(id.name) {
-            return Err(match can_replace {
-                true => CommandRejection::TooManyKeys,
-                false => CommandRejection::SessionForgotten,
+            return Err(if can_replace {
+                CommandRejection::TooManyKeys
+            } else {
+                CommandRejection::SessionForgotten
             });
         }
         Ok(())
@@ -496,16 +497,18 @@ impl ReferenceModel {
                 Response::Put { version: self.write(key, value) }
             }
             Operation::PutFor { key, value, lifetime } => {
-                match self.set_expiry(key, lifetime, session) {
-                    true => Response::Put { version: self.write(key, value) },
-                    false => Response::Refused(CommandRejection::TooManyKeys),
+                if self.set_expiry(key, lifetime, session) {
+                    Response::Put { version: self.write(key, value) }
+                } else {
+                    Response::Refused(CommandRejection::TooManyKeys)
                 }
             }
             Operation::SetLifetime { key, lifetime } => {
                 let existed = current.is_some();
-                match existed && !self.set_expiry(key, lifetime, session) {
-                    true => Response::Refused(CommandRejection::TooManyKeys),
-                    false => Response::LifetimeSet { existed },
+                if existed && !self.set_expiry(key, lifetime, session) {
+                    Response::Refused(CommandRejection::TooManyKeys)
+                } else {
+                    Response::LifetimeSet { existed }
                 }
             }
             Operation::Delete { key } => Response::Deleted { existed: self.remove_key(key) },

@@ -306,10 +306,7 @@ impl<'a> PermissionChange<'a> {
 
 pub(crate) fn read_name<'a>(reader: &mut ByteReader<'a>) -> Result<&'a str, DecodeError> {
     let name = reader.short_text("name", MAX_NAME_BYTES)?;
-    match is_valid_name(name) {
-        true => Ok(name),
-        false => Err(reader.invalid("name", name.len(), 0)),
-    }
+    if is_valid_name(name) { Ok(name) } else { Err(reader.invalid("name", name.len(), 0)) }
 }
 
 pub(crate) fn read_token(reader: &mut ByteReader<'_>) -> Result<TokenHash, DecodeError> {

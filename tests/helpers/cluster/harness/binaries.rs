@@ -105,9 +105,12 @@ pub fn binary_path(name: &str) -> PathBuf {
     static BIN_DIR: OnceLock<PathBuf> = OnceLock::new();
     deadline::start();
     // With the examples, the dependencies have the same features as for the tests, and aren't built again.
-    let build = || match cfg!(debug_assertions) {
-        true => build_binaries("debug", &["--examples"]),
-        false => build_binaries("release", &["--examples", "--release"]),
+    let build = || {
+        if cfg!(debug_assertions) {
+            build_binaries("debug", &["--examples"])
+        } else {
+            build_binaries("release", &["--examples", "--release"])
+        }
     };
     BIN_DIR.get_or_init(build).join(name)
 }

@@ -16,9 +16,10 @@ impl Cluster {
     pub(crate) fn resume_client(&mut self, client: ClientId) {
         self.stalled_clients.remove(&client);
         for (node_id, recipient, chunk) in std::mem::take(&mut self.unread_replies) {
-            match recipient == client {
-                true => self.read_replies(node_id, client, &chunk),
-                false => self.unread_replies.push((node_id, recipient, chunk)),
+            if recipient == client {
+                self.read_replies(node_id, client, &chunk)
+            } else {
+                self.unread_replies.push((node_id, recipient, chunk))
             }
         }
     }

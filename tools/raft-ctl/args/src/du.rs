@@ -31,8 +31,9 @@ pub struct GroupingArgs {
 
 /// Keys are split by bytes, and only these characters have one byte each.
 fn parse_delimiters(text: &str) -> Result<String, String> {
-    match text.is_ascii() && !text.is_empty() {
-        true => Ok(text.to_owned()),
-        false => Err("expected characters of ASCII, for example / or :".to_owned()),
+    if text.is_ascii() && !text.is_empty() {
+        Ok(text.to_owned())
+    } else {
+        Err("expected characters of ASCII, for example / or :".to_owned())
     }
 }

@@ -60,9 +60,10 @@ pub(super) fn expiry_policy(text: &str) -> Result<ExpiryPolicy, String> {
 /// The time after which an unused session expires.
 pub(super) fn session_timeout(text: &str) -> Result<Duration, String> {
     let timeout = long_duration(text)?;
-    match timeout < Duration::from_secs(1) || timeout > Duration::from_secs(366 * 24 * 3600) {
-        true => Err("must be from 1 second to 366 days".to_owned()),
-        false => Ok(timeout),
+    if timeout < Duration::from_secs(1) || timeout > Duration::from_secs(366 * 24 * 3600) {
+        Err("must be from 1 second to 366 days".to_owned())
+    } else {
+        Ok(timeout)
     }
 }
 

@@ -18,11 +18,12 @@ fn parse_loopback_addr(text: &str) -> Result<SocketAddr, String> {
         Ok(port) => (Ipv4Addr::LOCALHOST, port).into(),
         Err(_) => text.parse::<SocketAddr>().map_err(|_| "expected 8080 or 127.0.0.1:8080")?,
     };
-    match address.ip().is_loopback() {
-        true => Ok(address),
-        false => Err("the page isn't encrypted, so it is served only on loopback; from another \
+    if address.ip().is_loopback() {
+        Ok(address)
+    } else {
+        Err("the page isn't encrypted, so it is served only on loopback; from another \
                       machine, use `ssh -L 8080:127.0.0.1:8080 HOST` and --listen 8080"
-            .to_owned()),
+            .to_owned())
     }
 }
 

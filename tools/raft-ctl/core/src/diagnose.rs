@@ -73,9 +73,10 @@ pub fn unreachable_hint<'a>(mut errors: impl Iterator<Item = &'a ClientError>) -
         }
         ClientError::Unknown(_) => false,
     };
-    match errors.any(is_auth_error) {
-        true => AUTH_HINT,
-        false => "start raft on them, or see --config and --endpoints",
+    if errors.any(is_auth_error) {
+        AUTH_HINT
+    } else {
+        "start raft on them, or see --config and --endpoints"
     }
 }
 
@@ -113,13 +114,14 @@ pub fn no_leader_error(context: &Context) -> CliError {
             format!("node {}, {}, term {}", status.node.id, status.role.name(), status.term)
         })
         .collect();
-    let message = match context.fixed_endpoints {
-        true => format!("no leader: {}", summaries.join("; ")),
-        false => format!(
+    let message = if context.fixed_endpoints {
+        format!("no leader: {}", summaries.join("; "))
+    } else {
+        format!(
             "no leader: {} of {voters} voters answered ({}); {quorum} are needed",
             statuses.len(),
             summaries.join("; ")
-        ),
+        )
     };
     let details = responses.iter().filter_map(|(endpoint, response)| match response {
         Err(failure) => Some(format!("{endpoint}  {}", short_reason(failure))),

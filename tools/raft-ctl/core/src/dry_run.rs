@@ -74,13 +74,12 @@ pub const fn open_session_command(name: &[u8]) -> Command<'_> {
 
 /// Prints what would be sent, for a command that has nothing else to show.
 pub fn print_would_send(op: &str, subject: &str, out: &mut Output) -> Result<Exit, CliError> {
-    match out.is_json() {
-        true => out.print_json(
+    if out.is_json() {
+        out.print_json(
             &serde_json::json!({ "v": VERSION, "outcome": "ok", "dry_run": true, "op": op }),
-        )?,
-        false => {
-            out.print_line(format!("{} {op} {subject}", styled(GOOD, "would send")).trim_end())?
-        }
+        )?
+    } else {
+        out.print_line(format!("{} {op} {subject}", styled(GOOD, "would send")).trim_end())?
     }
     Ok(Exit::Success)
 }

@@ -134,9 +134,10 @@ impl CliError {
 
     /// The message and its details, as one line.
     pub(crate) fn summary(&self) -> String {
-        match self.details.is_empty() {
-            true => self.message.clone(),
-            false => format!("{} ({})", self.message, self.details.join("; ")),
+        if self.details.is_empty() {
+            self.message.clone()
+        } else {
+            format!("{} ({})", self.message, self.details.join("; "))
         }
     }
 

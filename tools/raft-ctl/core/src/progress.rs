@@ -79,9 +79,10 @@ impl Progress {
     }
 
     fn new(bar: ProgressBar, template: &str) -> Progress {
-        let target = match io::stderr().is_terminal() {
-            true => ProgressDrawTarget::stderr_with_hz(DRAWS_PER_SECOND),
-            false => ProgressDrawTarget::hidden(),
+        let target = if io::stderr().is_terminal() {
+            ProgressDrawTarget::stderr_with_hz(DRAWS_PER_SECOND)
+        } else {
+            ProgressDrawTarget::hidden()
         };
         bar.set_draw_target(target);
         let style = ProgressStyle::with_template(template);

@@ -180,20 +180,20 @@ impl<'a> Parser<'a> {
             }
             "del" => Operation::Delete { key },
             "incr" => {
-                let by = match self.is_at_end_of_statement() {
-                    true => 1,
-                    false => self.parse_number("a whole number")?,
+                let by = if self.is_at_end_of_statement() {
+                    1
+                } else {
+                    self.parse_number("a whole number")?
                 };
                 Operation::Increment { key, by }
             }
             "ttl" => Operation::SetLifetime { key, lifetime: self.parse_expiry()? },
             _ => {
                 value = self.parse_string().ok_or("a value")?;
-                match self.eat_keyword("for") {
-                    false => Operation::Put { key, value: &value },
-                    true => {
-                        Operation::PutFor { key, value: &value, lifetime: self.parse_expiry()? }
-                    }
+                if self.eat_keyword("for") {
+                    Operation::PutFor { key, value: &value, lifetime: self.parse_expiry()? }
+                } else {
+                    Operation::Put { key, value: &value }
                 }
             }
         };

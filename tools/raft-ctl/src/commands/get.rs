@@ -65,13 +65,14 @@ pub(crate) fn run(args: &GetArgs, context: &Context, out: &mut Output) -> Result
         for (key, value) in batch.iter().zip(&response.answer) {
             // To a plain read, a collection is an empty value.
             let is_empty = value.as_ref().is_some_and(|value| value.value.is_empty());
-            let lookup = match is_empty {
-                true => read_typed(key, context)?,
-                false => KeyLookup {
+            let lookup = if is_empty {
+                read_typed(key, context)?
+            } else {
+                KeyLookup {
                     value: value.clone(),
                     collection: None,
                     read_index: response.read_index,
-                },
+                }
             };
             print_lookup(key, &lookup, age, args, out)?;
             if lookup.value.is_none() {

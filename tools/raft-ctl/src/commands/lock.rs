@@ -51,21 +51,21 @@ pub(crate) fn elect(
 fn print_elected(name: &OsString, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
     let name = input::parse_key(name)?;
     let Some(record) = context.request(|client| holder(client, name))? else {
-        match out.is_json() {
-            true => out.print_json(&json!({ "v": VERSION, "elected": null, "token": null }))?,
-            false => output::print_note("no candidate is elected"),
+        if out.is_json() {
+            out.print_json(&json!({ "v": VERSION, "elected": null, "token": null }))?
+        } else {
+            output::print_note("no candidate is elected")
         }
         return Ok(Exit::NegativeResult);
     };
     let value = record.value.unwrap_or_default();
-    match out.is_json() {
-        true => out.print_json(
+    if out.is_json() {
+        out.print_json(
             &json!({ "v": VERSION, "elected": Blob(&value), "token": record.mod_index.0 }),
-        )?,
-        false => {
-            let token = styled(DIM, format!("token {}", record.mod_index));
-            out.print_line(format!("{}  {token}", output::quote(&value)))?;
-        }
+        )?
+    } else {
+        let token = styled(DIM, format!("token {}", record.mod_index));
+        out.print_line(format!("{}  {token}", output::quote(&value)))?;
     }
     Ok(Exit::Success)
 }
@@ -87,9 +87,12 @@ fn acquire_and_run(
         )?;
         return dry_run::print_would_send("lock", &output::quote(name), out);
     }
-    let to_cli_error = |error: ClientError| match error.is_session_ended() {
-        true => queue_position_lost_error(),
-        false => diagnose::to_cli_error(&error, context),
+    let to_cli_error = |error: ClientError| {
+        if error.is_session_ended() {
+            queue_position_lost_error()
+        } else {
+            diagnose::to_cli_error(&error, context)
+        }
     };
     let stop_requested = register_stop_signals()?;
     let setup = context.client_setup();
@@ -98,9 +101,10 @@ fn acquire_and_run(
     if !matches!(wait_result, Ok(true)) {
         let release_result = lock.release();
         wait_result.and(release_result).map_err(to_cli_error)?;
-        let message = match stop_requested.load(Ordering::Relaxed) {
-            true => "stopped before the lock was held",
-            false => "another client holds the lock",
+        let message = if stop_requested.load(Ordering::Relaxed) {
+            "stopped before the lock was held"
+        } else {
+            "another client holds the lock"
         };
         return Err(CliError::new(Code::LockHeld, message).hint("nothing was run"));
     }

@@ -86,10 +86,7 @@ fn node_labels(nodes: &ClusterStatus, node: &QueriedNode) -> Labels {
     let address = node.endpoint.address.to_string();
     let node_label = node.id().map_or_else(|| address.clone(), |id| id.to_string());
     let labels = Labels::default().with("node", node_label);
-    match owns_node_id(nodes, node) {
-        true => labels,
-        false => labels.with("address", address),
-    }
+    if owns_node_id(nodes, node) { labels } else { labels.with("address", address) }
 }
 
 /// Whether this node is the one that its number stands for. While a node is being replaced, its
@@ -126,9 +123,10 @@ fn print_metric(metric: Metric, samples: Vec<Sample>, out: &mut Output) -> Resul
         out.print_line(metric)?;
     }
     for Sample { name, labels, value } in samples {
-        match out.is_json() {
-            true => out.print_json(&SampleJson { name, labels: &labels.0, value })?,
-            false => out.print_line(Sample { name, labels, value })?,
+        if out.is_json() {
+            out.print_json(&SampleJson { name, labels: &labels.0, value })?
+        } else {
+            out.print_line(Sample { name, labels, value })?
         }
     }
     Ok(())

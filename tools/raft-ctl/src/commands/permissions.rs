@@ -117,9 +117,10 @@ fn add_user(
         let message = format!("a user has at most {MAX_ROLES_PER_USER} roles; nothing was sent");
         return Err(CliError::usage(message));
     }
-    let message = match roles.is_empty() {
-        true => "done; without a role, the user may do nothing once permissions are on".to_owned(),
-        false => format!("done; the user has the roles {}", roles.join(", ")),
+    let message = if roles.is_empty() {
+        "done; without a role, the user may do nothing once permissions are on".to_owned()
+    } else {
+        format!("done; the user has the roles {}", roles.join(", "))
     };
     let roles = roles.into_iter().collect();
     apply_and_print(&PermissionChange::SetUser { name, roles }, &message, context, out)
@@ -165,12 +166,13 @@ fn add_token(user: &str, context: &Context, out: &mut Output) -> Result<Exit, Cl
     }
     let index = apply_change(&change, context)?;
     wait_until_applied(index, context);
-    match out.is_json() {
-        true => out.print_json(&json!({
+    if out.is_json() {
+        out.print_json(&json!({
             "v": VERSION, "outcome": "ok", "index": index, "user": user, "token": secret,
             "id": token_hash.id(),
-        }))?,
-        false => out.print_line(secret)?,
+        }))?
+    } else {
+        out.print_line(secret)?
     }
     Ok(Exit::Success)
 }
@@ -208,9 +210,10 @@ fn apply_and_print(
         return dry_run_change(change, context, out);
     }
     let index = apply_change(change, context)?;
-    match out.is_json() {
-        true => out.print_json(&json!({ "v": VERSION, "outcome": "ok", "index": index }))?,
-        false => out.print_wrapped(message, 0)?,
+    if out.is_json() {
+        out.print_json(&json!({ "v": VERSION, "outcome": "ok", "index": index }))?
+    } else {
+        out.print_wrapped(message, 0)?
     }
     Ok(Exit::Success)
 }

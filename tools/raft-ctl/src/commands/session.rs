@@ -67,10 +67,11 @@ fn open_session(
     }
     let name = output::shell_quote(name);
     let granted_ttl = output::format_exact_duration(granted_ttl);
-    out.print_line(match was_open {
-        true => "it was open already, and stays open".to_owned(),
+    out.print_line(if was_open {
+        "it was open already, and stays open".to_owned()
+    } else {
         // Number 1 would open another session if this one had expired.
-        false => format!("open; use it with --client-id {name} and --seq 2, 3, ..."),
+        format!("open; use it with --client-id {name} and --seq 2, 3, ...")
     })?;
     out.print_line(format!("it expires after {granted_ttl} without a change"))
 }
@@ -94,9 +95,10 @@ fn list_sessions(context: &Context, out: &mut Output) -> Result<(), CliError> {
         let sessions = response.answer;
         let now = response.log_time;
         for (name, state) in &sessions {
-            match out.is_json() {
-                true => out.print_json(&session_json(name, state, now))?,
-                false => table.add_row(session_row(name, state, now), None),
+            if out.is_json() {
+                out.print_json(&session_json(name, state, now))?
+            } else {
+                table.add_row(session_row(name, state, now), None)
             }
         }
         let last_of_full_page = sessions.into_iter().nth(MAX_KEYS as usize - 1);
@@ -151,12 +153,13 @@ pub(crate) fn run_outcome(context: &Context, out: &mut Output) -> Result<Exit, C
     if let Some(WriteResponse { id, answer: result }) = encoded.answer
         && let Some((replies, text)) = redis_replies::format_batch_response(&result)
     {
-        match out.is_json() {
-            true => out.print_json(&json!({
+        if out.is_json() {
+            out.print_json(&json!({
                 "v": VERSION, "outcome": "ok", "read_index": encoded.read_index.0, "state": "done",
                 "index": id.index.0, "term": id.term.0, "answer": { "replies": replies },
-            }))?,
-            false => out.print_line(format!("done: {text}  {}", kv_format::format_log_id(id)))?,
+            }))?
+        } else {
+            out.print_line(format!("done: {text}  {}", kv_format::format_log_id(id)))?
         }
         return Ok(Exit::Success);
     }
@@ -201,9 +204,10 @@ pub(crate) fn run_outcome(context: &Context, out: &mut Output) -> Result<Exit, C
         }
     };
     fields["state"] = json!(state);
-    match out.is_json() {
-        true => out.print_json(&fields)?,
-        false => out.print_line(text)?,
+    if out.is_json() {
+        out.print_json(&fields)?
+    } else {
+        out.print_line(text)?
     }
     Ok(exit)
 }

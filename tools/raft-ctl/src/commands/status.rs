@@ -216,9 +216,10 @@ pub(super) fn heading_lines(
     // If one line is too short for everything, the second one begins with the voters.
     let lines = output::wrap_parts(&parts, width);
     let two_lines = [parts[..2].join("  "), parts[2..].join("  ")];
-    match lines.len() > 1 && two_lines.iter().all(|line| output::display_width(line) <= width) {
-        true => two_lines.to_vec(),
-        false => lines,
+    if lines.len() > 1 && two_lines.iter().all(|line| output::display_width(line) <= width) {
+        two_lines.to_vec()
+    } else {
+        lines
     }
 }
 

@@ -35,11 +35,12 @@ pub(crate) fn run(args: &TxnArgs, context: &Context, out: &mut Output) -> Result
             context,
         )?;
         let formatted = transaction::format_transaction(&txn);
-        match out.is_json() {
-            true => out.print_json(&json!({
+        if out.is_json() {
+            out.print_json(&json!({
                 "v": VERSION, "outcome": "ok", "dry_run": true, "op": "txn", "text": formatted,
-            }))?,
-            false => out.print_line(format!("{} txn {formatted}", styled(GOOD, "would send")))?,
+            }))?
+        } else {
+            out.print_line(format!("{} txn {formatted}", styled(GOOD, "would send")))?
         }
         return Ok(Exit::Success);
     }

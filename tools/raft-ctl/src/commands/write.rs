@@ -111,9 +111,10 @@ pub(crate) fn cas(args: &CasArgs, context: &Context, out: &mut Output) -> Result
     }
     let expects_value = !args.absent && args.version.is_none();
     if args.new.is_some() != expects_value {
-        return Err(CliError::usage(match expects_value {
-            true => "cas takes KEY OLD NEW, or KEY NEW with --absent or --version",
-            false => "with --absent or --version, cas takes KEY NEW and no OLD",
+        return Err(CliError::usage(if expects_value {
+            "cas takes KEY OLD NEW, or KEY NEW with --absent or --version"
+        } else {
+            "with --absent or --version, cas takes KEY NEW and no OLD"
         }));
     }
     // With --absent or --version there is only one value. It is the new one, although it is in `old`.

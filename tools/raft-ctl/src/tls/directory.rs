@@ -233,10 +233,11 @@ impl TlsDirectory {
     /// The CA with its private key, for new certificates. Fails if it has expired.
     pub(crate) fn load_unexpired_authority(&self) -> Result<CertificateAuthority, CliError> {
         let authority = self.load_authority()?;
-        match authority.certificate.not_after > SystemTime::now() {
-            true => Ok(authority),
-            false => Err(CliError::usage("the CA has expired")
-                .hint("run `raft-ctl tls renew ca` first; nothing was written")),
+        if authority.certificate.not_after > SystemTime::now() {
+            Ok(authority)
+        } else {
+            Err(CliError::usage("the CA has expired")
+                .hint("run `raft-ctl tls renew ca` first; nothing was written"))
         }
     }
 

@@ -424,16 +424,18 @@ impl NodeState {
     }
 
     fn handle_write(&mut self, command: &Bytes) -> ReplyBody {
-        let kind = match PermissionChange::matches_tag(command) {
-            true => EntryKind::PERMISSIONS,
-            false => EntryKind::COMMAND,
+        let kind = if PermissionChange::matches_tag(command) {
+            EntryKind::PERMISSIONS
+        } else {
+            EntryKind::COMMAND
         };
         if kind == EntryKind::COMMAND
             && let Err(error) = check_command(command, 1 << 20)
         {
-            let code = match error.is_too_large() {
-                true => RejectionCode::TooLarge,
-                false => RejectionCode::BadRequest,
+            let code = if error.is_too_large() {
+                RejectionCode::TooLarge
+            } else {
+                RejectionCode::BadRequest
             };
             return rejection_with_text(code, error.to_string());
         }

@@ -36,10 +36,11 @@ pub(super) struct RangeRemainder {
 impl CallContext {
     pub(super) async fn range(&self, request: RangeRequest) -> Result<EncodedRange, EtcdError> {
         let upstream = self.upstream().await?;
-        let (client, max_buffered_bytes) = match request.range_end.is_empty() {
+        let (client, max_buffered_bytes) = if request.range_end.is_empty() {
             // A single key shares the connection of the writes, and must not take it away.
-            true => (&upstream.client, usize::MAX),
-            false => (&upstream.bulk_client, MAX_BUFFERED_BYTES),
+            (&upstream.client, usize::MAX)
+        } else {
+            (&upstream.bulk_client, MAX_BUFFERED_BYTES)
         };
         let range = RequestOp { request_range: Some(request), ..RequestOp::default() };
         let request = Request::from_operation(range);

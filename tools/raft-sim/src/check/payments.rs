@@ -81,9 +81,10 @@ pub fn build_payment(number: u64, expiry: ExpiryPolicy) -> TransactionBuilder {
     let PaymentSpec { from, to, amount, requires_funds, uses_range_condition, is_nested } =
         PaymentSpec::from_number(number);
     let mut builder = TransactionBuilder::default();
-    match uses_range_condition {
-        true => builder.require(&ALL_ACCOUNTS_EXIST),
-        false => builder.require(&Condition::present(ACCOUNTS[0])),
+    if uses_range_condition {
+        builder.require(&ALL_ACCOUNTS_EXIST)
+    } else {
+        builder.require(&Condition::present(ACCOUNTS[0]))
     };
     if requires_funds {
         let operand = Comparand::Number(amount);
@@ -99,9 +100,10 @@ pub fn build_payment(number: u64, expiry: ExpiryPolicy) -> TransactionBuilder {
     let initial_balance = INITIAL_BALANCE.to_string();
     for key in ACCOUNTS {
         builder.then_do(&Action::Get { key });
-        builder.otherwise_do(&match requires_funds {
-            true => Action::Get { key },
-            false => Action::Change(Operation::Put { key, value: initial_balance.as_bytes() }),
+        builder.otherwise_do(&if requires_funds {
+            Action::Get { key }
+        } else {
+            Action::Change(Operation::Put { key, value: initial_balance.as_bytes() })
         });
     }
     if is_nested { nest_after_rejected_transaction(&builder) } else { builder }

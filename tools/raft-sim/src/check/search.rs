@@ -124,9 +124,10 @@ impl<'a> LinearizationSearch<'a> {
         let mut return_positions = vec![None; steps.len()];
         let mut entries = vec![(0, false)];
         for (_, is_return, step_id) in order {
-            match is_return {
-                false => call_positions[step_id] = entries.len(),
-                true => return_positions[step_id] = Some(entries.len()),
+            if is_return {
+                return_positions[step_id] = Some(entries.len())
+            } else {
+                call_positions[step_id] = entries.len()
             }
             entries.push((step_id, is_return));
         }

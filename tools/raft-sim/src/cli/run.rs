@@ -14,12 +14,13 @@ pub(super) fn run(args: &RunArgs) -> u8 {
     let (seed, is_json) = (args.seed.number, args.json);
     worker::set_panic_reporter(move |message| {
         // A user who doesn't read the output still has the exit code.
-        drop(match is_json {
-            true => print_lines([format!(
+        drop(if is_json {
+            print_lines([format!(
                 "{{\"seed\":{seed},\"tag\":\"{VERSION_TAG}\",\"finding\":{}}}",
                 json_string(message)
-            )]),
-            false => print_lines([format!("FOUND {message}\nreplay it with: {replay_command}")]),
+            )])
+        } else {
+            print_lines([format!("FOUND {message}\nreplay it with: {replay_command}")])
         });
     });
     let report = run_world(&scenario, false);

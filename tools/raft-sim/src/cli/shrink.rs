@@ -47,11 +47,10 @@ pub(super) fn shrink(args: &RunArgs) -> CommandResult {
 }
 
 fn report_no_failure(args: &RunArgs, scenario: &Scenario) -> u8 {
-    let text = match args.json {
-        true => {
-            format!("{{\"seed\":{},\"tag\":\"{VERSION_TAG}\",\"finding\":null}}", scenario.seed)
-        }
-        false => format!("seed {}@{VERSION_TAG}: {scenario}\nnothing was found", scenario.seed),
+    let text = if args.json {
+        format!("{{\"seed\":{},\"tag\":\"{VERSION_TAG}\",\"finding\":null}}", scenario.seed)
+    } else {
+        format!("seed {}@{VERSION_TAG}: {scenario}\nnothing was found", scenario.seed)
     };
     exit_code_after_print(print_lines([text]), EXIT_OK)
 }
@@ -89,12 +88,13 @@ fn minimize(args: &RunArgs, mut smallest: FailingCase) -> io::Result<io::Result<
         }
     }
     let command = rerun_command("replay", seed, &overrides_to_args(&smallest.overrides));
-    let text = match args.json {
-        true => smallest.to_json(attempts, &command),
-        false => format!(
+    let text = if args.json {
+        smallest.to_json(attempts, &command)
+    } else {
+        format!(
             "{attempts} worlds were tried; in the smallest:\nFOUND {}\nreplay it with: {command}",
             smallest.failure.message
-        ),
+        )
     };
     Ok(print_result.and_then(|()| print_lines([text])))
 }

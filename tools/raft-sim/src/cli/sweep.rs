@@ -157,9 +157,10 @@ impl SweepSummary {
         }
         if self.violations.is_empty() {
             return text
-                + match self.undecided.is_empty() {
-                    true => "nothing was found",
-                    false => "nothing was found in what could be decided",
+                + if self.undecided.is_empty() {
+                    "nothing was found"
+                } else {
+                    "nothing was found in what could be decided"
                 };
         }
         let override_args = overrides_to_args(&args.choices.to_overrides());

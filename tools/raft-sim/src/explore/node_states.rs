@@ -238,9 +238,10 @@ impl NodeStateCache {
         for (position, &packet_id) in inbox.iter().enumerate() {
             let sender = |packet_id: u32| self.packet(packet_id)[0].from;
             let is_next = position == 0 || sender(inbox[position - 1]) != sender(packet_id);
-            let modes = match is_next {
-                true => &[DeliveryMode::InOrder, DeliveryMode::Duplicated][..],
-                false => &[DeliveryMode::Reordered],
+            let modes = if is_next {
+                &[DeliveryMode::InOrder, DeliveryMode::Duplicated][..]
+            } else {
+                &[DeliveryMode::Reordered]
             };
             let depends_on_timeout = self
                 .packet(packet_id)

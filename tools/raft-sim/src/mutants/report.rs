@@ -80,9 +80,10 @@ impl MutantReport {
 /// The first `width` characters.
 fn truncate(text: &str, width: usize) -> String {
     let line = text.replace('\n', "; ");
-    match line.chars().count() > width {
-        true => line.chars().take(width - 3).chain("...".chars()).collect(),
-        false => line,
+    if line.chars().count() > width {
+        line.chars().take(width - 3).chain("...".chars()).collect()
+    } else {
+        line
     }
 }
 

@@ -143,9 +143,10 @@ impl Simulation {
 
     fn run_fork(&mut self, roles: AccidentRoles) -> Result<(), CheckError> {
         self.roll_back_victim(roles)?;
-        match self.faults.rng.flip_coin() {
-            true => self.kill_if_alive(roles.witness, CrashKind::ProcessKill),
-            false => self.isolate(roles.witness, 3, self.now + OBSERVATION_NANOS),
+        if self.faults.rng.flip_coin() {
+            self.kill_if_alive(roles.witness, CrashKind::ProcessKill)
+        } else {
+            self.isolate(roles.witness, 3, self.now + OBSERVATION_NANOS)
         }
         self.start_process(roles.victim);
         self.start_process(roles.absentee);

@@ -29,9 +29,10 @@ const BOOTSTRAP_FAULTS: [Fault; 4] = [Fault::Cuts, Fault::Crashes, Fault::PowerC
 
 /// How an initial member starts with an empty directory.
 pub(super) fn initial_start_mode(scenario: &Scenario) -> BootstrapMode {
-    match scenario.has_fault(Fault::Bootstraps) {
-        true => BootstrapMode::Quorum,
-        false => BootstrapMode::AllNodes,
+    if scenario.has_fault(Fault::Bootstraps) {
+        BootstrapMode::Quorum
+    } else {
+        BootstrapMode::AllNodes
     }
 }
 

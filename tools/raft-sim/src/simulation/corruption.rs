@@ -16,18 +16,20 @@ impl Simulation {
         if !self.is_bootstrapped() {
             return None;
         }
-        let victim = match self.scenario.may_lose_members() {
-            true => self.choose_expendable_host()?,
-            false => self.faults.choose_victim()?,
+        let victim = if self.scenario.may_lose_members() {
+            self.choose_expendable_host()?
+        } else {
+            self.faults.choose_victim()?
         };
         (!self.hosts[victim].is_retired()).then_some(victim)
     }
 
     /// Whether this machine's disk may lose durable data.
     pub(super) fn may_lose_data(&self, host_id: usize) -> bool {
-        match self.scenario.may_lose_members() {
-            true => self.is_expendable(host_id),
-            false => self.faults.victims.contains(&host_id),
+        if self.scenario.may_lose_members() {
+            self.is_expendable(host_id)
+        } else {
+            self.faults.victims.contains(&host_id)
         }
     }
 

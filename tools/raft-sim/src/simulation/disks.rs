@@ -78,9 +78,10 @@ impl SimulatedDisk {
         if range.is_empty() {
             return None;
         }
-        let start = match rng.permille(300) {
-            true => range.start.max(range.end.saturating_sub(2 * BLOCK_ALIGNMENT as u64)),
-            false => range.start,
+        let start = if rng.permille(300) {
+            range.start.max(range.end.saturating_sub(2 * BLOCK_ALIGNMENT as u64))
+        } else {
+            range.start
         };
         let offset = start + rng.below(range.end - start);
         let bit = rng.below(8) as u8;

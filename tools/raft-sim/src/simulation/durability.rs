@@ -115,13 +115,14 @@ impl Simulation {
             }
             ObservedResponse::Read(index) => index <= self.cluster.commit_index(),
         };
-        match is_committed {
-            true => Ok(()),
-            false => Err(format!(
+        if is_committed {
+            Ok(())
+        } else {
+            Err(format!(
                 "no answer before it is committed: a client is told {response:?}, and up to {} all \
                  is committed",
                 self.cluster.commit_index()
-            )),
+            ))
         }
     }
 }

@@ -71,9 +71,10 @@ impl Simulation {
             }
             ExitReason::Restart(_) => is_tainted || self.is_forked || self.is_non_member(host_id),
             ExitReason::Corrupt(_) => {
-                let marker = match self.hosts[host_id].has_lost_file {
-                    true => "start refused for a lost file",
-                    false => "start refused a rotten disk",
+                let marker = if self.hosts[host_id].has_lost_file {
+                    "start refused for a lost file"
+                } else {
+                    "start refused a rotten disk"
                 };
                 recorder::mark("world", marker);
                 may_be_damaged

@@ -103,9 +103,10 @@ impl Simulation {
             return;
         }
         // Sometimes the next fault comes while the cluster is still busy with this one.
-        let interval = match self.faults.rng.permille(300) {
-            true => self.faults.mean_interval.min(self.faults.election_timeout),
-            false => self.faults.mean_interval,
+        let interval = if self.faults.rng.permille(300) {
+            self.faults.mean_interval.min(self.faults.election_timeout)
+        } else {
+            self.faults.mean_interval
         };
         let interval = self.faults.rng.below(2 * interval) + 1;
         self.queue.push(self.now + interval, SimEvent::Fault);
@@ -221,9 +222,10 @@ impl Simulation {
         }
         let election_timeout = self.faults.election_timeout;
         // Some faults last so long that the node needs a snapshot afterwards.
-        match self.faults.rng.permille(250) {
-            true => self.faults.rng.log_uniform(election_timeout * 5, election_timeout * 80),
-            false => self.faults.rng.log_uniform(election_timeout / 20 + 1, election_timeout * 30),
+        if self.faults.rng.permille(250) {
+            self.faults.rng.log_uniform(election_timeout * 5, election_timeout * 80)
+        } else {
+            self.faults.rng.log_uniform(election_timeout / 20 + 1, election_timeout * 30)
         }
     }
 
@@ -340,9 +342,10 @@ impl Simulation {
         // A virtual machine that is moved continues before the others find it in its new place.
         let is_migrated = self.faults.rng.permille(300);
         let election_timeout = self.faults.election_timeout;
-        let duration = match is_migrated {
-            true => self.faults.rng.log_uniform(election_timeout, election_timeout * 30),
-            false => self.choose_fault_duration(),
+        let duration = if is_migrated {
+            self.faults.rng.log_uniform(election_timeout, election_timeout * 30)
+        } else {
+            self.choose_fault_duration()
         };
         let host = &mut self.hosts[host_id];
         let resumes_at = self.now + duration;

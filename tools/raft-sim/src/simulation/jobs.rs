@@ -155,9 +155,10 @@ impl Simulation {
         }
         record_final_state(state, &mut self.history.batches)?;
         self.history.batches.check(self.committed_entries())?;
-        match self.scenario.has_fault(Fault::Etcd) {
-            true => self.check_revisions(&self.history.batches.etcd),
-            false => Ok(()),
+        if self.scenario.has_fault(Fault::Etcd) {
+            self.check_revisions(&self.history.batches.etcd)
+        } else {
+            Ok(())
         }
     }
 

@@ -75,9 +75,10 @@ impl Simulation {
         }
         let at = self.now + self.choose_fault_duration();
         // If its membership isn't settled, the node may be admitted the next time.
-        match self.cluster.configurations.may_be_member(member) {
-            true => self.queue.push(at, SimEvent::Start { host_id }),
-            false => self.queue.push(at, SimEvent::Reprovision { host_id, member }),
+        if self.cluster.configurations.may_be_member(member) {
+            self.queue.push(at, SimEvent::Start { host_id })
+        } else {
+            self.queue.push(at, SimEvent::Reprovision { host_id, member })
         }
         true
     }

@@ -71,9 +71,10 @@ impl Operator {
             members = configuration.target_members();
             self.randomize_members(&mut members, &configuration, rng);
         }
-        match self.ensure_min_voters(&mut members, rng) {
-            true => ClientRequest::change_members(expected_index, Configuration::new(members)),
-            false => ClientRequest::status(),
+        if self.ensure_min_voters(&mut members, rng) {
+            ClientRequest::change_members(expected_index, Configuration::new(members))
+        } else {
+            ClientRequest::status()
         }
     }
 
@@ -94,9 +95,8 @@ impl Operator {
         let mut is_repaired = false;
         for (member, address) in self.nodes.values() {
             let is_listed = members.iter().any(|info| info.identity() == Some(*member));
-            let Some(position) = members.iter().position(|info| match is_listed {
-                true => info.identity() == Some(*member),
-                false => info.id == member.id,
+            let Some(position) = members.iter().position(|info| {
+                if is_listed { info.identity() == Some(*member) } else { info.id == member.id }
             }) else {
                 continue;
             };

@@ -101,9 +101,10 @@ impl Simulation {
         let elapsed = Duration::from_nanos(self.now.saturating_sub(self.healed_at));
         let election_timeout = self.scenario.election_timeout;
         let has_leader = self.leader_can_commit();
-        let reconnect_time = match self.scenario.has_fault(Fault::Moves) {
-            true => RECONNECT_ALLOWANCE + STALE_ADDRESS_ALLOWANCE,
-            false => RECONNECT_ALLOWANCE,
+        let reconnect_time = if self.scenario.has_fault(Fault::Moves) {
+            RECONNECT_ALLOWANCE + STALE_ADDRESS_ALLOWANCE
+        } else {
+            RECONNECT_ALLOWANCE
         };
         // Clients that seldom call may be pausing, and a call that began before may fail.
         let max_think_time =
@@ -146,9 +147,10 @@ impl Simulation {
                 } else if elapsed
                     > CONVERGENCE_TIMEOUTS * election_timeout + 3 * SETTLE_TIME + 2 * max_think_time
                 {
-                    let message = match all_served {
-                        true => "the members aren't repaired",
-                        false => "not every client is served",
+                    let message = if all_served {
+                        "the members aren't repaired"
+                    } else {
+                        "not every client is served"
                     };
                     return self.report_liveness_violation(message, elapsed);
                 }

@@ -273,17 +273,19 @@ impl Scenario {
             lease_reads: Random::stream(seed, "leases").permille(400),
             segment_bytes,
             max_batch_bytes: rng.log_uniform(1 << 10, if has_short_logs { 8 } else { 256 } << 10),
-            max_inflight_bytes: match has_short_logs {
+            max_inflight_bytes: if has_short_logs {
                 // A snapshot is sent in many pieces.
-                true => lag_rng.log_uniform(4 << 10, 32 << 10),
-                false => rng.log_uniform(4 << 10, 1 << 20),
+                lag_rng.log_uniform(4 << 10, 32 << 10)
+            } else {
+                rng.log_uniform(4 << 10, 1 << 20)
             },
             max_unpersisted_bytes: rng.log_uniform(4 << 10, 1 << 20),
             recent_bytes: rng.log_uniform(1 << 10, 1 << 20)
                 + u64::from(has_long_history) * LONG_HISTORY_BYTES,
-            snapshots: match has_short_logs {
-                true => generate_short_log_settings(&mut lag_rng),
-                false => generate_snapshot_settings(&mut Random::stream(seed, "snapshots")),
+            snapshots: if has_short_logs {
+                generate_short_log_settings(&mut lag_rng)
+            } else {
+                generate_snapshot_settings(&mut Random::stream(seed, "snapshots"))
             },
             network_conditions,
             fault_interval: rng
@@ -293,15 +295,11 @@ impl Scenario {
             has_short_logs,
             is_calm,
             key_count: rng.log_uniform(2, 64),
-            value_bytes: match has_short_logs {
-                true => 4096,
-                false => rng.log_uniform(8, max_value_bytes),
-            },
-            think_nanos: match has_short_logs && !is_low_traffic {
-                true => lag_rng.log_uniform(3_000_000, 40_000_000),
-                false => {
-                    rng.log_uniform(3_000_000, 200_000_000) * if is_low_traffic { 10 } else { 1 }
-                }
+            value_bytes: if has_short_logs { 4096 } else { rng.log_uniform(8, max_value_bytes) },
+            think_nanos: if has_short_logs && !is_low_traffic {
+                lag_rng.log_uniform(3_000_000, 40_000_000)
+            } else {
+                rng.log_uniform(3_000_000, 200_000_000) * if is_low_traffic { 10 } else { 1 }
             },
             sync_us: (rng.log_uniform(50, 400), rng.log_uniform(400, 4000)),
         }
@@ -556,16 +554,17 @@ fn generate_network_conditions(
     let nanos_per_byte = rng.log_uniform(1, 2000);
     let window_bytes = rng.log_uniform(4 << 10, 256 << 10) as usize;
     let split_permille = rng.log_uniform(1, 500);
-    match has_delays {
-        true => NetworkConditions {
+    if has_delays {
+        NetworkConditions {
             delay_nanos: (min_delay, max_delay),
             spike_permille,
             max_spike_nanos,
             nanos_per_byte,
             window_bytes,
             split_permille,
-        },
-        false => NetworkConditions::BASELINE,
+        }
+    } else {
+        NetworkConditions::BASELINE
     }
 }
 

@@ -39,9 +39,10 @@ impl Simulation {
         if is_load && self.inject_load_faults(host_id) {
             return self.faults.rng.log_uniform(election_timeout, 12 * election_timeout);
         }
-        match self.now < self.hosts[host_id].files_slow_until {
-            true => self.faults.rng.log_uniform(election_timeout / 20, 3 * election_timeout),
-            false => 0,
+        if self.now < self.hosts[host_id].files_slow_until {
+            self.faults.rng.log_uniform(election_timeout / 20, 3 * election_timeout)
+        } else {
+            0
         }
     }
 

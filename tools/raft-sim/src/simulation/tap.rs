@@ -187,15 +187,17 @@ impl WireTap {
     fn decode_hello(&self) {
         let TapDirection::FromHost(host_id) = self.direction else { return };
         let is_hello = self.buffer.starts_with(&HELLO_MAGIC);
-        let mut reader = match is_hello {
-            true => FrameReader::inbound(),
-            false => FrameReader::outbound(ConnectionKind::Peer),
+        let mut reader = if is_hello {
+            FrameReader::inbound()
+        } else {
+            FrameReader::outbound(ConnectionKind::Peer)
         };
         let result = reader.fill(&mut &self.buffer[..], self.buffer.len());
         debug_assert!(result.is_ok(), "bytes in memory can be read");
-        let peer = match is_hello {
-            true => reader.read_hello().ok().flatten().map(|hello| hello.party),
-            false => reader.read_hello_reply().ok().flatten().map(|reply| reply.party),
+        let peer = if is_hello {
+            reader.read_hello().ok().flatten().map(|hello| hello.party)
+        } else {
+            reader.read_hello_reply().ok().flatten().map(|reply| reply.party)
         };
         if let Some(peer) = peer {
             recorder::record_event(ObservedEvent::HelloReceived { host_id, peer: Box::new(peer) });

@@ -41,9 +41,10 @@ impl Simulation {
         self.log_event(Some(host_id), || "gets the new version".to_owned());
         self.hosts[host_id].feature_level = FEATURE_LEVEL;
         let is_up = self.hosts[host_id].state == HostState::Running;
-        match is_up && self.faults.rng.permille(500) {
-            true => self.request_shutdown(host_id),
-            false => self.crash_and_restart(host_id, CrashKind::ProcessKill),
+        if is_up && self.faults.rng.permille(500) {
+            self.request_shutdown(host_id)
+        } else {
+            self.crash_and_restart(host_id, CrashKind::ProcessKill)
         }
     }
 

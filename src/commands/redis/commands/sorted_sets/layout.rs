@@ -75,9 +75,10 @@ pub(super) fn parse_score_field(field: &[u8]) -> (&[u8], f64) {
 
 /// Lists the members in these fields of the index by score.
 pub(super) fn member_listing(ranks: RankSelection, with_scores: bool) -> Listing {
-    match with_scores {
-        true => Listing { shape: ReplyShape::Pairs, ranks, to_item: scored_member_item },
-        false => Listing { shape: ReplyShape::Array, ranks, to_item: member_item },
+    if with_scores {
+        Listing { shape: ReplyShape::Pairs, ranks, to_item: scored_member_item }
+    } else {
+        Listing { shape: ReplyShape::Array, ranks, to_item: member_item }
     }
 }
 

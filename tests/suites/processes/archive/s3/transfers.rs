@@ -164,9 +164,12 @@ fn interrupted_download_resumes_at_offset() {
 #[test]
 fn download_resumes_if_server_ignores_ranges() {
     let (mock, cluster) = small_archive();
-    mock.inject_faults(|request| match request.headers.contains_key("range") {
-        true => Some(IgnoreRange),
-        false => request.path.ends_with(".snap").then_some(TruncateAfter(400_000)),
+    mock.inject_faults(|request| {
+        if request.headers.contains_key("range") {
+            Some(IgnoreRange)
+        } else {
+            request.path.ends_with(".snap").then_some(TruncateAfter(400_000))
+        }
     });
     mock.archive().run(&cluster, RESTORE_COMMAND).expect_code(0);
 }

@@ -135,9 +135,10 @@ impl WriteLedger {
             return Some(Violation::Lost(message));
         }
         let mut has_tag = |tag| generator.key_value(key, tag).1 == value.value;
-        let is_valid = match mod_index == acked_index {
-            true => has_tag(tag),
-            false => self.unknown_outcome.iter().any(|put| put.key == key && has_tag(put.tag)),
+        let is_valid = if mod_index == acked_index {
+            has_tag(tag)
+        } else {
+            self.unknown_outcome.iter().any(|put| put.key == key && has_tag(put.tag))
         };
         let message = format!("{name} has a value in entry {mod_index} that wasn't written there");
         (!is_valid).then_some(Violation::WrongValue(message))

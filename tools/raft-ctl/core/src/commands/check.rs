@@ -70,9 +70,10 @@ pub fn run(command: &CheckCommand, out: &mut Output) -> Result<Exit, CliError> {
     progress.clear();
     let (preallocates, histograms) = result.map_err(io_error)?;
     let report = build_report(dir, free_bytes, (file_system, preallocates), &histograms);
-    match out.is_json() {
-        true => out.print_json(&report)?,
-        false => print_report(&report, out)?,
+    if out.is_json() {
+        out.print_json(&report)?
+    } else {
+        print_report(&report, out)?
     }
     Ok(if report.fit { Exit::Success } else { Exit::NegativeResult })
 }

@@ -138,9 +138,12 @@ impl ClusterStatus {
     /// The leader. Waits for one as long as any other command would.
     pub fn wait_for_leader(context: &Context) -> Result<StatusReply, CliError> {
         // With --node, only that node is asked. If it follows another one, waiting is useless.
-        let followed_leader = |cluster: &ClusterStatus| match context.fixed_endpoints {
-            true => cluster.live_statuses().find_map(|status| status.leader),
-            false => None,
+        let followed_leader = |cluster: &ClusterStatus| {
+            if context.fixed_endpoints {
+                cluster.live_statuses().find_map(|status| status.leader)
+            } else {
+                None
+            }
         };
         let mut any_responded = false;
         let cluster = ClusterStatus::poll_until(context, |cluster| {

@@ -40,9 +40,10 @@ struct ElementArray<'a>(&'a Element);
 impl Serialize for ElementsJson<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let items = self.0.elements.iter();
-        match elements::has_scalar_elements(self.0.kind) {
-            true => serializer.collect_seq(items.flatten().map(|field| Blob(field))),
-            false => serializer.collect_seq(items.map(ElementArray)),
+        if elements::has_scalar_elements(self.0.kind) {
+            serializer.collect_seq(items.flatten().map(|field| Blob(field)))
+        } else {
+            serializer.collect_seq(items.map(ElementArray))
         }
     }
 }

@@ -57,9 +57,10 @@ pub fn run(args: &ExportArgs, context: &Context, out: &mut Output) -> Result<Exi
     let mut printer = RecordPrinter { redis_encoder, partial: None };
     let result = scanner.for_each_page(|page, keys_read| {
         let keys: Vec<_> = page.answer.records.iter().map(|record| &record.key[..]).collect();
-        let expiry_times = match include_ttl {
-            true => Some(context.request(|client| import::expiry_times(client, &keys))?),
-            false => None,
+        let expiry_times = if include_ttl {
+            Some(context.request(|client| import::expiry_times(client, &keys))?)
+        } else {
+            None
         };
         for record in &page.answer.records {
             printer.print(record, expiry_times.as_ref(), out)?;
@@ -128,10 +129,8 @@ impl RecordPrinter {
 /// Adds to the error how far the command got.
 fn add_resume_position(scanner: &KeyScanner<'_>, error: CliError) -> CliError {
     let next = scanner.cursor.as_deref().unwrap_or_default();
-    let (position, option) = match scanner.scan.backward {
-        true => ("below", "--to"),
-        false => ("equal to or above", "--from"),
-    };
+    let (position, option) =
+        if scanner.scan.backward { ("below", "--to") } else { ("equal to or above", "--from") };
     error.detail(format!(
         "{} keys were printed; the next one is {position} {}: continue with {option}",
         output::format_count(scanner.keys_read),

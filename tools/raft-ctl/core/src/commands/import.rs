@@ -131,9 +131,10 @@ fn format_invalid_lines(summary: &ImportReport) -> Vec<String> {
 fn invalid_lines_error(summary: &ImportReport, dry_run: bool) -> CliError {
     let invalid_count = output::format_count(summary.errors.len() as u64 + summary.omitted_errors);
     let lines = output::format_count(summary.lines);
-    let outcome = match dry_run {
-        true => "nothing was sent".to_owned(),
-        false => format!("the other {} are done", output::format_count(summary.written)),
+    let outcome = if dry_run {
+        "nothing was sent".to_owned()
+    } else {
+        format!("the other {} are done", output::format_count(summary.written))
     };
     CliError::new(
         Code::BadInput,

@@ -44,9 +44,10 @@ fn print_messages(source: impl BufRead, path: &Path, out: &mut Output) -> Result
     while let Some((offset, summary)) = capture.next_message().map_err(to_cli_error)? {
         is_empty = false;
         let line = MessageLine { offset, summary };
-        match out.is_json() {
-            true => out.print_json(&line)?,
-            false => out.print_line(&line)?,
+        if out.is_json() {
+            out.print_json(&line)?
+        } else {
+            out.print_line(&line)?
         }
         if is_live {
             out.flush()?;

@@ -76,9 +76,10 @@ pub(super) fn parse(line: &[u8]) -> Result<ImportRecord, Error> {
 
 /// An element of a list or set is one word. Any other is an array of words.
 fn parse_element(kind: MapKind, json: serde_json::Value) -> Result<Element, String> {
-    let fields = match elements::has_scalar_elements(kind) {
-        true => OwnedBlob::deserialize(json).map(|field| vec![field]),
-        false => Vec::deserialize(json),
+    let fields = if elements::has_scalar_elements(kind) {
+        OwnedBlob::deserialize(json).map(|field| vec![field])
+    } else {
+        Vec::deserialize(json)
     };
     let fields = fields.map_err(|error| error.to_string())?;
     let element: Element = fields.into_iter().map(|OwnedBlob(field)| Bytes::from(field)).collect();

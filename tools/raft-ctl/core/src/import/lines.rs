@@ -204,11 +204,10 @@ fn parse_line(text: &[u8], number: u64) -> Result<ImportLine, LineError> {
     let line_error = |reason| LineError { number, reason };
     // serde would also take an array for the fields of an object.
     if !text.starts_with(b"{") {
-        let message = match text.starts_with(b"[") {
-            true => {
-                "a JSON array, but import takes one object per line: convert it with `jq -c '.[]'`"
-            }
-            false => "expected an object such as {\"key\":\"user:1\",\"value\":\"ann\"}",
+        let message = if text.starts_with(b"[") {
+            "a JSON array, but import takes one object per line: convert it with `jq -c '.[]'`"
+        } else {
+            "expected an object such as {\"key\":\"user:1\",\"value\":\"ann\"}"
         };
         return Err(line_error(encoding_error(text).unwrap_or(message).to_owned()));
     }

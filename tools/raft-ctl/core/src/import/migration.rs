@@ -144,9 +144,10 @@ impl Migration<'_> {
         let verb = if self.args.compare { "compares" } else { "imports" };
         let items = output::pluralize(check_report.unsupported, "item", "items");
         let message = format!("{items} of {} can't be {participle}", self.source.name());
-        let hint = match has_importable_keys {
-            true => format!("nothing was written; --skip-unsupported {verb} the rest"),
-            false => "nothing was written; the source has no other keys".to_owned(),
+        let hint = if has_importable_keys {
+            format!("nothing was written; --skip-unsupported {verb} the rest")
+        } else {
+            "nothing was written; the source has no other keys".to_owned()
         };
         Err(CliError::new(Code::NotImportable, message).hint(hint))
     }

@@ -209,9 +209,10 @@ impl ImportWorker {
 
     /// Takes the next group from the channel. It blocks only if there are no answers to wait for.
     fn receive_lines(&mut self) {
-        let lines = match self.in_flight.is_empty() {
-            true => self.line_rx.recv().ok(),
-            false => self.line_rx.try_recv().ok(),
+        let lines = if self.in_flight.is_empty() {
+            self.line_rx.recv().ok()
+        } else {
+            self.line_rx.try_recv().ok()
         };
         self.pending = lines.unwrap_or_default().into_iter().map(LineWrite::new).collect();
     }

@@ -114,9 +114,10 @@ impl Output {
     /// Prints a line of words. On a terminal it is wrapped, and all lines but the first are
     /// indented by `indent`.
     pub fn print_wrapped(&mut self, text: &str, indent: usize) -> Result<(), CliError> {
-        match self.is_terminal {
-            true => self.print_line(wrap_text(text, indent, self.width)),
-            false => self.print_line(text),
+        if self.is_terminal {
+            self.print_line(wrap_text(text, indent, self.width))
+        } else {
+            self.print_line(text)
         }
     }
 

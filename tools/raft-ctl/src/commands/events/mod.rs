@@ -239,9 +239,12 @@ fn follow(
 
 /// Prints the events and flushes them, so that they precede any note on standard error.
 fn print_events(events: &[Event], out: &mut Output) -> Result<(), CliError> {
-    events.iter().try_for_each(|event| match out.is_json() {
-        true => out.print_json_str(&event.json_line),
-        false => out.print_line(event.to_styled_text()),
+    events.iter().try_for_each(|event| {
+        if out.is_json() {
+            out.print_json_str(&event.json_line)
+        } else {
+            out.print_line(event.to_styled_text())
+        }
     })?;
     out.flush()
 }

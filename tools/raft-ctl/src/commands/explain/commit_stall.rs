@@ -300,9 +300,10 @@ impl CommitStall {
         let extent = self.extent();
         let cause = self.cause().with_writes_stopped_at(extent.start);
         let time = format_timestamp(extent.start);
-        let downtime_millis = match extent.is_ongoing() {
-            true => None,
-            false => Some(self.spans.iter().map(|span| span.duration_millis()).sum()),
+        let downtime_millis = if extent.is_ongoing() {
+            None
+        } else {
+            Some(self.spans.iter().map(|span| span.duration_millis()).sum())
         };
         let verb = match self.evidence {
             StallEvidence::NoMajority => "stopped",

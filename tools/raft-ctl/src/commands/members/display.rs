@@ -114,11 +114,10 @@ fn build_table(target: &TargetMembership<'_>) -> Table {
 
 fn format_tolerance(before: usize, after: usize) -> String {
     let tolerance = format!("tolerates the failure of {}", fault_tolerance(after));
-    match before == after {
-        true => format!("{after} voters, {tolerance}"),
-        false => {
-            format!("{before} voters -> {after}, {tolerance} (before: {})", fault_tolerance(before))
-        }
+    if before == after {
+        format!("{after} voters, {tolerance}")
+    } else {
+        format!("{before} voters -> {after}, {tolerance} (before: {})", fault_tolerance(before))
     }
 }
 

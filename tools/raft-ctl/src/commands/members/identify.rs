@@ -107,13 +107,12 @@ fn no_response_error(
         let message =
             format!("the new node runs, but can't be asked: {}", format_failure(rejection));
         let (_endpoint, failure) = rejection;
-        let hint = match is_unauthenticated(failure) {
-            true => {
-                "compare [Tls] and its files on both hosts. A token is enough only for a node of \
-                 this version that waits with --join; otherwise use an admin's certificate \
-                 (--cert); nothing was changed"
-            }
-            false => "its log says more; nothing was changed",
+        let hint = if is_unauthenticated(failure) {
+            "compare [Tls] and its files on both hosts. A token is enough only for a node of this \
+             version that waits with --join; otherwise use an admin's certificate (--cert); \
+             nothing was changed"
+        } else {
+            "its log says more; nothing was changed"
         };
         return CliError::new(Code::CannotConnect, message).hint(hint);
     }

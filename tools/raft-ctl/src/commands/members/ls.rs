@@ -92,9 +92,8 @@ fn member_json<'a>(info: &'a MemberInfo, nodes: &'a ClusterStatus) -> MemberJson
     let up = node.is_some_and(|node| node.status().is_some());
     let is_leader = nodes.leader().is_some_and(|leader| info.identity() == Some(leader.node));
     // The last entry that the member holds, and how many it lacks.
-    let progress = nodes.leader().and_then(|leader| match is_leader {
-        true => Some((leader.last.0, 0)),
-        false => replication_progress(info, leader),
+    let progress = nodes.leader().and_then(|leader| {
+        if is_leader { Some((leader.last.0, 0)) } else { replication_progress(info, leader) }
     });
     MemberJson {
         id: info.id.number(),

@@ -68,9 +68,10 @@ fn apply_change(
         let result = context.client().change_members(index, members);
         index = result.map_err(|error| diagnose::to_cli_error(&error, context))?;
     }
-    match options.no_wait {
-        true => Ok(ChangeProgress::Started(index)),
-        false => wait::wait_for_completion(target, index, context).map(ChangeProgress::Done),
+    if options.no_wait {
+        Ok(ChangeProgress::Started(index))
+    } else {
+        wait::wait_for_completion(target, index, context).map(ChangeProgress::Done)
     }
 }
 

@@ -63,9 +63,10 @@ pub(super) fn run(
     out: &mut Output,
 ) -> Result<Exit, CliError> {
     let report = collect_report(args, global).map_err(redact::redact_error)?;
-    match out.is_json() {
-        true => print_json(&report, out)?,
-        false => report.print(out)?,
+    if out.is_json() {
+        print_json(&report, out)?
+    } else {
+        report.print(out)?
     }
     Ok(Exit::Success)
 }

@@ -58,10 +58,7 @@ pub(super) fn run(args: &ShellArgs, global: &GlobalArgs) -> Result<Exit, CliErro
     let client_cache = ClientCache::default();
     let has_abandoned_request = false;
     let mut shell = Shell { client_cache, has_abandoned_request, interrupted, is_script_on_stdin };
-    match is_interactive {
-        true => prompt::run(&mut shell, global),
-        false => script::run(args, &mut shell),
-    }
+    if is_interactive { prompt::run(&mut shell, global) } else { script::run(args, &mut shell) }
 }
 
 /// The options of the shell hold for all of its commands, like variables of the environment. So if

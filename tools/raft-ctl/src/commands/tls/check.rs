@@ -242,12 +242,11 @@ impl<'a> CertificateChecker<'a> {
             let credentials = Credentials::load_with(&files, names)?;
             let actual_names =
                 credentials.certificate().map(ToString::to_string).unwrap_or_default();
-            let hint = match names.has_rules() {
-                true => "compare its names with NodeNames and UserNames in [Tls]",
-                false => {
-                    "it needs a subject alternative name such as DNS:node-1.NAME.raft.internal or \
-                     DNS:user-alice.NAME.raft.internal, or see NodeNames and UserNames in [Tls]"
-                }
+            let hint = if names.has_rules() {
+                "compare its names with NodeNames and UserNames in [Tls]"
+            } else {
+                "it needs a subject alternative name such as DNS:node-1.NAME.raft.internal or \
+                 DNS:user-alice.NAME.raft.internal, or see NodeNames and UserNames in [Tls]"
             };
             return Err(LeafError::Name(format!("its certificate names {actual_names}: {hint}")));
         };

@@ -119,9 +119,10 @@ impl ClusterPki {
         self.directory.read_certificates(name)?.ok_or_else(|| {
             let names = self.directory.list_stems().unwrap_or_default();
             let message = format!("{} doesn't exist", self.directory.pem_path(name).display());
-            CliError::usage(message).hint(match names.is_empty() {
-                true => "`raft-ctl tls init` makes certificates".to_owned(),
-                false => format!("there are {}; nothing was written", names.join(", ")),
+            CliError::usage(message).hint(if names.is_empty() {
+                "`raft-ctl tls init` makes certificates".to_owned()
+            } else {
+                format!("there are {}; nothing was written", names.join(", "))
             })
         })
     }

@@ -345,9 +345,10 @@ fn parse_name(args: &mut Args<'_>, label: &str) -> Result<Bytes, ArgError> {
     let name = args.next()?;
     let is_printable = name.iter().all(|byte| (b'!'..=b'~').contains(byte));
     // The name is kept for the life of the connection, so it is bounded, and copied out of the input buffer.
-    match is_printable && name.len() <= MAX_NAME_BYTES {
-        true => Ok(Bytes::copy_from_slice(&name)),
-        false => Err(ArgError::InvalidName(label.to_owned())),
+    if is_printable && name.len() <= MAX_NAME_BYTES {
+        Ok(Bytes::copy_from_slice(&name))
+    } else {
+        Err(ArgError::InvalidName(label.to_owned()))
     }
 }
 

@@ -185,14 +185,13 @@ impl Gate {
 
 /// The reply to a login that fails, in the words of Redis.
 fn login_error(needs_token: bool) -> Reply {
-    match needs_token {
-        true => {
-            Reply::Error("WRONGPASS invalid username-password pair or user is disabled.".into())
-        }
-        false => Reply::error(
+    if needs_token {
+        Reply::Error("WRONGPASS invalid username-password pair or user is disabled.".into())
+    } else {
+        Reply::error(
             "AUTH <password> called without any password configured for the default user. Are you \
              sure your configuration is correct?",
-        ),
+        )
     }
 }
 

@@ -65,9 +65,10 @@ fn random_steps(rng: &mut StdRng, count: usize, stale_percent: u32) -> Vec<Step>
         let called_us = effect_us - rng.random_range(0..25).min(effect_us);
         let returned_us = Some(effect_us + rng.random_range(0..25));
         let state = *states.last().unwrap();
-        let observed_state = match rng.random_range(0..100) < stale_percent {
-            true => states[rng.random_range(0..states.len())],
-            false => state,
+        let observed_state = if rng.random_range(0..100) < stale_percent {
+            states[rng.random_range(0..states.len())]
+        } else {
+            state
         };
         let op = random_write(rng);
         let step = match rng.random_range(0..10) {

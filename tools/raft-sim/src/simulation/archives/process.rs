@@ -85,9 +85,10 @@ impl SimProcess {
 
     pub(super) fn wait(&self, duration: Duration) -> Result<(), ArchiveError> {
         self.scheduler.sleep(duration);
-        match self.is_killed.load(Ordering::Relaxed) {
-            true => Err(ArchiveError::External { source: "killed".into(), is_fatal: true }),
-            false => Ok(()),
+        if self.is_killed.load(Ordering::Relaxed) {
+            Err(ArchiveError::External { source: "killed".into(), is_fatal: true })
+        } else {
+            Ok(())
         }
     }
 

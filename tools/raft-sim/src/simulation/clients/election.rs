@@ -99,9 +99,10 @@ impl ElectionWorkload {
                 ClientRequest::command(&Command::OpenSession { id, timeout: Some(lease.timeout) })
             }
             ElectionStep::Acquire(mod_index) => {
-                txn_request(&match (self.lease_count / 2).is_multiple_of(2) {
-                    true => acquire_txn(&self.name, lease),
-                    false => acquire_if_unchanged_txn(&self.name, lease, mod_index),
+                txn_request(&if (self.lease_count / 2).is_multiple_of(2) {
+                    acquire_txn(&self.name, lease)
+                } else {
+                    acquire_if_unchanged_txn(&self.name, lease, mod_index)
                 })
             }
             ElectionStep::Delete(mod_index) => {
@@ -192,9 +193,10 @@ impl ElectionWorkload {
             self.start_new_lease(log_time);
         }
         // Now and then it is too slow to keep its lease.
-        match self.rng.permille(100) {
-            true => timeout * self.rng.between(1, 2) as u32,
-            false => Duration::ZERO,
+        if self.rng.permille(100) {
+            timeout * self.rng.between(1, 2) as u32
+        } else {
+            Duration::ZERO
         }
     }
 
@@ -254,9 +256,10 @@ fn delete_txn(mod_index: Index, is_range: bool) -> TransactionBuilder {
     let mut builder = TransactionBuilder::default();
     let operand = Comparand::Range { to: LEADER_KEY_END, keys: 1, newest: mod_index };
     builder.require(&Condition { key: LEADER_KEY, sign: CompareOp::Equal, operand });
-    builder.then_do(&match is_range {
-        true => Action::DeleteRange { from: LEADER_KEY, to: LEADER_KEY_END, most: 1 },
-        false => Action::Change(Operation::Delete { key: LEADER_KEY }),
+    builder.then_do(&if is_range {
+        Action::DeleteRange { from: LEADER_KEY, to: LEADER_KEY_END, most: 1 }
+    } else {
+        Action::Change(Operation::Delete { key: LEADER_KEY })
     });
     builder
 }

@@ -13,9 +13,10 @@ impl SimClient {
     /// A payment, and its number.
     pub(super) fn next_payment(&mut self) -> (ClientRequest, u64) {
         let ttl = Duration::from_nanos(self.payment_rng.log_uniform(1, 5_000_000_000));
-        let lifetime = match self.session.is_some() && self.payment_rng.permille(500) {
-            true => ExpiryPolicy::Session,
-            false => ExpiryPolicy::TimeToLive(ttl),
+        let lifetime = if self.session.is_some() && self.payment_rng.permille(500) {
+            ExpiryPolicy::Session
+        } else {
+            ExpiryPolicy::TimeToLive(ttl)
         };
         let payment_id = self.payment_rng.below(112);
         let payment = build_payment(payment_id, lifetime);

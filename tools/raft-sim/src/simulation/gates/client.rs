@@ -379,9 +379,10 @@ impl RedisClient {
 
     /// Plans what follows a pipeline that has all its replies.
     fn on_pipeline_complete(&mut self, pipeline: &Pipeline, now: u64) -> Result<(), CheckError> {
-        let delay = match self.is_subscribed() {
-            true => self.rng.log_uniform(SUBSCRIPTION_NANOS.0, SUBSCRIPTION_NANOS.1),
-            false => self.rng.below(2 * self.mean_think_nanos),
+        let delay = if self.is_subscribed() {
+            self.rng.log_uniform(SUBSCRIPTION_NANOS.0, SUBSCRIPTION_NANOS.1)
+        } else {
+            self.rng.below(2 * self.mean_think_nanos)
         };
         self.send_at = Some(now + delay);
         if let [(GateOperation::Watch, outcome)] = pipeline.completed[..] {

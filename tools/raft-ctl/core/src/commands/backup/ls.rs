@@ -33,9 +33,10 @@ pub(super) fn run(args: &TargetArgs, out: &mut Output) -> Result<Exit, CliError>
     if windows.is_empty() {
         return Err(ArchiveError::Empty(args.target.clone()).into());
     }
-    match out.is_json() {
-        true => out.print_json(&ListJson { v: VERSION, periods: windows })?,
-        false => out.print_table(&windows_table(&windows))?,
+    if out.is_json() {
+        out.print_json(&ListJson { v: VERSION, periods: windows })?
+    } else {
+        out.print_table(&windows_table(&windows))?
     }
     out.flush()?;
     for Timeline { catalog, .. } in &timelines {

@@ -85,9 +85,10 @@ impl EntryPrinter {
         reason: &str,
         out: &mut Output,
     ) -> Result<(), CliError> {
-        let text = match first == last {
-            true => format!("entry {first}: {reason}"),
-            false => format!("entries {first}..{last}: {reason}"),
+        let text = if first == last {
+            format!("entry {first}: {reason}")
+        } else {
+            format!("entries {first}..{last}: {reason}")
         };
         if out.is_json() {
             output::print_note(&format!("{} {text}", styled(WARN, "warning:")));

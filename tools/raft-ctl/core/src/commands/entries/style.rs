@@ -38,9 +38,10 @@ impl LineStyle<'_> {
     pub(super) fn quote_arg(self, bytes: &[u8]) -> String {
         let is_plain = |byte: &u8| byte.is_ascii_graphic() && !b"\"'\\;[".contains(byte);
         let fits = !bytes.is_empty() && self.max_width.is_none_or(|width| bytes.len() <= width);
-        match fits && bytes.iter().all(is_plain) {
-            true => output::escape_bytes(bytes),
-            false => self.quote(bytes),
+        if fits && bytes.iter().all(is_plain) {
+            output::escape_bytes(bytes)
+        } else {
+            self.quote(bytes)
         }
     }
 

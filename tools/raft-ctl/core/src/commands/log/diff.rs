@@ -231,15 +231,12 @@ fn print_divergence(
         })?;
         printer.finish(out)?;
     }
-    let explanation = match terms[0] == terms[1] {
-        true => {
-            "the logs hold different entries of this index and term. No crash can cause that: \
-             stop both nodes, keep copies of their directories, and compare them with a third node"
-        }
-        false => {
-            "two leaders wrote an entry here, and at most one of them was committed: the \
-             node with the other one replaces it as soon as it hears from its leader"
-        }
+    let explanation = if terms[0] == terms[1] {
+        "the logs hold different entries of this index and term. No crash can cause that: stop \
+         both nodes, keep copies of their directories, and compare them with a third node"
+    } else {
+        "two leaders wrote an entry here, and at most one of them was committed: the node with \
+         the other one replaces it as soon as it hears from its leader"
     };
     out.print_wrapped(&format!("{} {explanation}", styled(WARN, "!")), 2)
 }

@@ -34,9 +34,10 @@ pub(super) fn run(
             located.entry,
             source.entry_date(located.entry.header()),
         );
-        result = Some(match out.is_json() {
-            true => print_json_result(&selected.to_json(Some(located)), integrity.clone(), out),
-            false => print_text(&selected, located, args.full, out).and(integrity.clone()),
+        result = Some(if out.is_json() {
+            print_json_result(&selected.to_json(Some(located)), integrity.clone(), out)
+        } else {
+            print_text(&selected, located, args.full, out).and(integrity.clone())
         });
         Ok(())
     })?;

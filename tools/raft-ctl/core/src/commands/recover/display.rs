@@ -146,16 +146,17 @@ fn describe_consequences(plan: &RecoveryPlan) -> Vec<String> {
         }
     }
     let time = output::format_wall_time(plan.last_time_nanoseconds);
-    lines.push(match plan.may_lose {
-        true => format!(
+    lines.push(if plan.may_lose {
+        format!(
             "{}  everything that was acknowledged after entry {last} (log time {time}): the lost \
              nodes could commit it without the others, and no directory here shows it",
             styled(BAD, "lost  ")
-        ),
-        false => format!(
+        )
+    } else {
+        format!(
             "{}  nothing that was acknowledged: every majority included a surviving node",
             styled(GOOD, "lost  ")
-        ),
+        )
     });
     let voters = plan.seats.len();
     lines.push(format!(
@@ -200,14 +201,13 @@ pub(super) fn print_next_steps(
     out: &mut Output,
 ) -> Result<(), CliError> {
     let node_ids: Vec<u16> = plan.seats.iter().map(|member| member.id).collect();
-    let text = match missing.is_empty() {
-        true => {
-            format!("next: start raft on {}, then `raft-ctl status`", format_node_list(&node_ids))
-        }
-        false => format!(
+    let text = if missing.is_empty() {
+        format!("next: start raft on {}, then `raft-ctl status`", format_node_list(&node_ids))
+    } else {
+        format!(
             "next: the same command with --from, on {}; start the nodes when all are done",
             format_node_list(missing)
-        ),
+        )
     };
     out.print_wrapped(&text, 6)
 }

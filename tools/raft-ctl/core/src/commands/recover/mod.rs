@@ -45,9 +45,10 @@ fn run_survey(
     if let Some(path) = file.filter(|_| !dry_run) {
         write_new_file(path, &to_json_bytes(&survivor))?;
     }
-    match out.is_json() {
-        true => out.print_json(&survivor)?,
-        false => display::print_survivor(&survivor, out)?,
+    if out.is_json() {
+        out.print_json(&survivor)?
+    } else {
+        display::print_survivor(&survivor, out)?
     }
     Ok(Exit::Success)
 }
@@ -70,9 +71,10 @@ fn run_plan(args: &RecoverPlanArgs, dry_run: bool, out: &mut Output) -> Result<E
     if let Some(path) = args.save.as_ref().filter(|_| !dry_run) {
         write_new_file(path, &to_json_bytes(&plan))?;
     }
-    match out.is_json() {
-        true => out.print_json(&PlanJson { hash: plan.hash(), plan: &plan })?,
-        false => display::print_plan(&plan, args, out)?,
+    if out.is_json() {
+        out.print_json(&PlanJson { hash: plan.hash(), plan: &plan })?
+    } else {
+        display::print_plan(&plan, args, out)?
     }
     Ok(Exit::Success)
 }

@@ -285,9 +285,10 @@ impl Survivor {
         // Logs that agree at an entry agree at all before it (paper, section 5.3).
         while low < high {
             let middle = low + (high - low).div_ceil(2);
-            match self.term_at(middle) == other.term_at(middle) {
-                true => low = middle,
-                false => high = middle - 1,
+            if self.term_at(middle) == other.term_at(middle) {
+                low = middle
+            } else {
+                high = middle - 1
             }
         }
         Some(low)

@@ -110,9 +110,10 @@ pub(super) fn run(directory: &Path, context: &Context, out: &mut Output) -> Resu
         repair.map(|repair| query_sources(&plan, &repair, context)).unwrap_or_default();
     let exit =
         if plan.corruption.is_empty() || is_repairable { Exit::Success } else { Exit::Corrupt };
-    match out.is_json() {
-        true => out.print_json(&plan_json(plan, is_repairable, nodes))?,
-        false => print_text(&plan, directory, is_repairable, &nodes, out)?,
+    if out.is_json() {
+        out.print_json(&plan_json(plan, is_repairable, nodes))?
+    } else {
+        print_text(&plan, directory, is_repairable, &nodes, out)?
     }
     Ok(exit)
 }

@@ -127,10 +127,8 @@ impl TempSnapshotFile {
     /// Gives the file its name, durably.
     pub(in crate::commands) fn publish(mut self) -> Result<(), CliError> {
         let SaveTarget { path, directory, force } = &self.target;
-        let result = match force {
-            true => fs::rename(&self.path, path),
-            false => rename_no_replace(&self.path, path),
-        };
+        let result =
+            if force { fs::rename(&self.path, path) } else { rename_no_replace(&self.path, path) };
         result.map_err(|error| match error.kind() {
             io::ErrorKind::AlreadyExists => file_exists_error(path),
             _ => CliError::file_io(path, "given its name", &error),

@@ -171,8 +171,9 @@ fn dry_run(args: &SnapshotSaveArgs, context: &Context, out: &mut Output) -> Resu
     };
     // Reading a snapshot needs the same permission as taking one.
     dry_run::check_permission(IntendedAction::TakeSnapshot, context)?;
-    match out.is_json() {
-        true => out.print_json(&json),
-        false => out.print_wrapped(&format!("{} {description}", styled(GOOD, "would save")), 2),
+    if out.is_json() {
+        out.print_json(&json)
+    } else {
+        out.print_wrapped(&format!("{} {description}", styled(GOOD, "would save")), 2)
     }
 }

@@ -32,9 +32,10 @@ fn random_export(rng: &mut StdRng) -> (Vec<u8>, Vec<SourceItem>) {
         let key: String = (0..rng.random_range(1..9)).map(|_| rng.random::<char>()).collect();
         let value: Vec<u8> = (0..rng.random_range(1..40)).map(|_| rng.random()).collect();
         let encoded = STANDARD.encode(&value);
-        entries.push(match is_etcd {
-            true => json!({ "key": STANDARD.encode(&key), "mod_revision": 2, "value": encoded }),
-            false => json!({ "key": key, "flags": 0, "value": encoded }),
+        entries.push(if is_etcd {
+            json!({ "key": STANDARD.encode(&key), "mod_revision": 2, "value": encoded })
+        } else {
+            json!({ "key": key, "flags": 0, "value": encoded })
         });
         let key = key.into_bytes();
         let value = RecordValue::String(value);

@@ -79,9 +79,10 @@ impl Gate {
 
     /// Whether the client's port serves only those that have logged in.
     pub(crate) fn requires_login(&self, slot: usize) -> bool {
-        match self.clients[slot].is_on_sentinel_port {
-            true => self.settings.sentinel.password.is_some(),
-            false => self.settings.requires_login,
+        if self.clients[slot].is_on_sentinel_port {
+            self.settings.sentinel.password.is_some()
+        } else {
+            self.settings.requires_login
         }
     }
 

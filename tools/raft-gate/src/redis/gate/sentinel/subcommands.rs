@@ -60,9 +60,10 @@ impl Gate {
 
     /// The address that this client should use for data.
     pub(super) fn master_address(&self, client: &Client) -> Option<Address> {
-        match client.is_on_sentinel_port {
-            true => self.roster.first().map(|master| client.resolve_gate_address(&master.data)),
-            false => self.settings.sentinel.address.clone().or_else(|| client.dialed_address()),
+        if client.is_on_sentinel_port {
+            self.roster.first().map(|master| client.resolve_gate_address(&master.data))
+        } else {
+            self.settings.sentinel.address.clone().or_else(|| client.dialed_address())
         }
     }
 

@@ -187,9 +187,10 @@ impl WatchClient {
             }
         } else {
             // A response without events is a progress notification for this one watch.
-            match response.events.is_empty() {
-                true => recorder::mark("world", "a watch of etcd is notified"),
-                false => recorder::mark("world", "a watch of etcd gets events"),
+            if response.events.is_empty() {
+                recorder::mark("world", "a watch of etcd is notified")
+            } else {
+                recorder::mark("world", "a watch of etcd gets events")
             }
             let watch = self.active.get_mut(&id).expect("only an open watch gets messages");
             record_delivery(watch, response, revisions);

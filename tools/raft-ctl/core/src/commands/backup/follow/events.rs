@@ -34,11 +34,10 @@ struct EventJson {
 impl EventPrinter<'_> {
     pub(super) fn print(&self, event: ArchiverEvent, out: &mut Output) -> Result<(), CliError> {
         let time = wall_time();
-        match out.is_json() {
-            true => {
-                out.print_json(&EventJson { v: VERSION, time, fields: self.json_fields(event) })?
-            }
-            false => out.print_line(format!("{time} {}", self.format_event(event)))?,
+        if out.is_json() {
+            out.print_json(&EventJson { v: VERSION, time, fields: self.json_fields(event) })?
+        } else {
+            out.print_line(format!("{time} {}", self.format_event(event)))?
         }
         out.flush()
     }

@@ -78,9 +78,10 @@ pub(super) fn run(args: &BackupVerifyArgs, out: &mut Output) -> Result<Exit, Cli
         .into());
     }
     report.verdict = if is_intact { "ok" } else { "corrupt" };
-    match out.is_json() {
-        true => out.print_json(&report)?,
-        false => print_report(&report, out)?,
+    if out.is_json() {
+        out.print_json(&report)?
+    } else {
+        print_report(&report, out)?
     }
     Ok(if is_intact { Exit::Success } else { Exit::Corrupt })
 }
