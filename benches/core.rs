@@ -1,7 +1,7 @@
-//! Measures the protocol alone: three nodes in one thread, without network, disk or state machine.
+//! Measures the Raft core alone: three nodes in one thread, without network, disk or state machine.
 //!
-//! Each client has one entry in flight. In each round all waiting entries are proposed, replicated,
-//! reported as durable, committed and reported as applied. Then the next ones follow.
+//! Each client has one entry in flight. In each round, every client's entry is proposed,
+//! replicated, reported as durable, committed and reported as applied.
 
 use std::collections::VecDeque;
 use std::hint::black_box;
@@ -23,16 +23,15 @@ static ALLOCATOR: MiMalloc = MiMalloc;
 
 const NODES: u16 = 3;
 
-/// How much time passes in a round. Now and then heartbeats are due.
+/// The simulated time per round, so that heartbeats are sent occasionally.
 const ROUND_DURATION: Duration = Duration::from_micros(100);
 
 /// A node, and the state that its driver would keep.
 struct Node {
     raft: Raft,
     builder: BatchBuilder,
-    /// The entries that it has proposed, for the other nodes.
+    /// The entries that this node has proposed, kept for replication.
     recent_batches: VecDeque<Batch>,
-    /// The inputs that it gets next.
     pending_inputs: Vec<Input>,
 }
 
@@ -53,7 +52,7 @@ fn config(id: u16) -> Config {
     }
 }
 
-/// A log that contains only the bootstrap entry.
+/// Returns the initial state of a node whose log contains only the bootstrap entry.
 fn bootstrapped_state() -> InitialState {
     let configuration = Configuration::new((1..=NODES).map(voter).collect());
     InitialState {
@@ -77,7 +76,7 @@ impl Node {
         Node { raft, builder: BatchBuilder::default(), recent_batches, pending_inputs: Vec::new() }
     }
 
-    /// The entries of a span, in their original batches.
+    /// Returns the entries in `range`, as slices of their original batches.
     fn slices(&self, range: IndexRange) -> impl Iterator<Item = Batch> {
         let start = self.recent_batches.partition_point(|batch| batch.last().index < range.first);
         self.recent_batches
@@ -87,7 +86,7 @@ impl Node {
 }
 
 impl Cluster {
-    /// A cluster whose first node leads.
+    /// Returns a cluster in which node 1 is the leader.
     fn with_leader() -> Cluster {
         let nodes = (1..=NODES).map(Node::new).collect();
         let (messages, applied) = (VecDeque::new(), Index::ZERO);
@@ -98,7 +97,7 @@ impl Cluster {
         cluster
     }
 
-    /// Proposes, commits and applies this many entries.
+    /// Proposes, commits and applies `entry_count` entries.
     fn run_round(&mut self, entry_count: u64) {
         self.now = self.now + ROUND_DURATION;
         for node in &mut self.nodes {
@@ -115,7 +114,7 @@ impl Cluster {
         assert_eq!(self.applied, last, "all are committed");
     }
 
-    /// Continues until there is nothing left to do.
+    /// Processes outputs and delivers messages until none remain.
     fn run_until_idle(&mut self) {
         loop {
             for node_index in 0..self.nodes.len() {

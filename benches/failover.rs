@@ -1,13 +1,12 @@
-//! Measures how long clients that write get no answer after the loss of a leader.
+//! Measures how long writes stall after the leader crashes.
 //!
-//! `cargo bench --bench failover` starts three nodes of `raft` on the loopback network, with
-//! election timeouts of 150 to 300 ms and their data in the build directory. 16 clients increment
-//! numbers, with one request at a time each, while the leader is killed 100 times. Each time it is
-//! started again and catches up before the next leader is killed. A first number changes the
-//! clients, a second one the kills.
+//! `cargo bench --bench failover -- [CLIENTS] [KILLS]` starts three `raft` nodes on the loopback
+//! interface, with election timeouts of 150 to 300 ms and their data in the build directory. By
+//! default, 16 clients increment counters, with one request in flight each, while the leader is
+//! killed 100 times. Each killed node is restarted and catches up before the next kill.
 //!
-//! Each client has a session, so each addition must take effect exactly once. That is checked at
-//! the end.
+//! Each client uses a session, so every increment must take effect exactly once. The benchmark
+//! verifies this at the end.
 
 mod clients;
 mod processes;
@@ -24,7 +23,7 @@ use processes::harness::wait_until;
 /// Election timeouts are random, from 150 ms to twice that.
 const TIMINGS: &str = "ElectionTimeout = 150ms\nHeartbeatInterval = 15ms";
 
-/// The goals for the time without any answer: for the median, and for 99 in 100.
+/// The targets for the time during which no client gets a response.
 const MEDIAN_TARGET: Duration = Duration::from_millis(450);
 const P99_TARGET: Duration = Duration::from_millis(1200);
 
@@ -40,7 +39,7 @@ fn main() {
     let workload = CounterWorkload::start(&cluster, client_count);
     let mut kill_times = Vec::with_capacity(kill_count + 1);
     while kill_times.len() < kill_count {
-        // Only a leader answers this, so the client asks the leader for its status, too.
+        // A write connects the client to the leader, so the status request also goes to the leader.
         operator.increment(b"operator", 1).expect("the cluster serves");
         let Some(leader) = operator.status().ok().and_then(|status| status.leader) else {
             continue;

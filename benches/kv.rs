@@ -1,5 +1,5 @@
-//! Measures the state machine: applying writes, reading pages from a view, and producing the bytes
-//! of a snapshot.
+//! Measures the key-value state machine: applying writes, serving reads and scans, and serializing
+//! a snapshot.
 
 use std::hint::black_box;
 use std::time::{Duration, Instant};
@@ -22,7 +22,7 @@ const VALUE_BYTES: usize = 256;
 /// How many entries are encoded at a time, outside the measured time.
 const BATCH_ENTRIES: u64 = 4096;
 
-/// A state machine, and the next position in its log.
+/// A state machine, with the buffers needed to feed it entries.
 struct Fixture {
     machine: Machine,
     builder: BatchBuilder,
@@ -59,7 +59,7 @@ impl Fixture {
         self.rng_state
     }
 
-    /// The next entries: puts of the keys that `choose_key` makes from random numbers.
+    /// Encodes the next batch of puts. `choose_key` maps a random number to a key.
     fn next_batch(
         &mut self,
         mut choose_key: impl FnMut(u64) -> [u8; 16],
@@ -99,7 +99,7 @@ fn key(number: u64) -> [u8; 16] {
     *text.as_bytes().first_chunk().expect("it has 16 bytes")
 }
 
-/// The time for applying `entries` entries. `make_batch` prepares each batch outside the measured time.
+/// Returns the time taken to apply `entries` entries. `make_batch` runs outside the measured time.
 fn time_apply(
     fixture: &mut Fixture,
     entries: u64,
@@ -216,7 +216,7 @@ fn read(criterion: &mut Criterion) {
     group.finish();
 }
 
-/// How much the file thread asks for in one step.
+/// The number of snapshot bytes that the file thread requests in one step.
 const SLICE_BYTES: usize = 1 << 20;
 
 fn snapshot(criterion: &mut Criterion) {

@@ -1,11 +1,11 @@
-//! Measures a large state: resident memory for each key, and the processor time for creating the
-//! state, writing it as the content of a snapshot, and loading it.
+//! Measures a large state: the resident memory per key, and the CPU time needed to build the state,
+//! serialize it as a snapshot, and load it.
 //!
-//! `cargo bench --bench state_size -- 10000000` uses this many keys (a million by default). Each
-//! way to create the state runs in a process of its own, so that its memory can be measured.
+//! `cargo bench --bench state_size -- 10000000` sets the number of keys (one million by default).
+//! Each insertion order runs in its own process, so that its memory can be measured.
 //!
-//! `cargo bench --bench state_size -- turns 10000000` measures how much an image of the state adds
-//! to a turn of the event loop, without the delays caused by the machine.
+//! `cargo bench --bench state_size -- turns 10000000` measures how much a live copy-on-write
+//! snapshot image slows down an event loop iteration, with the host's jitter filtered out.
 
 #[path = "snapshots/turns.rs"]
 #[expect(dead_code, reason = "the benchmark of snapshots needs more of it")]
@@ -47,7 +47,7 @@ impl KeyOrder {
         ("descending", KeyOrder::Descending),
     ];
 
-    /// The key at this position: 16 bytes, different for each position.
+    /// Returns a unique 16-byte key for `position`.
     fn key(self, position: u64) -> [u8; 16] {
         let text = match self {
             KeyOrder::Random => format!("{:016x}", mix64(position)),
@@ -58,7 +58,7 @@ impl KeyOrder {
     }
 }
 
-/// A state machine, and the next position in its log.
+/// A state machine, with the buffers needed to feed it entries.
 #[derive(Default)]
 struct Fixture {
     machine: Machine,
@@ -67,7 +67,7 @@ struct Fixture {
 }
 
 impl Fixture {
-    /// Puts this many keys, and returns how long applying them took.
+    /// Puts `count` keys, and returns the CPU time taken to apply them.
     fn put_keys(&mut self, count: u64, mut key_at: impl FnMut(u64) -> [u8; 16]) -> Duration {
         let mut elapsed = Duration::ZERO;
         let mut position = 0;
@@ -149,7 +149,7 @@ fn measure(name: &str, order: KeyOrder, key_count: u64) {
         per_key(resident_bytes() - rss_after_fill)
     );
 
-    // Otherwise the first puts would also run while an image exists.
+    // Drop the image, so that the baseline puts don't pay for copy-on-write.
     drop(image);
     let puts = key_count / 10;
     let random_key = |position: u64| order.key(mix64(position + 1) % key_count);
@@ -167,17 +167,17 @@ fn measure(name: &str, order: KeyOrder, key_count: u64) {
     drop((view, copy));
 }
 
-/// How many turns are measured after an image was taken, and how many entries each has: as many as
-/// the event loop applies in one turn.
+/// The number of iterations measured after an image is taken, and the number of entries that the
+/// event loop applies in one iteration.
 const ITERATIONS: u64 = 200;
 const ENTRIES_PER_ITERATION: u64 = 512;
 
-/// How often the same turns are measured.
+/// How often the same iterations are measured.
 const REPETITIONS: usize = 15;
 
-/// Measures the same turns again and again, without an image and with one that is taken in the
-/// first turn. Delays by the machine hit other turns each time, so the shortest time of each turn
-/// is its real cost. The result is that of the longest turn.
+/// Repeatedly measures the same iterations, both without an image and with one taken in the first
+/// iteration. The host's jitter hits different iterations each time, so an iteration's minimum time
+/// is its real cost. Reports the most expensive iteration.
 fn measure_iterations(key_count: u64) {
     let mut fixture = Fixture::default();
     fixture.put_keys(key_count, |position| KeyOrder::Random.key(position));

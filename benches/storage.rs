@@ -1,5 +1,5 @@
-//! Measures the processor time of the log: appending blocks to a file in memory, and a start that
-//! finds a full segment in the page cache. `raft-ctl check disk` measures what a real disk adds.
+//! Measures the CPU cost of the log: appending blocks to an in-memory file, and recovering a full
+//! segment from the page cache. `raft-ctl check disk` measures what a real disk adds.
 
 use std::hint::black_box;
 use std::path::Path;
@@ -54,7 +54,7 @@ fn segment_blocks() -> Vec<Batch> {
     (0..BLOCKS_PER_SEGMENT).map(|_| next_block()).collect()
 }
 
-/// Appends these blocks, and returns how long that took.
+/// Appends `blocks`, and returns the elapsed time.
 fn time_appends<D: Disk>(writer: &mut LogWriter<D>, blocks: &[Batch]) -> Duration {
     let mut last_id = BootstrapEntry::ID;
     let jobs: Vec<LogWork> = (1..)

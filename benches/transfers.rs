@@ -1,16 +1,15 @@
-//! Measures how long clients that write have to wait during a leadership transfer.
+//! Measures how long writes stall during a leadership transfer.
 //!
-//! `cargo bench --bench transfers` starts three nodes of `raft` on the loopback network, with the
-//! default timings and their data in the build directory. 16 clients increment numbers, with one
-//! request at a time each, while leadership is transferred 50 times. A first number changes the
-//! clients, a second one the transfers.
+//! `cargo bench --bench transfers -- [CLIENTS] [TRANSFERS]` starts three `raft` nodes on the
+//! loopback interface, with the default timings and their data in the build directory. By default,
+//! 16 clients increment counters, with one request in flight each, while leadership is transferred
+//! 50 times.
 //!
-//! After that it tries ten times to transfer leadership to a paused node, so that the transfer
-//! fails.
+//! The benchmark then measures ten transfers that fail because their target is paused.
 //!
-//! Each client has a session, so each addition must take effect exactly once. That is checked at
-//! the end. For comparison, the same figures are taken before for as many periods without a
-//! transfer: they show how long the machine itself delays a client.
+//! Each client uses a session, so every increment must take effect exactly once. The benchmark
+//! verifies this at the end. As a baseline, it first measures the same number of periods without a
+//! transfer, which shows the delays that the host itself causes.
 
 mod clients;
 mod processes;
@@ -28,22 +27,20 @@ use raft_client::Client;
 use raft_model::NodeId;
 use rustix::process::Signal;
 
-/// The default of ElectionTimeout.
+/// The default value of `ElectionTimeout`.
 const ELECTION_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The length of a period with one transfer, and of one with a failing transfer.
+/// The length of a measurement period with a successful transfer, and with a failed one.
 const TRANSFER_PERIOD: Duration = Duration::from_millis(300);
 const FAILED_TRANSFER_PERIOD: Duration = Duration::from_millis(1500);
 
-/// How many transfers fail.
 const FAILED_TRANSFERS: usize = 10;
 
-/// The goals for the median and for the longest pause.
+/// The targets for the median and the maximum of a client's longest stall.
 const MEDIAN_TARGET: Duration = Duration::from_millis(50);
 const MAX_TARGET: Duration = ELECTION_TIMEOUT.saturating_mul(2);
 
-/// Transfers leadership once in each period. Returns when each transfer began, and how long it
-/// took.
+/// Transfers leadership once per period. Returns the start time and duration of each transfer.
 fn run_transfers(client: &mut Client, count: usize) -> Vec<(Instant, Duration)> {
     let mut timings = Vec::with_capacity(count);
     for _ in 0..count {
@@ -59,11 +56,13 @@ fn run_transfers(client: &mut Client, count: usize) -> Vec<(Instant, Duration)> 
     timings
 }
 
-/// Transfers leadership to a paused node. Returns when each attempt began, and how long it took.
+/// Tries to transfer leadership to a paused node. Returns the start time and duration of each
+/// attempt.
 fn run_failing_transfers(client: &mut Client, cluster: &mut Cluster) -> Vec<(Instant, Duration)> {
     let mut timings = Vec::with_capacity(FAILED_TRANSFERS);
     while timings.len() < FAILED_TRANSFERS {
-        // Only a leader answers this, so the client asks the leader for the rest, too.
+        // A write connects the client to the leader, so the following requests also go to the
+        // leader.
         client.increment(b"before a failure", 1).expect("the cluster serves");
         let leader = client.status().ok().and_then(|status| status.leader);
         let Some(target) = leader.and_then(|leader| NodeId::new(leader.number() % NODES + 1))

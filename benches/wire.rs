@@ -1,4 +1,4 @@
-//! Measures frames: sending and receiving 64 KiB of entries, and the small frames of clients.
+//! Measures frame encoding and decoding, for 64 KiB of entries and for small client frames.
 
 use std::hint::black_box;
 
@@ -22,10 +22,10 @@ const TERM: Term = Term(3);
 /// The size of a put of a 256-byte value under a 16-byte key.
 const COMMAND_BYTES: usize = 2 + 4 + 16 + 4 + 256;
 
-/// How many requests and replies one turn of a busy node has.
+/// The number of requests and replies in one event loop iteration of a busy node.
 const FRAMES_PER_ITERATION: u64 = 64;
 
-/// A frame that is full of entries.
+/// Returns a message with as many entries as fit into one frame.
 fn full_frame() -> AppendEntries {
     let mut builder = BatchBuilder::default();
     let mut index = Index(0);

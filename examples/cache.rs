@@ -1,13 +1,14 @@
-//! A local copy of some keys that follows every change.
+//! A local cache of a key range, kept up to date by a watch.
 //!
 //! ```sh
 //! cargo run --example cache -- 127.0.0.1:3111,127.0.0.1:3112,127.0.0.1:3113
 //! ```
 //!
-//! It reads the keys below `config/` once, then follows their changes, so reading the copy needs no
-//! request. The watch begins with the entry after the one that the copy shows, so it misses nothing
-//! between the two. If a node fails, it continues at another one. Only if it was away for so long
-//! that no node has the changes any more, the program reads all keys again.
+//! The program scans the keys under `config/` once and then watches them, so reading from the cache
+//! needs no request. The watch starts at the log entry after the scan's read index, so no write is
+//! missed in between. If a node fails, the watch resumes on another node. The keys are scanned
+//! again only if the watch has been disconnected for so long that no node retains the missed
+//! events.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -21,7 +22,7 @@ use raft_node::kv::{KeyRange, Scan};
 
 const PREFIX: &[u8] = b"config/";
 
-/// The keys below [`PREFIX`], as they were at one entry of the log.
+/// The keys under [`PREFIX`], as of a single log index.
 struct Cache {
     options: Options,
     watch: Watch,
@@ -43,7 +44,7 @@ impl Cache {
         Ok(Cache { options, watch, values })
     }
 
-    /// Applies the next changes. Waits for them no longer than `max_wait`.
+    /// Waits up to `max_wait` for the next batch of events, and applies it.
     fn update(&mut self, max_wait: Duration) -> Result<(), Box<dyn Error>> {
         match self.watch.next(max_wait) {
             Ok(batch) => {

@@ -1,12 +1,12 @@
-//! Counts without losing or repeating an addition, whatever fails meanwhile.
+//! A counter whose increments are applied exactly once, even if nodes or connections fail.
 //!
 //! ```sh
 //! cargo run --example counter -- 127.0.0.1:3111,127.0.0.1:3112,127.0.0.1:3113
 //! ```
 //!
-//! Four clients add 1 to the same key, 100 times each. If an answer is lost, the client can't know
-//! whether the addition took effect. In a session that does no harm: the client sends the addition
-//! again with the same number, and the cluster applies it once.
+//! Four clients each increment the same key 100 times. If a response is lost, the client can't know
+//! whether the increment took effect. A session makes it safe to retry: the client resends the
+//! increment with the same sequence number, and the cluster applies it only once.
 
 use std::error::Error;
 use std::thread;
@@ -42,7 +42,7 @@ fn main() -> Result<(), Box<dyn Error>> {
 
 fn run_client(options: Options, client_id: i64) -> Result<(), raft_node::client::ClientError> {
     let mut client = Client::new(options);
-    // No two clients may use a session at the same time, so each needs a name of its own.
+    // Two clients must not use the same session concurrently, so each one needs a unique name.
     client.open_session(format!("counter-{}-{client_id}", std::process::id()).as_bytes())?;
     for _ in 0..INCREMENTS_PER_CLIENT {
         client.increment(b"visits", 1)?;

@@ -1,14 +1,14 @@
-//! A lock, and the fencing token that makes it safe.
+//! A distributed lock, and the fencing token that makes it safe.
 //!
 //! ```sh
 //! cargo run --example lock -- 127.0.0.1:3111,127.0.0.1:3112,127.0.0.1:3113
 //! ```
 //!
-//! Two workers want to write to a storage, but only one may write at a time. The first one gets the
-//! lock and is then paused for longer than its lock lives, as happens when a machine is suspended.
-//! The second one gets the lock and writes. When the first one continues, it still believes that it
-//! holds the lock. No clock can prevent that, but the storage can: it refuses any token lower than
-//! the highest it has seen.
+//! Two workers want to write to a storage service, but only one may write at a time. The first
+//! worker acquires the lock and is then paused for longer than the lock's TTL, as happens when a
+//! host is suspended. The second worker acquires the lock and writes. When the first worker
+//! resumes, it still believes that it holds the lock. No clock can prevent its write, but the
+//! storage can: it rejects any token lower than the highest that it has seen.
 
 use std::error::Error;
 use std::thread;
@@ -16,7 +16,8 @@ use std::time::Duration;
 
 use raft_node::client::{Endpoint, Lock, Options};
 
-/// The resource that the lock protects. In practice it is another service, with the same rule.
+/// The resource that the lock protects. In practice this is a separate service that applies the
+/// same check.
 #[derive(Default)]
 struct FencedStorage {
     highest_token: u64,

@@ -1,4 +1,5 @@
-//! The build script of the package. It makes Lua hash all bytes of a string. `src/lua_strings.c` says why.
+//! The build script. It makes Lua hash all bytes of a string; see `src/lua_strings.c` for the
+//! reason.
 
 fn main() {
     println!("cargo::rerun-if-changed=src/build.rs");
@@ -6,14 +7,16 @@ fn main() {
     wrap_lua_strings();
 }
 
-/// `mlua` builds Lua from sources that can't be patched, so the linker redirects the calls of one function.
-/// That holds for the programs and tests of this package. A program that uses the library has the original.
+/// `mlua` builds Lua from sources that can't be patched, so the linker wraps one function instead.
+/// This applies to the binaries and tests of this package. An application that uses the library
+/// gets the original function.
 #[cfg(feature = "lua")]
 fn wrap_lua_strings() {
     const SOURCE: &str = "src/lua_strings.c";
     println!("cargo::rerun-if-changed={SOURCE}");
     println!("cargo::rustc-link-arg=-Wl,--wrap=luaS_newlstr");
-    // An archive would be searched before the linker has seen the calls.
+    // Link the object files directly, because a static library would be searched before the linker
+    // has seen the calls.
     for object in cc::Build::new().file(SOURCE).compile_intermediates() {
         println!("cargo::rustc-link-arg={}", object.display());
     }

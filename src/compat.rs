@@ -1,4 +1,5 @@
-//! The paths under which releases have exported internal modules. New code uses the inner crates directly.
+//! Compatibility re-exports of internal modules, under the paths that earlier releases exposed. New
+//! code uses the inner crates directly.
 
 #[cfg(feature = "lua")]
 pub use raft_commands::lua;

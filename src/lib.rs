@@ -1,10 +1,11 @@
-//! Raft with its log, snapshots, network and clients. Use a cluster of its key-value store, or replicate a
-//! state machine of your own.
+//! A complete Raft implementation, with log storage, snapshots, networking and clients. Use the
+//! built-in key-value store, or replicate your own state machine.
 //!
 //! # Use the key-value store
 //!
-//! A [`client::Client`] finds the leader and follows it. A call is done, [refused](client::Failure::Refused)
-//! without effect, or its outcome is [unknown](client::Failure::Unknown).
+//! A [`client::Client`] finds the leader and follows leader changes. A call either succeeds, is
+//! [rejected](client::ClientError::Refused) without effect, or has an
+//! [unknown](client::ClientError::Unknown) outcome.
 //!
 //! ```
 //! # use raft_test_cluster::lone_node;
@@ -21,9 +22,10 @@
 //!
 //! # Replicate your own state
 //!
-//! Implement [`machine::Machine`], for a state in memory or on disk. `embedded::Node` runs it inside your process,
-//! and `cli` as a program with the command line of `raft`. A small state is less work as a `SerdeMachine`, like
-//! this one. The example needs the features `node`, `serde` and `tokio`:
+//! Implement [`machine::Machine`] for state in memory or on disk. `embedded::Node` runs it inside
+//! your process, and `cli` runs it as a program with the command line of `raft`. For small state, a
+//! `SerdeMachine` like the one below is simpler. The example requires the features `node`, `serde`
+//! and `tokio`:
 //!
 //! ```
 //! # use raft_test_cluster::lone_node;
@@ -72,27 +74,27 @@
 //!
 //! # Features
 //!
-//! Set `default-features = false`, which leaves the blocking client, and add what you need:
+//! Set `default-features = false` to get only the blocking client, and add what you need:
 //!
 //! | Feature | Adds | Default |
 //! |---|---|---|
-//! | `tokio` | `client::AsyncClient`, for the store and for your own machine | no |
+//! | `tokio` | `client::AsyncClient`, for the store and for custom state machines | no |
 //! | `tls` | encrypted connections | yes |
 //! | `history` | reading the earlier values of a key | yes |
-//! | `serde` | machines that need no encodings of their own | yes |
-//! | `node` | `embedded` and `cli`, for your own machine; includes `tls` | yes |
-//! | `server` | the program `raft`, with Redis commands and etcd's calls; includes `node` and `history` | yes |
-//! | `lua` | the scripts of that program | yes |
+//! | `serde` | state machines without hand-written encodings | yes |
+//! | `node` | `embedded` and `cli`, for custom state machines; includes `tls` | yes |
+//! | `server` | the `raft` binary, with Redis and etcd; includes `node` and `history` | yes |
+//! | `lua` | Lua scripts in that binary | yes |
 //!
 //! # Stability
 //!
-//! Programs that use [`client`], [`machine`], `embedded` and `cli`, and the types of their calls in [`kv`],
-//! [`model`], [`wire`], `tls` and [`config`], work with every later version. The inner crates may change in any version.
+//! [`client`], [`machine`], `embedded` and `cli` are stable, as are the types that they use from [`kv`], [`model`], [`wire`], `tls` and [`config`]: code that uses them works with every later version. The inner crates may change in any version.
 //!
 //! # Inside the node
 //!
-//! This crate is the program `raft`, and a facade. Raft itself is in `raft-consensus`, the protocol in `raft-wire`, the
-//! log in `raft-storage`, and the event loop in `raft-server`. `cargo doc --no-deps --open` shows them all.
+//! This crate is the `raft` binary and a facade. Raft itself is in `raft-consensus`, the wire
+//! protocol in `raft-wire`, the log in `raft-storage`, and the event loop in `raft-server`.
+//! `cargo doc --no-deps --open` documents them all.
 
 mod api;
 mod compat;

@@ -1,12 +1,12 @@
-//! `raft`: runs a node, or all nodes of this host.
+//! The `raft` binary, which runs one node or all nodes configured for this host.
 
 use std::process::ExitCode;
 
 use mimalloc::MiMalloc;
 
-/// Frees many small blocks quickly. The C library's allocator sorts all free small blocks whenever
-/// a large one is freed. After a snapshot, which leaves millions of them, that blocked the event
-/// loop for 13 to 40 ms.
+/// mimalloc frees many small blocks quickly. The C library's allocator sorts all free small blocks
+/// whenever a large one is freed. After a snapshot, which leaves millions of them, that blocks the
+/// event loop for 13 to 40 ms.
 #[global_allocator]
 static ALLOCATOR: MiMalloc = MiMalloc;
 

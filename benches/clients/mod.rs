@@ -1,5 +1,5 @@
-// Clients that increment numbers in a cluster of three processes, one request at a time. They are
-// for benchmarks that measure how long clients wait while the leader changes.
+// Clients that increment counters in a three-node cluster, one request at a time. Benchmarks use
+// them to measure how long clients stall during a leader change.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,13 +15,13 @@ pub(crate) const NODES: u16 = 3;
 /// The measurements of a client.
 #[derive(Default)]
 pub(crate) struct ClientStats {
-    /// When each call began and was answered.
+    /// The start and end time of each successful request.
     pub(crate) requests: Vec<(Instant, Instant)>,
     rejected: u64,
     unknown: u64,
 }
 
-/// Clients that increment one number each until they are stopped.
+/// Client threads that each increment their own counter until they are stopped.
 pub(crate) struct CounterWorkload {
     stop: Arc<AtomicBool>,
     threads: Vec<JoinHandle<ClientStats>>,
@@ -67,8 +67,9 @@ fn spawn_client(
     })
 }
 
-/// For each period, the longest time without any answer, and the longest call of each client. A
-/// call belongs to the period in which it began, and to those that it outlasts.
+/// For each period between consecutive `period_bounds`, returns the longest gap between any two
+/// responses, and each client's maximum latency. A request counts for every period that it
+/// overlaps.
 pub(crate) fn measure_stalls(
     client_stats: &[ClientStats],
     period_bounds: &[Instant],
@@ -81,7 +82,7 @@ pub(crate) fn measure_stalls(
         let (start, end) = (period[0], period[1]);
         let first = response_times.partition_point(|time| *time < start);
         let last = response_times.partition_point(|time| *time < end);
-        // From the last answer before the period to the first one after it.
+        // Include the last response before the period and the first one after it.
         let window = &response_times[first.saturating_sub(1)..response_times.len().min(last + 1)];
         gaps.extend(window.windows(2).map(|pair| pair[1] - pair[0]).max());
         for stats in client_stats {
@@ -99,20 +100,19 @@ fn milliseconds(time: Duration) -> f64 {
     time.as_secs_f64() * 1e3
 }
 
-/// The spread of some times.
+/// A summary of a set of durations.
 pub(crate) struct Percentiles {
     pub(crate) median: Duration,
-    /// The value that 99 in 100 don't exceed.
     pub(crate) p99: Duration,
     pub(crate) max: Duration,
 }
 
-/// Prints the column titles for [`print_percentiles`].
+/// Prints the column headers for [`print_percentiles`].
 pub(crate) fn print_header() {
     println!("  {:42} {:>8} {:>8} {:>8} {:>8}", "", "least", "median", "99 %", "most");
 }
 
-/// Prints the spread of these times.
+/// Prints a table row with the percentiles of `times`, and returns them.
 pub(crate) fn print_percentiles(name: &str, mut times: Vec<Duration>) -> Percentiles {
     times.sort_unstable();
     let percentile = |percent: usize| times[(times.len() * percent / 100).min(times.len() - 1)];
@@ -131,7 +131,7 @@ pub(crate) fn verdict(is_met: bool) -> &'static str {
     if is_met { "met" } else { "MISSED" }
 }
 
-/// Checks that each acknowledged addition took effect once, and no other did.
+/// Asserts that every acknowledged increment took effect exactly once, and no rejected one did.
 pub(crate) fn assert_exactly_once(client: &mut Client, client_stats: &[ClientStats]) {
     let (mut lost, mut duplicated, mut failed) = (0, 0, 0);
     for (client_id, stats) in client_stats.iter().enumerate() {

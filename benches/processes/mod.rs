@@ -1,14 +1,14 @@
-//! Real processes for benchmarks, with the harness of the tests.
+//! Sets up clusters of real processes for benchmarks, using the test harness.
 
 use std::time::Duration;
 
 use harness::{Cluster, deadline};
 pub(crate) use raft_test_cluster::harness;
 
-/// A cluster with the default settings, except for these lines of `[Cluster]`. No node runs yet.
-/// As in the tests, the nodes ignore `RAFT_*` variables and log to a file.
+/// Creates a cluster whose `[Cluster]` section has the extra lines in `settings`. No node is
+/// started. As in the tests, the nodes ignore `RAFT_*` variables and log to a file.
 pub(crate) fn cluster(nodes: u16, settings: &str) -> Cluster {
-    // Unlike a test, a benchmark runs for as long as its arguments demand.
+    // Disable the test deadline, since a benchmark's duration depends on its arguments.
     deadline::start_with_timeout(Duration::MAX);
     let spares = 0;
     Cluster::with_settings(nodes, spares, settings)

@@ -1,12 +1,12 @@
-//! Measures what snapshots cost the clients that write meanwhile: the processor time of each turn
-//! of the event loop, and the writes per second, without snapshots and with one after the other.
+//! Measures how snapshots affect concurrent writes. It compares write throughput and the CPU time
+//! per event loop iteration without snapshots and with back-to-back snapshots.
 //!
-//! `cargo bench --bench snapshots -- 10000000` uses this many keys (a million by default). A second
-//! number is the duration of each measurement in seconds (10), a third the number of rounds (3).
+//! Usage: `cargo bench --bench snapshots -- [KEYS] [SECONDS] [ROUNDS]`. The defaults are one
+//! million keys, 10 seconds per measurement, and 3 rounds.
 //!
-//! The cluster is one node: its driver, its log thread and its file thread, on a real disk (in the
-//! build directory). There is no network: the loop itself gives requests to the driver and counts
-//! the replies, both outside the measured turn.
+//! The cluster is a single node, consisting of its driver, log thread and file thread, on a real
+//! disk in the build directory. There is no network: the benchmark creates the requests and counts
+//! the replies itself, outside the measured time.
 
 mod node;
 mod turns;
@@ -42,8 +42,8 @@ fn print_percentiles(name: &str, percentiles: &Percentiles) {
     );
 }
 
-/// Prints the results. `time_per_entry` is the time of one entry without snapshots. Returns the longest time
-/// that a turn took beyond that.
+/// Prints the results of one measurement, and returns the maximum overhead of an iteration in
+/// milliseconds. `time_per_entry` is the baseline cost of one entry without snapshots.
 fn print_report(name: &str, stats: &RunStats, time_per_entry: Duration) -> f64 {
     println!(
         "  {name:7} snapshots: {:.0} writes a second, {:.0} ns of the loop for each; {} snapshots \

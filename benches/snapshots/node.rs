@@ -1,4 +1,4 @@
-//! A cluster of one node: its driver and its disk threads.
+//! A single-node cluster without a network: a driver and its two disk threads.
 
 use std::collections::VecDeque;
 use std::path::Path;
@@ -23,10 +23,10 @@ const SNAPSHOT_CLIENT: ClientId = ClientId(10);
 
 pub(crate) const VALUE_BYTES: usize = 100;
 
-/// How many writes are in flight: as many as from 64 clients with 32 each.
+/// The equivalent of 64 clients with 32 writes in flight each.
 pub(crate) const WRITES_IN_FLIGHT: u64 = 64 * 32;
 
-/// The longest wait of a driver without a deadline.
+/// How long to wait for input when the driver has no deadline.
 const MAX_WAIT: Duration = Duration::from_millis(500);
 
 /// The results of a measurement.
@@ -43,14 +43,14 @@ impl RunStats {
         self.writes as f64 / self.elapsed.as_secs_f64()
     }
 
-    /// The processor time of the loop's thread for each entry, in nanoseconds.
+    /// Returns the event loop thread's CPU time per write, in nanoseconds.
     pub(crate) fn cpu_nanos_per_write(&self) -> f64 {
         let cpu_time: Duration = self.iterations.iter().map(|iteration| iteration.cpu_time).sum();
         cpu_time.as_nanos() as f64 / self.writes as f64
     }
 }
 
-/// A cluster of one node.
+/// A single-node cluster whose event loop runs on the calling thread.
 pub(crate) struct BenchNode {
     started_at: Instant,
     driver: Driver,
@@ -61,15 +61,14 @@ pub(crate) struct BenchNode {
     inputs: VecDeque<DriverInput>,
     reply_reader: FrameReader,
     last_request_id: u64,
-    /// How many writes were requested, and how many were answered.
     writes_sent: u64,
     writes_completed: u64,
-    /// How many snapshots were finished, and whether the next one follows at once.
     snapshots_saved: u64,
+    /// Whether the next snapshot is requested as soon as one finishes.
     repeat_snapshots: bool,
 }
 
-/// Starts a thread that does one piece of work after the other.
+/// Spawns a thread that runs `perform` on each job and sends the result to `report_tx`.
 fn spawn_worker<W: Send + 'static>(
     report_tx: &Sender<DriverInput>,
     mut perform: impl FnMut(W) -> DriverInput + Send + 'static,
@@ -87,7 +86,7 @@ fn spawn_worker<W: Send + 'static>(
 }
 
 impl BenchNode {
-    /// Starts a node on a new directory and waits until it leads.
+    /// Starts a node in a new directory and waits until it is the leader.
     pub(crate) fn start_as_leader(path: &Path) -> BenchNode {
         let options = OpenOptions { min_free_bytes: 256 << 20, ..open_options(1, 64 << 20) };
         let recovered = open_storage(RealDisk, path, options);
@@ -145,7 +144,7 @@ impl BenchNode {
         self.writes_sent += 1;
     }
 
-    /// Waits for something to do, does it, and measures only that.
+    /// Waits for input and runs one event loop iteration. The wait is not measured.
     fn run_iteration(&mut self) -> Iteration {
         let mut reports = Vec::new();
         if self.inputs.is_empty() {
@@ -215,8 +214,8 @@ impl BenchNode {
         }
     }
 
-    /// Writes with the full number of writes in flight until `should_stop` is true, then waits until all
-    /// are answered.
+    /// Keeps `WRITES_IN_FLIGHT` writes in flight until `should_stop` returns true, then waits for
+    /// the remaining responses.
     pub(crate) fn write_until(
         &mut self,
         mut key_at: impl FnMut(u64) -> u64,
@@ -242,7 +241,8 @@ impl BenchNode {
         stats
     }
 
-    /// Writes to random keys for this long. With snapshots, it continues until one is finished.
+    /// Overwrites random keys for `duration`. With snapshots, continues until at least one has
+    /// finished.
     pub(crate) fn overwrite(
         &mut self,
         key_count: u64,
@@ -272,7 +272,7 @@ impl BenchNode {
         }
     }
 
-    /// Ends the node and leaves the directory as after a kill.
+    /// Stops the node without a clean shutdown, leaving its directory as a kill would.
     pub(crate) fn stop(self) {
         let BenchNode { log_tx, file_tx, threads, .. } = self;
         drop((log_tx, file_tx));

@@ -1,22 +1,22 @@
-//! Measures how long turns of the loop take, and how much the machine delays any program.
+//! Measures the CPU time of event loop iterations, and the jitter that the host adds to any
+//! program.
 
 use std::hint::black_box;
 use std::time::{Duration, Instant};
 
 use rustix::time::{ClockId, clock_gettime};
 
-/// Only turns with at least this many entries are used to compute the cost of one entry.
+/// Only iterations with at least this many entries are used to compute the cost of one entry.
 const MIN_SAMPLE_ENTRIES: u64 = 64;
 
-/// One turn of the loop.
+/// The measurements of one event loop iteration.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Iteration {
-    /// The processor time of the thread.
     pub(crate) cpu_time: Duration,
     pub(crate) applied_entries: u64,
 }
 
-/// The median, the value that one in a thousand exceeds, and the longest.
+/// The median, 99.9th percentile and maximum of a set of durations.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Percentiles {
     pub(crate) median: Duration,
@@ -37,12 +37,11 @@ impl Percentiles {
     }
 }
 
-/// The spread of the processor times of these turns.
 pub(crate) fn cpu_time_percentiles(iterations: &[Iteration]) -> Percentiles {
     Percentiles::from_samples(iterations.iter().map(|iteration| iteration.cpu_time).collect())
 }
 
-/// The median cost of one entry in a turn.
+/// Returns the median CPU time per applied entry.
 pub(crate) fn time_per_entry(iterations: &[Iteration]) -> Duration {
     let large_iterations =
         iterations.iter().filter(|iteration| iteration.applied_entries >= MIN_SAMPLE_ENTRIES);
@@ -54,7 +53,7 @@ pub(crate) fn time_per_entry(iterations: &[Iteration]) -> Duration {
     .median
 }
 
-/// How much longer these turns took than `entry_cost` for every entry.
+/// Returns the percentiles of `cpu_time - entry_cost * applied_entries`.
 pub(crate) fn overhead_percentiles(iterations: &[Iteration], entry_cost: Duration) -> Percentiles {
     let overhead = |iteration: &Iteration| {
         iteration.cpu_time.saturating_sub(entry_cost * iteration.applied_entries as u32)
@@ -62,14 +61,14 @@ pub(crate) fn overhead_percentiles(iterations: &[Iteration], entry_cost: Duratio
     Percentiles::from_samples(iterations.iter().map(overhead).collect())
 }
 
-/// The processor time that this thread has used. Other programs don't increase it.
+/// Returns the CPU time that this thread has used, which excludes the time given to other programs.
 pub(crate) fn thread_cpu_time() -> Duration {
     let time = clock_gettime(ClockId::ThreadCPUTime);
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
 
-/// Repeats the same computation of about this length for a while. If some runs take longer than
-/// others, the machine is the reason, not this program.
+/// Repeats a fixed computation that takes about `sample_time`, for a total of `duration`. Any
+/// variation between the samples is caused by the host.
 pub(crate) fn measure_host_jitter(sample_time: Duration, duration: Duration) -> Percentiles {
     let compute = |steps: u64| {
         let start = thread_cpu_time();
@@ -87,7 +86,7 @@ pub(crate) fn measure_host_jitter(sample_time: Duration, duration: Duration) -> 
     Percentiles::from_samples(samples)
 }
 
-/// A permutation of the 64-bit numbers.
+/// A pseudorandom permutation of the 64-bit integers.
 pub(crate) fn mix64(mut value: u64) -> u64 {
     for factor in [0xbf58_476d_1ce4_e5b9, 0x94d0_49bb_1331_11eb] {
         value = (value ^ (value >> 30)).wrapping_mul(factor);

@@ -32,7 +32,7 @@ impl SerdeMachine for Ledger {
             Command::Open { account, balance } => self.accounts.insert(account, balance),
             Command::Transfer { from, to, .. } if from == to => return Err("one account".into()),
             Command::Transfer { from, to, amount } => {
-                // Everything is checked before anything changes, and nothing may panic.
+                // Validate everything before modifying the state. `apply` must not panic.
                 let from_balance =
                     self.balance(&from)?.checked_sub(amount).ok_or("not enough money")?;
                 let to_balance = self.balance(&to)?.checked_add(amount).ok_or("too much money")?;

@@ -1,4 +1,4 @@
-//! A replicated ledger: its server and its client. docs/embedding.md explains it.
+//! A replicated ledger, with server and client in one program. See docs/embedding.md.
 //!
 //! ```sh
 //! cargo run --example ledger -- --all
@@ -34,11 +34,11 @@ fn main() -> Result<ExitCode, Box<dyn Error>> {
             }
             return Ok(ExitCode::SUCCESS);
         }
-        // Everything else is the command line of a node.
+        // Any other arguments start a node.
         _ => return Ok(raft_node::cli::run::<Ledger>()),
     };
     let mut client = connect()?;
-    // In a session, a command takes effect once, also if it is sent again to the next leader.
+    // In a session, a command takes effect once, even if it is retried on the next leader.
     client.open_session(format!("ledger-{:016x}", rand::random::<u64>()).as_bytes())?;
     let reply = client.propose::<Ledger>(&command)?.answer;
     // If this fails, the session expires by itself.
@@ -46,7 +46,7 @@ fn main() -> Result<ExitCode, Box<dyn Error>> {
     Ok(reply.map(|()| ExitCode::SUCCESS)?)
 }
 
-/// A client of the nodes in raft.ini.
+/// Returns a client for the nodes in raft.ini.
 fn connect() -> Result<Client, Box<dyn Error>> {
     let path = env::var_os("RAFT_CONFIG").map_or("raft.ini".into(), PathBuf::from);
     let loaded = config::load(&path, &Overrides::default(), env::vars_os());

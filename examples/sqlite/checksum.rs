@@ -10,13 +10,13 @@ use sha2::{Digest, Sha256};
 
 /// Digests and sums have 62 bits, since SQLite's integers don't wrap.
 const MASK: i64 = (1 << 62) - 1;
-/// A table can have more columns than a function has arguments.
+/// A table can have more columns than an SQL function accepts arguments.
 const COLUMNS_PER_CALL: usize = 100;
 const DML_VERBS: [&str; 6] = ["insert", "update", "delete", "replace", "select", "with"];
 const SCHEMA: &str = "(SELECT * FROM sqlite_schema WHERE tbl_name NOT GLOB 'sqlite_*'
     AND tbl_name NOT IN ('raft_bookmark', 'raft_checksum', 'raft_hash'))";
 
-/// Verifies the checksum, and keeps it up to date from now on. A database without one gets one.
+/// Creates the checksum if it is missing, verifies it, and installs the triggers that update it.
 pub(crate) fn install(db: &Connection) -> Result<(), Error> {
     if !db.table_exists(None, "raft_checksum")? {
         db.execute("CREATE TABLE raft_checksum AS SELECT ? AS sum", [compute(db)?])?;
@@ -45,17 +45,17 @@ pub(crate) fn verify(db: &Connection) -> Result<(), Error> {
     }
 }
 
-/// Runs a statement, and updates the checksum. If triggers can't do that, it reads all rows before and after.
+/// Runs a statement and updates the checksum: by triggers if possible, or else by two full scans.
 pub(crate) fn track(
     db: &mut Connection,
     sql: &str,
     run: impl FnOnce(&mut Connection) -> Result<String>,
 ) -> Result<String> {
     let sql = sql.trim_start().to_lowercase();
-    // A client's trigger could change a row after SQLite has read it for ours.
+    // A client's trigger could change a row after SQLite has read it for the checksum trigger.
     let has_triggers = !object_names(db, SCHEMA, "trigger")?.is_empty();
     let uses_triggers = !has_triggers && DML_VERBS.iter().any(|verb| sql.starts_with(verb));
-    // Without this, REPLACE deletes rows unseen.
+    // Without this, REPLACE deletes rows without firing the delete triggers.
     db.pragma_update(None, "recursive_triggers", uses_triggers)?;
     if uses_triggers {
         return run(db);
@@ -65,7 +65,7 @@ pub(crate) fn track(
     }
     let before = compute(db)?;
     let reply = run(db)?;
-    // Storing the new sum instead would make earlier damage look right.
+    // Apply only the difference: storing the new sum would mask earlier corruption.
     db.execute("UPDATE raft_checksum SET sum = (sum + ?) & ?", [compute(db)? - before, MASK])?;
     create_triggers(db)?;
     Ok(reply)
@@ -87,7 +87,7 @@ fn compute(db: &Connection) -> Result<i64> {
     Ok(sum)
 }
 
-/// Only this connection has the triggers, so a write of another program shows as damage.
+/// The triggers are per connection, so a write by another program is detected as corruption.
 fn create_triggers(db: &Connection) -> Result<()> {
     for (index, table) in object_names(db, SCHEMA, "table")?.iter().enumerate() {
         let old = digest_sql(db, table, "old")?;
@@ -104,7 +104,7 @@ fn create_triggers(db: &Connection) -> Result<()> {
     Ok(())
 }
 
-/// The expression for the digest of the table's row with this alias.
+/// Returns an SQL expression for the digest of the row `alias` of `table`.
 fn digest_sql(db: &Connection, table: &str, alias: &str) -> Result<String> {
     let mut columns = Vec::new();
     db.pragma(None, "table_info", table, |column| {

@@ -1,4 +1,4 @@
-//! The machine: a SQLite database in which each batch of commands is one transaction.
+//! The state machine: a SQLite database in which each batch of commands is one transaction.
 
 use std::cell::LazyCell;
 use std::fs::{self, File};
@@ -20,7 +20,7 @@ const CHUNK_BYTES: u64 = 1 << 20;
 const MAX_QUERY_TIME: Duration = Duration::from_secs(3);
 const STEPS_PER_CHECK: i32 = 1000;
 
-/// These can undo a whole batch, or reach tables that differ between nodes.
+/// Statements with these words could undo a whole batch, or read tables that differ per node.
 const FORBIDDEN_WORDS: [&str; 6] =
     ["rollback", "autoincrement", "raft_bookmark", "raft_checksum", "raft_hash", "dbstat"];
 
@@ -103,7 +103,7 @@ impl Machine for Sqlite {
     }
 
     fn hash(&mut self) -> Result<u128, Error> {
-        // A database of version 0.9 keeps its hash until the next command, since its bookmark has that one.
+        // A 0.9 database keeps its old hash until the next command, to match its bookmark.
         if self.db.table_exists(None, "raft_hash")? {
             let bytes = self.db.query_row("SELECT hash FROM raft_hash", [], |row| row.get(0))?;
             return Ok(u128::from_le_bytes(bytes));
@@ -123,13 +123,13 @@ impl Machine for Sqlite {
     }
 
     fn snapshot(&mut self) -> Result<SnapshotChunks, Error> {
-        // This syncs the commits, and waits for no reader.
+        // A passive checkpoint syncs the commits without waiting for readers.
         self.db.execute_batch("PRAGMA wal_checkpoint(PASSIVE)")?;
-        // This transaction sees the present state while the machine goes on.
+        // This read transaction pins the current state while later commands are applied.
         let reader = Connection::open(self.directory.join(DATABASE))?;
         reader.execute_batch("BEGIN; SELECT count(*) FROM raft_checksum")?;
         let path = self.directory.join(OUTGOING);
-        // The iterator does the slow work, since commands don't wait for it.
+        // Copy lazily in the iterator, which doesn't block commands.
         let copy = LazyCell::new(move || verified_copy(&reader, &path));
         let next_chunk = move || {
             let file = copy.as_ref().map_err(ToString::to_string)?;
@@ -141,9 +141,9 @@ impl Machine for Sqlite {
     }
 
     fn clear(&mut self) -> Result<(), Error> {
-        // Closing the database ends its batch.
+        // Closing the database discards its open batch.
         self.db = Connection::open_in_memory()?;
-        // Each step leaves a database that opens: SQLite ignores the write-ahead log of a missing one.
+        // The database still opens after a crash here: SQLite ignores the WAL of a missing file.
         fs::remove_file(self.directory.join(DATABASE))?;
         fs::remove_dir_all(&self.directory)?;
         *self = Sqlite::open(&self.directory)?;
@@ -158,7 +158,7 @@ impl Machine for Sqlite {
 
     fn restored(&mut self) -> Result<(), Error> {
         let incoming = self.directory.join(INCOMING);
-        // The snapshot has the bookmark of its writer.
+        // Discard the bookmark of the node that wrote the snapshot.
         Connection::open(&incoming)?.execute_batch("DELETE FROM raft_bookmark")?;
         self.db.restore(MAIN_DB, &incoming, NO_PROGRESS)?;
         fs::remove_file(incoming)?;
@@ -167,9 +167,9 @@ impl Machine for Sqlite {
     }
 }
 
-/// Copies what the reader sees into a file, which lasts until it is closed.
+/// Copies the reader's view of the database into an unlinked file, and verifies the copy.
 fn verified_copy(reader: &Connection, path: &Path) -> Result<File, Error> {
-    // This empties what a crash has left.
+    // Truncate any file left over from a crash.
     File::create(path)?;
     reader.backup(MAIN_DB, path, NO_PROGRESS)?;
     checksum::verify(&Connection::open(path)?)?;
@@ -178,12 +178,12 @@ fn verified_copy(reader: &Connection, path: &Path) -> Result<File, Error> {
     Ok(file)
 }
 
-/// `InvalidData` makes the node tell its operator how to rebuild the database.
+/// Maps corruption to `InvalidData`, for which the node prints how to rebuild the database.
 fn mark_corruption(error: impl Into<Error>) -> Error {
     use ErrorCode::{DatabaseCorrupt, NotADatabase, Unknown};
     let error = error.into();
     match error.downcast_ref().map(rusqlite::Error::sqlite_error_code) {
-        // Our own statements and conversions fail only on damage, too.
+        // The example's own statements and conversions also fail only on corruption.
         Some(Some(DatabaseCorrupt | NotADatabase | Unknown) | None) => {
             io::Error::new(io::ErrorKind::InvalidData, error).into()
         }

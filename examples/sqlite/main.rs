@@ -1,4 +1,4 @@
-//! A replicated SQLite: its server and its client. docs/embedding.md explains it.
+//! A replicated SQLite, with server and client in one program. See docs/embedding.md.
 //!
 //! ```sh
 //! cargo run --example sqlite -- --all
@@ -32,7 +32,7 @@ fn main() -> Result<ExitCode, Error> {
     let reply = if subcommand == "query" {
         client.query_bytes(Sqlite::NAME, &request)?.answer
     } else {
-        // In a session, a command takes effect once, also if it is sent again to the next leader.
+        // In a session, a command takes effect once, even if it is retried on the next leader.
         client.open_session(format!("sql-{:016x}", rand::random::<u64>()).as_bytes())?;
         client.propose_bytes(Sqlite::NAME, &request)?.answer
     };

@@ -17,7 +17,7 @@ const NONDETERMINISTIC_FUNCTIONS: &str = "random randomblob changes total_change
 
 pub(crate) fn connect(path: &Path) -> Result<Connection> {
     let db = Connection::open(path)?;
-    // A later column could turn a string in double quotes into its name, and so break an index.
+    // A column added later could turn a double-quoted string into an identifier and break an index.
     db.set_db_config(DbConfig::SQLITE_DBCONFIG_DQS_DDL, false)?;
     // A commit needs no sync, since the node's log has its commands. A deferred foreign key would fail a whole batch.
     db.execute_batch(
@@ -33,7 +33,7 @@ pub(crate) fn connect(path: &Path) -> Result<Connection> {
     Ok(db)
 }
 
-/// Returns `{"Ok": rows}`, or `{"Err": text}` for a mistake of the client. Any other error is this host's.
+/// Returns `{"Ok": rows}`, or `{"Err": text}` for a client error. Fails on host-local errors.
 pub(crate) fn run(db: &mut Connection, sql: &str, parameters: &[String]) -> Result<String> {
     use ErrorCode::*;
     let is_command = !db.is_autocommit();
@@ -48,14 +48,14 @@ pub(crate) fn run(db: &mut Connection, sql: &str, parameters: &[String]) -> Resu
     }
 }
 
-/// Keeps clients away from the batch's transaction, and from what no snapshot has.
+/// Denies access to the batch's transaction, and to state that snapshots don't include.
 fn authorize(context: AuthContext<'_>, is_command: bool) -> Authorization {
     use AuthAction::*;
     let is_denied = match context.action {
         Transaction { .. } | Savepoint { .. } | Pragma { .. } => true,
         Attach { .. } | CreateVtable { .. } => true,
         Insert { .. } => context.database_name == Some("temp"),
-        // It may never end, and only a query can be interrupted.
+        // A recursive CTE may never terminate, and only queries can be interrupted.
         Recursive => is_command,
         _ => false,
     };

@@ -1,3 +1,5 @@
+//! Fuzzes the gate's decoding of etcd gRPC request bodies.
+
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|input: &[u8]| raft_fuzz_targets::etcd_grpc(input));

@@ -1,4 +1,4 @@
-//! The command line of `raft`, for any state machine.
+//! The command-line interface of `raft`, usable with any state machine.
 
 #[doc(hidden)]
 pub use raft_cli::run_as;

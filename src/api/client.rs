@@ -1,4 +1,4 @@
-//! The client library: calls that find the leader and follow it.
+//! The client library. Clients find the leader and follow leader changes automatically.
 //!
 //! ```
 //! # use raft_test_cluster::lone_node;
@@ -13,28 +13,28 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! What a program needs:
+//! The main types:
 //!
 //! - [`Client`] sends one request at a time to the nodes in its [`Options`]. Each node is an
 //!   [`Endpoint`].
-//! - [`ClientError`] says how a request failed. [Refused](ClientError::Refused) means that it certainly had
-//!   no effect, so it is safe to send it again. [Unknown](ClientError::Unknown) means that the answer
-//!   was lost: the request may have taken effect, or may still do so.
-//! - A session, opened with [`Client::open_session`], makes unknown outcomes rare: after a lost
-//!   answer the client sends the change again until the timeout, and the cluster applies it once.
-//! - [`Watch`] reports every change of some keys, in order, and continues at another node when one
+//! - [`ClientError`] describes how a request failed. A [rejected](ClientError::Refused) request is
+//!   known to have had no effect, so it is safe to retry. An [unknown](ClientError::Unknown)
+//!   outcome means that the response was lost: the request may have taken effect, or may still do
+//!   so.
+//! - A session, opened with [`Client::open_session`], makes unknown outcomes rare. After a lost
+//!   response the client retries the write until the timeout, and the cluster applies it once.
+//! - [`Watch`] reports every change to a key range in order, and resumes at another node when one
 //!   fails.
-//! - `Client::history` and `Client::get_at`, with the feature `history`, read the earlier values of
-//!   a key.
-//! - [`Lock`] is a lock with a fencing token for the resource that it protects.
-//! - [`ClientAuth`] encrypts the connections, and proves to the nodes who the client is.
-//! - A client stays with the first cluster that serves it, or with that of [`ClientAuth::cluster_id`]. A
-//!   cluster that was restored from a backup is another one, and needs a new client.
-//! - [`Pipeline`] keeps many changes in flight, each of them applied exactly once.
-//! - `AsyncClient`, with the feature `tokio`, serves many tasks over one connection.
+//! - `Client::history` and `Client::get_at` (feature `history`) read the earlier values of a key.
+//! - [`Lock`] is a distributed lock with a fencing token for the resource that it protects.
+//! - [`ClientAuth`] encrypts the connections and authenticates the client.
+//! - A client is bound to the first cluster that serves it, or to the one given to
+//!   [`ClientAuth::cluster_id`]. A cluster restored from a backup counts as a different cluster,
+//!   and needs a new client.
+//! - [`Pipeline`] keeps many writes in flight, each applied exactly once.
+//! - `AsyncClient` (feature `tokio`) serves many tasks over one connection.
 //!
-//! [`rules`] has the same client without sockets and clock, for programs with an event loop of
-//! their own.
+//! [`rules`] is the sans-I/O version of the client, for applications with their own event loop.
 
 #[cfg(feature = "tokio")]
 #[doc(inline)]

@@ -1,9 +1,9 @@
-//! raft.ini: reading it, checking it, and overriding it.
+//! Loads and validates raft.ini, and applies overrides.
 //!
-//! A value comes from a flag, else from the environment, else from the file, else it has its
-//! default. [`load`] combines them into a [`Config`] in which every value is within its range and
-//! consistent with the others, or returns [`Diagnostics`] with every mistake and its place. The
-//! caller passes in the environment and the flags.
+//! The order of precedence is: flags, environment, file, defaults. [`load`] combines them into a
+//! [`Config`] in which every value is in range and consistent with the others, or returns
+//! [`Diagnostics`] with every error and its location. The caller passes in the environment and the
+//! flags.
 //!
 //! The format is that of Python's `configparser`; docs/raft-ini.md lists all keys.
 

@@ -1,8 +1,8 @@
 //! The key-value store: an ordered map that is changed only by committed entries. It is the
 //! [state machine](crate::machine) of `raft`.
 //!
-//! Commands, queries and answers have one encoding each; docs/state-machine.md describes them. The types of
-//! sessions and users are here too, although every machine has them.
+//! Commands, queries and responses each have one encoding, described in docs/state-machine.md. The
+//! session and user types are here too, although they apply to every state machine.
 
 #[doc(hidden)]
 pub use raft_state::kv::compat::*;

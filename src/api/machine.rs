@@ -1,8 +1,8 @@
-//! Replicated state machines: implement [`Machine`] or [`SerdeMachine`], and a node does the rest.
-//! The [front page](crate) has a whole example.
+//! Replicated state machines: implement [`Machine`] or [`SerdeMachine`], and the node does the
+//! rest. The [crate documentation](crate) has a complete example.
 //!
-//! Around every machine, this module keeps what they all share: sessions, which make a command take
-//! effect exactly once, users and roles, the settings, the feature level, and the state hash.
+//! This module also maintains the state that all state machines have in common: sessions (for
+//! exactly-once commands), users and roles, the settings, the feature level, and the state hash.
 
 #[cfg(feature = "serde")]
 #[doc(inline)]

@@ -1,5 +1,6 @@
-//! The stable API. Each module lists its items, so a new public item of an inner crate never becomes stable by accident.
-//! The hidden items were public in a release.
+//! The stable API. Each module lists its re-exports explicitly, so a new public item in an inner
+//! crate never becomes stable by accident. Hidden items are kept for compatibility with earlier
+//! releases.
 
 #[cfg(feature = "node")]
 pub mod cli;

@@ -1,10 +1,10 @@
 //! Encrypted connections between nodes, and between a client and a node.
 //!
-//! [`Credentials`] are loaded from [`TlsFiles`]: the certificates of the CAs, and the own certificate
-//! with its key.
+//! [`Credentials`] are loaded from [`TlsFiles`]: the CA certificates, and the local certificate with its private key.
 //!
-//! A [`CertificateName`] says for whom a certificate is, unless raft.ini has other
-//! [`CertificateNames`](crate::config::CertificateNames). The address at which a node is called doesn't matter.
+//! A [`CertificateName`] identifies the subject of a certificate, unless raft.ini configures other
+//! [`CertificateNames`](crate::config::CertificateNames). The address at which a node is dialed
+//! isn't checked against its certificate.
 
 #[doc(hidden)]
 pub use raft_client::compat::tls::*;

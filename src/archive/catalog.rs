@@ -1,7 +1,10 @@
-//! Which files an archive has, and which moments follow from their names.
+//! The catalog of an archive's files, and the recovery windows that follow from their names.
 //!
-//! Log files may overlap, because two archivers may run, and one repeats a write whose outcome is unknown.
-//! Committed entries are the same in all of them.
+//! Log files may overlap, because two archivers may run at once, and an archiver retries a write
+//! whose outcome is unknown. Committed entries are identical in all of them.
+//!
+//! A *gap* is a range of entries that the archiver skipped and recorded in a marker file. A *hole*
+//! is a range that is missing without such a marker.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,11 +19,11 @@ use super::timestamp::WallTime;
 /// How far the clocks of two archivers may differ before a time counts as ambiguous.
 pub(super) const MAX_CLOCK_SKEW: Duration = Duration::from_secs(5);
 
-/// A listing takes time, so it may miss both a merged file and its originals. Only a hole that stays in the
-/// next listing is real.
+/// A listing isn't atomic, so it may miss both a merged file and its originals. A hole is only real
+/// if the next listing has it too.
 const MAX_LISTINGS: usize = 4;
 
-/// The files of one timeline. Each list of names is ordered by entries.
+/// The files of one timeline. Each list of names is sorted by log index.
 #[derive(Default, Debug)]
 pub struct Catalog {
     /// Everything before this entry has expired, so it may be missing.
@@ -28,20 +31,20 @@ pub struct Catalog {
     pub full_backups: Vec<FileName>,
     pub logs: Vec<FileName>,
     pub gaps: Vec<FileName>,
-    /// The marker that says so, if the archiver fails to store the next base.
+    /// The marker that exists while the archiver is failing to store the next full backup.
     pub overdue_marker: Option<FileName>,
-    /// The paths of the files of other clusters.
+    /// The paths of files that belong to other clusters.
     pub foreign_paths: Vec<String>,
-    /// The paths that no archiver would choose.
+    /// The paths that aren't valid archive file names.
     pub unknown_paths: Vec<String>,
 }
 
-/// A base and all entries that follow it without a break. Each moment of it can be restored.
+/// A full backup and the contiguous entries after it. Any point in the window can be restored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RecoveryWindow {
     pub first_index: Index,
     pub start_time: WallTime,
-    /// The file with its last entry.
+    /// The file with the window's last entry.
     pub last_file: FileName,
     pub end_time: WallTime,
 }
@@ -77,7 +80,7 @@ impl Catalog {
         names.dedup();
         let with_kind = |kind| names.iter().copied().filter(move |name| name.kind == kind);
         let full_backups: Vec<FileName> = with_kind(FileKind::FullBackup).collect();
-        // A mirror may still have what has expired.
+        // A mirror may still have expired files.
         let first = full_backups.first().map_or(horizon, |oldest| oldest.last.index.min(horizon));
         let is_needed = |name: &FileName| name.last.index >= first;
         let newest = full_backups.last().map(|backup| backup.last.index);
@@ -93,7 +96,7 @@ impl Catalog {
         }
     }
 
-    /// Leaves out what no restore to this time or a later one needs.
+    /// Removes the files that aren't needed for a restore to `time` or later.
     pub fn remove_before(&mut self, time: WallTime) {
         let Some(backup) = self.full_backups.iter().rfind(|backup| backup.timestamp.wall <= time)
         else {
@@ -106,7 +109,7 @@ impl Catalog {
         }
     }
 
-    /// What can be restored, the oldest first.
+    /// Returns the recovery windows, oldest first.
     pub fn windows(&self) -> Vec<RecoveryWindow> {
         let mut windows: Vec<RecoveryWindow> = Vec::new();
         for backup in &self.full_backups {
@@ -145,8 +148,8 @@ impl Catalog {
         self.logs.iter().filter(move |log| log.last.index >= index)
     }
 
-    /// If the clock was set back across this time: the entry at which it was first reached, and a later
-    /// one that is dated before it.
+    /// Detects whether the clock was set back across `time`. If so, returns the entry at which
+    /// `time` was first reached, and a later entry whose timestamp is before `time`.
     pub fn find_ambiguity(&self, time: WallTime) -> Option<(Index, Index)> {
         let later_logs = self.logs.iter().filter(|log| log.timestamp.wall >= time);
         let first = later_logs.map(|log| log.last.index).min()?;
@@ -155,11 +158,12 @@ impl Catalog {
         (second > first).then_some((first, second))
     }
 
-    /// The entries that were archived, and that no file has any more: for each run of them, its first entry
-    /// and the file that follows it.
+    /// Returns the ranges of entries that were archived but are no longer in any file, each as its
+    /// first index and the file that follows it.
     pub fn holes(&self) -> Vec<(Index, FileName)> {
         let mut files: Vec<&FileName> = self.logs.iter().chain(&self.gaps).collect();
-        // A base appears only after the entries up to it, so the newest one shows a missing end.
+        // A full backup is only stored after the entries up to it, so the newest one reveals a
+        // missing log tail.
         let last_logged = files.iter().map(|name| name.last.index).max();
         files.extend(
             self.full_backups.last().filter(|backup| Some(backup.last.index) > last_logged),
@@ -177,7 +181,7 @@ impl Catalog {
     }
 }
 
-/// The cluster with the most files, of those that have a base.
+/// Returns the cluster with the most files, preferring clusters that have a full backup.
 fn dominant_cluster(names: &[FileName]) -> Option<ClusterHash> {
     let mut scores: BTreeMap<ClusterHash, (bool, usize)> = BTreeMap::new();
     for name in names {

@@ -1,8 +1,10 @@
-//! Dates archived entries.
+//! Determines the wall-clock time of archived entries.
 //!
-//! A file's name converts log time to the archiver's clock. That is exact, unless log time stood still between
-//! a write and its archiving. The names before and after such an *outage* then give bounds, and the leader's
-//! clock, as the log records it, decides within them. So a wrong clock of a node matters only there.
+//! Entries carry *log time*, the leader's timestamp, which stops during an outage. A file's name
+//! maps log time to the archiver's wall clock. The mapping is exact, unless there was an outage
+//! between a write and its archiving. The file names before and after the outage then give bounds,
+//! and the leader's wall clock, as recorded in the log, decides within them. So a wrong node clock
+//! only matters in that case.
 
 use std::time::Duration;
 
@@ -13,18 +15,21 @@ use super::file_name::FileName;
 use super::log_file::LogFile;
 use super::timestamp::{DualTimestamp, WallTime, log_time_ms};
 
-/// A little more than the precision of the log's dates.
+/// Slightly more than the precision of the wall-clock times in the log.
 const TOLERANCE: Duration = Duration::from_millis(300);
 
-/// It must see the files in order, and each between [`EntryTimeResolver::start_file`] and [`EntryTimeResolver::finish_file`].
+/// Resolves the wall-clock times of entries. Files must be processed in order, each between calls
+/// to [`EntryTimeResolver::start_file`] and [`EntryTimeResolver::finish_file`].
 #[derive(Default)]
 pub struct EntryTimeResolver {
     leader_clock: ClockOffsets,
-    /// The last moment that is known to be right. It never dates a later entry too late.
+    /// The last timestamp that is known to be correct. It gives a lower bound for the time of later
+    /// entries.
     anchor: Option<DualTimestamp>,
 }
 
-/// When an entry was made. The two differ only if the log has no credible date for it.
+/// Bounds on the time at which an entry was created. They differ only if the log has no plausible
+/// wall-clock time for it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct TimeBounds {
@@ -35,7 +40,8 @@ pub struct TimeBounds {
 impl EntryTimeResolver {
     pub fn start_file(&mut self, file: &LogFile) {
         self.anchor = self.anchor.or(file.previous.map(|previous| previous.timestamp));
-        // An offset follows the first entry that it dates.
+        // A clock offset appears in the log after the first entry that it applies to, so scan the
+        // whole file first.
         file.iter().for_each(|entry| self.leader_clock.observe(&entry));
     }
 
@@ -47,7 +53,7 @@ impl EntryTimeResolver {
             return exact(latest);
         }
         let recorded = self.leader_clock.unix_nanos(entry.header()).map(WallTime::from_nanos);
-        // A date beyond the bounds shows that the two clocks disagree.
+        // A time outside the bounds means that the two clocks disagree.
         let is_plausible = |candidate: &WallTime| {
             candidate.since(latest).max(earliest.since(*candidate)) <= TOLERANCE
         };
@@ -58,11 +64,12 @@ impl EntryTimeResolver {
         }
     }
 
-    /// Returns a time at which no later entry existed.
+    /// Returns a time at which no entry after this file existed yet.
     pub fn finish_file(&mut self, file: &LogFile) -> WallTime {
         let timestamp = file.name.timestamp;
         let last_entry = file.entries.as_ref().and_then(|batch| batch.entry(file.name.last.index));
-        // While the archiver catches up, it computes the moment of the last entry instead of observing one.
+        // While the archiver is catching up, it computes the file's timestamp from the last entry
+        // instead of observing it.
         let computed_from =
             last_entry.filter(|entry| log_time_ms(entry.time()) == timestamp.log_ms);
         let end_time =
@@ -74,7 +81,7 @@ impl EntryTimeResolver {
     }
 }
 
-/// Whether log time has stood still between the moments of two files.
+/// Whether log time stopped at some point between the timestamps of two files.
 pub fn crosses_outage(earlier: &FileName, later: &FileName) -> bool {
     let expected = earlier.timestamp.at_log_time(later.timestamp.log_time());
     later.timestamp.wall.since(expected.wall) > TOLERANCE

@@ -1,5 +1,5 @@
-//! What can go wrong. A bad file is a [`FileError`], and other files may make up for it. Everything else is an
-//! [`Error`].
+//! The archive's error types. A problem with a single file is a [`FileError`], which other files
+//! may compensate for. Any other failure is an [`ArchiveError`].
 
 use std::fmt;
 use std::io::{self, ErrorKind};
@@ -10,15 +10,17 @@ use super::catalog::RecoveryWindow;
 use super::file_name::FileName;
 use super::timestamp::{RestorePoint, WallTime};
 
+/// The result of reading one file. The outer error aborts the operation; the inner error only
+/// affects that file.
 pub type CheckedResult<T> = Result<Result<T, FileError>, ArchiveError>;
 
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ArchiveError {
-    /// `action` is a participle, such as "read".
+    /// A storage operation failed. `action` is a past participle, such as "read".
     #[error("{path} can't be {action}: {source}")]
     Storage { path: String, action: &'static str, source: io::Error },
-    /// An error from behind one of the other traits.
+    /// An error from the implementation of one of this crate's other traits.
     #[error("{source}")]
     External { source: Box<dyn std::error::Error + Send + Sync>, is_fatal: bool },
     #[error("the cluster has no leader, or is changing it")]
@@ -30,7 +32,7 @@ pub enum ArchiveError {
     ClusterMismatch(String),
     #[error("{0} is encrypted, and this archiver has no public key")]
     EncryptionRequired(String),
-    /// A later version has written a file.
+    /// A file was written by a newer version.
     #[error("{0}")]
     UnsupportedVersion(String),
     #[error("{0} has no snapshot, so nothing can be restored")]
@@ -44,7 +46,7 @@ pub enum ArchiveError {
          that time again at entry {again}"
     )]
     AmbiguousTime { time: WallTime, first: Index, again: Index },
-    /// `reached` is the last entry that can be restored on the way there.
+    /// `reached` is the last entry before `point` that can be restored.
     #[error("{point} can't be restored")]
     Unrestorable {
         point: RestorePoint,
@@ -58,19 +60,19 @@ pub enum ArchiveError {
 pub enum FileErrorKind {
     Missing,
     Corrupt,
-    /// None of the private keys fits, unless its header is damaged.
+    /// No private key can decrypt the file, or its encryption header is corrupt.
     Undecryptable,
-    /// It has the content of another file of this archive.
+    /// The file has the content of another file in this archive.
     Swapped,
-    /// It is from another cluster.
+    /// The file is from another cluster.
     ForeignCluster,
-    /// Its replay gives another state than the cluster had.
+    /// Replaying the file yields a different state than the cluster had.
     StateMismatch,
-    /// It says that the archiver fails to store a base.
+    /// The file is a marker that the archiver is failing to store a full backup.
     Overdue,
 }
 
-/// What is wrong with a file.
+/// A problem with one archive file.
 #[derive(Debug)]
 pub struct FileError {
     pub kind: FileErrorKind,
@@ -79,7 +81,7 @@ pub struct FileError {
 }
 
 impl ArchiveError {
-    /// Whether only an operator or a restart can help.
+    /// Whether the error needs an operator or a restart, so that retrying is pointless.
     pub fn is_fatal(&self) -> bool {
         match self {
             ArchiveError::External { is_fatal, .. } => *is_fatal,
@@ -88,7 +90,8 @@ impl ArchiveError {
         }
     }
 
-    /// [`ObjectStore`](super::ObjectStore) says what the kinds mean.
+    /// Whether this is a storage error of `kind`. [`ObjectStore`](super::ObjectStore) documents the
+    /// kinds.
     pub fn is_storage_error(&self, kind: ErrorKind) -> bool {
         matches!(self, ArchiveError::Storage { source, .. } if source.kind() == kind)
     }
@@ -100,7 +103,7 @@ impl ArchiveError {
 }
 
 impl FileErrorKind {
-    /// As JSON has it.
+    /// The name used in JSON output.
     pub const fn name(self) -> &'static str {
         match self {
             FileErrorKind::Missing => "missing",
@@ -126,7 +129,7 @@ impl FileError {
         FileError::new(FileErrorKind::Missing, name, "it has just been deleted")
     }
 
-    /// For one of the [holes](super::Catalog::holes).
+    /// Creates the error for one of the catalog's [holes](super::Catalog::holes).
     pub fn hole(first: Index, next: &FileName) -> FileError {
         let message = format!("entries {first} to {} are missing before it", next.after);
         FileError::new(FileErrorKind::Missing, next, message)

@@ -1,44 +1,47 @@
-//! The names of an archive's files. They say all that an archiver must know, since it can't read an
-//! encrypted file.
+//! The names of archive files. A name encodes all the metadata that an archiver needs, since the
+//! archiver can't read encrypted files.
 
 use raft_model::{EntryRef, Hash128, Index, LogId, Term};
 use raft_wire::MAX_COUNTER;
 
 use super::timestamp::{DualTimestamp, WallTime};
 
-/// The folder of the bases and their markers.
+/// The directory of the full backups and their markers.
 pub const FULL_BACKUP_DIR: &str = "bases/";
 
-/// The folder that has a folder of log files and gaps for each hour.
+/// The directory of the log files and gap markers, with one subdirectory per hour.
 pub(super) const LOG_DIR: &str = "log/";
 
 const ENCRYPTED_SUFFIX: &str = ".age";
 
-/// Identifies a cluster by its bootstrap entry. The cluster's id isn't enough: with `ClusterId`, nodes that
-/// have all lost their data begin another log under the same id.
+/// Identifies a cluster by the hash of its bootstrap entry. The cluster id isn't enough: if
+/// `ClusterId` is configured, nodes that have all lost their data start a new log under the same
+/// id.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct ClusterHash(pub(super) u64);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FileKind {
-    /// A snapshot of the state after the entry `last`.
+    /// A snapshot of the state after the entry `last`. The format calls it a *base*.
     FullBackup,
-    /// The entries after `after`, up to `last`.
+    /// The entries in the range `(after, last]`.
     Log,
-    /// An empty file. It says that the archiver has skipped these entries.
+    /// An empty marker: the archiver skipped the entries in `(after, last]`.
     Gap,
-    /// An empty file. It says that everything before the base of the entry `last` has expired.
+    /// An empty marker: everything before the full backup at `last` has expired.
     Horizon,
-    /// An empty file. It says that the archiver fails to store a base after that of the entry `last`.
+    /// An empty marker: the archiver is failing to store a full backup newer than the one at
+    /// `last`.
     Overdue,
 }
 
+/// The parsed name of an archive file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FileName {
     pub kind: FileKind,
     pub after: Index,
     pub last: LogId,
-    /// A moment at which `last` was the cluster's latest entry.
+    /// A time at which `last` was the cluster's latest entry.
     pub timestamp: DualTimestamp,
     pub cluster_hash: ClusterHash,
     pub tag: FileTag,
@@ -50,12 +53,13 @@ pub struct FileName {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct KeySetId(pub u32);
 
-/// A part of an entry's checksum. Term and index don't identify an entry once all nodes were rolled back.
+/// Part of an entry's checksum. Term and index don't identify an entry once all nodes have been
+/// rolled back.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct EntryFingerprint(u32);
 
-/// A class and a value. They take the place of a random number in the names of version 0.9, so that its
-/// programs still see all files.
+/// A file class and a value, usually a fingerprint. The tag occupies the name field in which
+/// version 0.9 stores a random number, so that 0.9 still recognizes all files.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FileTag(u32);
 
@@ -73,22 +77,23 @@ impl FileTag {
 
     pub(super) const NONE: FileTag = FileTag(0);
 
-    /// For a log file that is worth merging.
+    /// The tag of a log file that is worth merging.
     pub(super) fn small(last: Option<EntryFingerprint>) -> FileTag {
         last.map_or(FileTag::NONE, |EntryFingerprint(value)| FileTag(FileTag::SMALL | value))
     }
 
-    /// For a file that is never merged.
+    /// The tag of a file that is never merged.
     pub(super) fn standalone(last: Option<EntryFingerprint>) -> FileTag {
         last.map_or(FileTag::NONE, |EntryFingerprint(value)| FileTag(FileTag::STANDALONE | value))
     }
 
-    /// It depends on the content, so two archivers overwrite each other's file only with the same one.
+    /// The tag of a merged file. It depends on the inputs, so two archivers only overwrite each
+    /// other's file with identical content.
     pub(super) fn merged(paths: &[u8]) -> FileTag {
         FileTag(FileTag::MERGED | crc32fast::hash(paths) & FileTag::VALUE_MASK)
     }
 
-    /// That of the file's last entry.
+    /// Returns the fingerprint of the file's last entry, if the tag has one.
     pub(super) fn fingerprint(self) -> Option<EntryFingerprint> {
         let has_fingerprint = self.is_small() || self.class() == FileTag::STANDALONE;
         has_fingerprint.then_some(EntryFingerprint(self.0 & FileTag::VALUE_MASK))
@@ -111,7 +116,7 @@ impl FileTag {
     }
 }
 
-/// The folder of the log files of an hour, such as `log/2026-12-28T04/`.
+/// Returns the log directory for the hour that contains `time`, such as `log/2026-12-28T04/`.
 pub(super) fn hour_directory(time: WallTime) -> String {
     let time = time.to_string();
     let (hour, _) = time.split_once(':').expect("a time has minutes");
@@ -174,7 +179,7 @@ impl FileName {
         )
     }
 
-    /// Reads exactly what [`FileName::path`] writes.
+    /// Parses a path. Accepts only the exact form that [`FileName::path`] produces.
     pub fn parse(path: &str) -> Option<FileName> {
         let (_, file) = path.rsplit_once('/')?;
         let (stem, extension) = file.trim_end_matches(ENCRYPTED_SUFFIX).split_once('.')?;
@@ -217,7 +222,7 @@ impl FileName {
         self.key_set.is_some()
     }
 
-    /// Whether no restore needs the file once the base of the entry `horizon` is the oldest.
+    /// Whether the file is unneeded once the full backup at `horizon` is the oldest.
     pub fn has_expired(&self, horizon: Index) -> bool {
         match self.kind {
             FileKind::FullBackup | FileKind::Horizon | FileKind::Overdue => {
@@ -227,7 +232,7 @@ impl FileName {
         }
     }
 
-    /// A name for tests, in which both clocks say the same.
+    /// Creates a name for tests, with the same time on both clocks.
     #[cfg(test)]
     pub fn example(kind: FileKind, after: u64, last: u64, time_ms: u64) -> FileName {
         FileName {

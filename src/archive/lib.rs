@@ -1,8 +1,9 @@
-//! The archive of a continuous backup: snapshots, called *bases*, and the committed entries between them,
-//! in files that never change. docs/archive-format.md describes them.
+//! Continuous backup and point-in-time recovery. An archive consists of immutable files: full
+//! backups (snapshots, called *bases* in the format) and log files with the committed entries
+//! between them. docs/archive-format.md describes the format.
 //!
-//! These are the rules for writing and restoring it. Files, nodes, clocks and keys are behind traits, which
-//! `raft-ctl` and the simulator implement.
+//! This crate has the logic for writing and restoring an archive. Storage, nodes, clocks and
+//! encryption keys are behind traits, which `raft-ctl` and the simulator implement.
 //!
 //! # Guarantees
 //!

@@ -1,4 +1,5 @@
-//! The content of a log file: either entries, or other log files that were merged.
+//! The encoding of archive log files. A file contains either entries, or other log files that were
+//! merged into it.
 
 use bytes::{BufMut, Bytes};
 use raft_model::{Batch, ByteReader, DecodeError, EntryRef, Index, MAX_ENTRY_BYTES, PutBytes};
@@ -8,30 +9,32 @@ use super::file_name::{EntryFingerprint, FileName};
 
 const MAGIC: &[u8; 8] = b"RAFTARCH";
 
-/// The versions of the archive's format. Each file has the lowest that can express it.
+/// The archive format versions. Each file uses the lowest version that can represent it.
 const VERSION_ENTRIES: u16 = 1;
 const VERSION_MERGED: u16 = 2;
 
-/// A file takes no further entries once it has so many bytes of them.
+/// No more entries are added to a file once its entries reach this size.
 pub(super) const TARGET_FILE_BYTES: usize = 4 << 20;
 
-/// No file is longer, even if its last entries are the largest possible.
+/// An upper bound on the file size, even if the last entries have the maximum size.
 pub(super) const MAX_FILE_BYTES: usize = TARGET_FILE_BYTES + 2 * MAX_ENTRY_BYTES;
 
 #[derive(Debug)]
 pub struct LogFile {
-    /// Its own name, which gives away a file that was renamed.
+    /// The file's own name, stored to detect a renamed file.
     pub name: FileName,
-    /// The file before it and the newest base, as its writer knew them. So a missing file can be named.
+    /// The previous file and the newest full backup, as the writer knew them. They allow a missing
+    /// file to be reported by name.
     pub previous: Option<FileName>,
     pub full_backup: Option<FileName>,
-    /// The state hash that the leader has recorded at one of its entries.
+    /// The state hash that the leader recorded at one of this file's entries.
     pub checkpoint: Option<CheckpointReport>,
     /// `None` if the cluster was idle.
     pub entries: Option<Batch>,
 }
 
-/// Log files as they were stored, so that encrypted ones can be merged without their key.
+/// A container of log files in their stored form, so that encrypted files can be merged without the
+/// private key.
 #[derive(Debug)]
 pub(super) struct MergedFile {
     pub(super) name: FileName,
@@ -81,9 +84,10 @@ impl LogFile {
         self.entries.iter().flat_map(Batch::iter)
     }
 
-    /// That of the entry before its first one.
+    /// Returns the fingerprint of the entry that precedes this file.
     pub(super) fn previous_fingerprint(&self) -> Option<EntryFingerprint> {
-        // A random tag of version 0.9 may look as if it had one, but then this file's own is wrong.
+        // A random tag from version 0.9 may look like a fingerprint, but then this file's own tag
+        // doesn't match its last entry.
         let is_genuine =
             self.name.tag.fingerprint()? == self.fingerprint_at(self.name.last.index)?;
         self.previous?.tag.fingerprint().filter(|_| is_genuine)
@@ -134,7 +138,7 @@ fn append_checksum(mut out: Vec<u8>) -> Vec<u8> {
     out
 }
 
-/// Checks header and checksum, and returns what is between them.
+/// Verifies the header and the checksum, and returns a reader for the bytes between them.
 fn open_body(bytes: &[u8], expected_version: u16) -> Result<ByteReader<'_>, LogFileError> {
     let (content, checksum) =
         bytes.split_last_chunk().ok_or(LogFileError::Corrupt("it is cut off"))?;
@@ -204,7 +208,7 @@ mod tests {
                 corrupted[offset] ^= 1 << bit;
                 let error = LogFile::decode(&corrupted.clone().into()).unwrap_err();
                 assert!(matches!(error, LogFileError::Corrupt(_)), "{offset}: {error}");
-                // A replay relies on this, whatever the checksum says.
+                // Replay relies on this, even for a corrupt file with a valid checksum.
                 if let Ok(file) = LogFile::decode(&with_new_checksum(corrupted)) {
                     assert_eq!(file.entries.unwrap().first().index, file.name.after.next());
                 }

@@ -1,4 +1,4 @@
-//! Reads and checks log files. Its callers see only originals, whether those were merged or not.
+//! Reads and verifies log files. Merged files are unpacked, so callers see only the original files.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::mem;
@@ -11,23 +11,25 @@ use super::file_name::{FileName, hour_directory};
 use super::log_file::{LogFile, LogFileError, MergedFile};
 use super::target::{ArchiveTarget, PARALLEL_REQUESTS};
 
-/// A file that may be large counts as so many small ones, which bounds the memory for reading ahead.
+/// A potentially large file counts as this many small ones, which bounds the memory used for
+/// read-ahead.
 const LARGE_FILE_WEIGHT: usize = 4;
 
-/// The private keys.
+/// Decrypts archive files with the private keys.
 pub trait Decrypt: Sync {
     fn decrypt(&self, name: &FileName, content: Bytes) -> CheckedResult<Bytes>;
 }
 
 type DecodedFile = (FileName, Result<LogFile, FileError>);
 
-/// Reads files in order, a few ahead.
+/// Reads log files in order, with read-ahead.
 pub struct LogFileReader<'a> {
     target: &'a ArchiveTarget,
     decryptor: &'a dyn Decrypt,
     unread: &'a [FileName],
     prefetched: VecDeque<DecodedFile>,
-    /// The originals, by their paths, in the file that was last found to be merged since the listing.
+    /// Files that were merged after the listing, by path. Caches the contents of the last such
+    /// merged file.
     merged_cache: BTreeMap<String, Bytes>,
 }
 
@@ -50,7 +52,7 @@ impl<'a> LogFileReader<'a> {
         self.unread.len()
     }
 
-    /// The next original. It may skip files that have no entry after `needed`.
+    /// Returns the next original file. May skip files that have no entry after `needed`.
     pub fn next_from(
         &mut self,
         needed: Index,
@@ -117,7 +119,8 @@ impl<'a> LogFileReader<'a> {
         }
     }
 
-    /// Looks for a file that was listed, and is gone. An archiver may have merged it meanwhile.
+    /// Looks for a file that was listed but no longer exists. An archiver may have merged it in the
+    /// meantime.
     fn find_in_merged(&mut self, name: &FileName) -> CheckedResult<LogFile> {
         let path = name.path();
         if !self.merged_cache.contains_key(&path) {
@@ -141,7 +144,7 @@ impl<'a> LogFileReader<'a> {
     }
 }
 
-/// Takes as many of the first files as may be read at a time.
+/// Splits off as many leading files as may be read in parallel.
 pub(super) fn take_read_batch<'a>(names: &mut &'a [FileName]) -> &'a [FileName] {
     let mut weight = 0;
     let fits = |name: &&FileName| {
@@ -162,7 +165,7 @@ fn decode_merged(name: &FileName, content: &Bytes) -> CheckedResult<MergedFile> 
     verify_decoded(name, MergedFile::decode(content), |file| file.name)
 }
 
-/// Checks that a file is intact, and the one that its name promises.
+/// Verifies that a file is intact, and that its stored name matches `name`.
 fn verify_decoded<T>(
     name: &FileName,
     decoded: Result<T, LogFileError>,

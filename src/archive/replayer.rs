@@ -9,10 +9,10 @@ use super::target::ArchiveTarget;
 
 /// A state machine into which an archive can be replayed.
 pub trait Replayable {
-    /// Reads and checks a base. Only a good one replaces the state.
+    /// Reads and verifies a full backup. The state is only replaced if the backup is valid.
     fn load(&mut self, target: &ArchiveTarget, backup: &FileName) -> CheckedResult<()>;
 
-    /// `file` is where the entries come from.
+    /// Applies `entries`, which come from `file`.
     fn apply(&mut self, entries: Batch, file: &FileName) -> Result<(), ArchiveError>;
 
     fn state_hash(&mut self) -> Result<u128, ArchiveError>;
@@ -20,11 +20,12 @@ pub trait Replayable {
 
 pub struct Replayer<M> {
     pub machine: M,
-    /// The last entry that was applied; `None` without a state that can be trusted.
+    /// The last applied entry. `None` if there is no trustworthy state.
     pub applied_index: Option<Index>,
-    /// Of that entry, unless it came with a base.
+    /// The fingerprint of the last applied entry. `None` right after loading a full backup.
     fingerprint: Option<EntryFingerprint>,
-    /// How many of the cluster's state hashes it has matched, and the entry of the last one.
+    /// The number of the cluster's state hashes that the replay has matched, and the index of the
+    /// last match.
     pub matched_hashes: u64,
     pub last_matched: Index,
 }
@@ -40,7 +41,7 @@ impl<M: Replayable> Replayer<M> {
         }
     }
 
-    /// Replaces the state by that of a base.
+    /// Replaces the state with a full backup.
     pub fn load(&mut self, target: &ArchiveTarget, backup: &FileName) -> CheckedResult<()> {
         let result = self.machine.load(target, backup)?;
         if result.is_ok() {
@@ -56,8 +57,8 @@ impl<M: Replayable> Replayer<M> {
         self.applied_index >= Some(file.after)
     }
 
-    /// Applies the entries of a file that it [reaches](Replayer::can_apply), up to `last`. If the state then
-    /// differs from the cluster's, it is given up.
+    /// Applies a file's entries up to `last`. Requires [`Replayer::can_apply`]. If the state then
+    /// differs from the cluster's, it is invalidated.
     pub fn advance(&mut self, file: &LogFile, last: Index) -> CheckedResult<()> {
         if self.conflicts_with(file) {
             self.applied_index = None;
@@ -79,7 +80,8 @@ impl<M: Replayable> Replayer<M> {
         self.apply(file, last).map(Ok)
     }
 
-    /// Compares a hash of the replay at the present entry with the cluster's, which `file` has.
+    /// Compares the replayed state hash at the current entry with the cluster's hash, as recorded
+    /// in `file`.
     pub fn verify_hash(
         &mut self,
         file: &FileName,
@@ -99,7 +101,7 @@ impl<M: Replayable> Replayer<M> {
         Ok(())
     }
 
-    /// Whether the file knows another entry in the place of the last one that was applied.
+    /// Whether the file records a different entry at the last applied index.
     fn conflicts_with(&self, file: &LogFile) -> bool {
         let Some((index, applied)) = self.applied_index.zip(self.fingerprint) else { return false };
         let recorded = if index == file.name.after {

@@ -1,4 +1,4 @@
-//! Replays an archive up to a point.
+//! Point-in-time recovery: loads a full backup and replays log files up to a restore point.
 
 use std::ops::ControlFlow;
 
@@ -19,16 +19,16 @@ use super::timestamp::{DualTimestamp, RestorePoint};
 #[non_exhaustive]
 pub struct RestoreOutcome {
     pub timeline: u32,
-    /// The last entry, and when it was made.
+    /// The last restored entry, and when it was created.
     pub index: Index,
     pub timestamp: DualTimestamp,
-    /// The log time at the wanted point, if that is after the entry.
+    /// The log time at the restore point, if that is after the last restored entry.
     pub idle_until: Option<LogTime>,
-    /// Whether the next entry has no date, and may have been made before the wanted time.
+    /// Whether the next entry's time is uncertain, and may be before the requested time.
     pub may_lack_entries: bool,
 }
 
-/// A replay of the log files after a base.
+/// An in-progress replay of the log files after a full backup.
 struct LogReplay<'a, M> {
     replayer: &'a mut Replayer<M>,
     point: RestorePoint,
@@ -37,8 +37,8 @@ struct LogReplay<'a, M> {
     file_errors: Vec<FileError>,
 }
 
-/// Brings the replayer to the state at `until`, or else to the newest. `progress` gets how many log files
-/// were read, and how many are needed.
+/// Brings the replayer to the state at `until`, or else to the newest state. `progress` receives
+/// the number of log files read so far and the number needed.
 pub fn restore<M: Replayable>(
     timelines: &[Timeline],
     until: Option<RestorePoint>,
@@ -80,7 +80,8 @@ pub fn restore<M: Replayable>(
     Ok(restored)
 }
 
-/// Makes sure that nobody takes the end of a period for the newest state while later entries were archived.
+/// Returns the newest recovery window. Fails if a hole follows it, so that its end isn't mistaken
+/// for the newest archived state.
 fn newest_window(catalog: &Catalog) -> Result<RecoveryWindow, ArchiveError> {
     let newest = catalog.windows().pop().expect("it has a base");
     let last = newest.last_file.last.index;
@@ -103,7 +104,7 @@ fn newest_window(catalog: &Catalog) -> Result<RecoveryWindow, ArchiveError> {
     Ok(newest)
 }
 
-/// Loads the last base before the point. An earlier one stands in for a bad one.
+/// Loads the last full backup before `point`. If it is invalid, falls back to earlier ones.
 fn load_full_backup<M: Replayable>(
     timeline: &Timeline,
     window: &RecoveryWindow,
@@ -145,7 +146,7 @@ impl<M: Replayable> LogReplay<'_, M> {
         while let Some(result) = reader.next_from(self.outcome.index)? {
             progress(names.len() - reader.unread_files(), needed_files);
             match result {
-                // The file of another archiver may have the same entries.
+                // Another archiver's file may have the same entries.
                 Err(error) => self.file_errors.push(error),
                 Ok(file) if file.name.last.index < self.outcome.index => {}
                 Ok(file) if self.replayer.can_apply(&file.name) => {
@@ -159,11 +160,11 @@ impl<M: Replayable> LogReplay<'_, M> {
         if self.outcome.index < window.last_file.last.index {
             return Err(self.unrestorable_error());
         }
-        // The period ends while the archiver was catching up, so its last time is too late.
+        // The window ended while the archiver was catching up, so its end time is too late.
         Ok(RestoreOutcome { may_lack_entries: true, ..self.outcome })
     }
 
-    /// Applies the entries of a file up to the point. Breaks if it has got there.
+    /// Applies a file's entries up to the restore point. Returns `Break` once the point is reached.
     fn replay_file(&mut self, file: &LogFile) -> Result<ControlFlow<()>, ArchiveError> {
         self.time_resolver.start_file(file);
         let mut next_outcome = self.outcome;

@@ -1,4 +1,4 @@
-//! Where an archive is kept.
+//! The backup target: the storage interface for an archive, and file operations on top of it.
 
 use std::fmt;
 use std::io::{self, ErrorKind, Read, Write};
@@ -10,42 +10,49 @@ use super::error::ArchiveError;
 use super::file_name::{FULL_BACKUP_DIR, FileName, LOG_DIR};
 use super::log_file::MAX_FILE_BYTES;
 
-/// Its files are at the top of the archive. Each later [timeline](super::Timeline) has a folder.
+/// The first timeline's files are at the root of the archive. Each later
+/// [timeline](super::Timeline) has its own directory.
 pub const FIRST_TIMELINE: u32 = 1;
 const TIMELINES_DIR: &str = "timelines/";
 
-/// How many small requests are sent at a time. Their round trips count more than their bytes.
+/// The number of small requests that are sent in parallel. Their cost is dominated by latency, not
+/// size.
 pub(super) const PARALLEL_REQUESTS: usize = 32;
 
-/// Files by their paths. The path of a folder ends with a slash.
+/// A store of files, addressed by path. Directory paths end with a slash.
 ///
-/// Some kinds of errors have a meaning. `NotFound`: the file is missing. `PermissionDenied`: a policy forbids
-/// this. `StorageFull`: deleting may help. `InvalidInput`: the credentials of this process have expired.
+/// Some error kinds have a defined meaning:
+///
+/// - `NotFound`: the file is missing.
+/// - `PermissionDenied`: a policy forbids the operation.
+/// - `StorageFull`: deleting files may help.
+/// - `InvalidInput`: this process's credentials have expired.
 pub trait ObjectStore: Send + Sync {
-    /// The files and folders directly within a folder, in any order. A missing folder has none.
+    /// Lists the files and subdirectories directly in `directory`, in any order. A missing
+    /// directory is empty.
     fn list(&self, directory: &str) -> io::Result<Vec<String>>;
 
     fn open(&self, path: &str) -> io::Result<Box<dyn Read>>;
 
     fn create(&self, path: &str) -> io::Result<Box<dyn Upload + '_>>;
 
-    /// Succeeds if the file is missing already.
+    /// Deletes a file. Succeeds if it is already missing.
     fn delete(&self, path: &str) -> io::Result<()>;
 }
 
-/// A file that is being written. If it is dropped, it never appears.
+/// A file that is being written. If it is dropped before `finish`, it never becomes visible.
 pub trait Upload: Write {
-    /// Makes it durable, and lets it appear as a whole.
+    /// Makes the file durable, and publishes it atomically.
     fn finish(self: Box<Self>) -> io::Result<()>;
 }
 
-/// Calls a job with each number below a count, in parallel if it likes.
+/// Calls a job for each index in `0..count`, possibly in parallel.
 pub(super) type ParallelFor = fn(usize, &(dyn Fn(usize) + Sync));
 
-/// One timeline of an archive. Paths are relative to it.
+/// A handle to one timeline of an archive. Paths are relative to that timeline.
 #[derive(Clone)]
 pub struct ArchiveTarget {
-    /// As the command line names it.
+    /// The archive's location, as given on the command line.
     location: Arc<str>,
     storage: Arc<dyn ObjectStore>,
     parallel_for: ParallelFor,
@@ -69,7 +76,7 @@ impl ArchiveTarget {
         ArchiveTarget { timeline, ..self.clone() }
     }
 
-    /// All timelines of the archive, the oldest first.
+    /// Lists all timelines of the archive, oldest first.
     pub(super) fn list_timelines(&self) -> Result<Vec<ArchiveTarget>, ArchiveError> {
         let directories = self.with_timeline(FIRST_TIMELINE).list(TIMELINES_DIR)?;
         let parse_number = |directory: &String| {
@@ -83,7 +90,7 @@ impl ArchiveTarget {
         Ok(all_timelines.map(|timeline| self.with_timeline(timeline)).collect())
     }
 
-    /// A path from the top of the archive.
+    /// Converts a timeline-relative path to a path from the archive's root.
     pub fn full_path(&self, path: &str) -> String {
         match self.timeline {
             FIRST_TIMELINE => path.to_owned(),
@@ -91,7 +98,7 @@ impl ArchiveTarget {
         }
     }
 
-    /// The paths directly within a folder, sorted.
+    /// Lists the paths directly in `directory`, sorted.
     fn list(&self, directory: &str) -> Result<Vec<String>, ArchiveError> {
         let full_paths = self.storage.list(&self.full_path(directory));
         let full_paths =
@@ -103,7 +110,7 @@ impl ArchiveTarget {
         Ok(paths)
     }
 
-    /// The files of any cluster in a folder, ordered by their entries.
+    /// Lists the archive files of any cluster in `directory`, sorted by log index.
     pub fn list_files(&self, directory: &str) -> Result<Vec<FileName>, ArchiveError> {
         let paths = self.list(directory)?;
         let mut names: Vec<FileName> =
@@ -112,7 +119,7 @@ impl ArchiveTarget {
         Ok(names)
     }
 
-    /// The folders of log files, the oldest first.
+    /// Lists the hourly log directories, oldest first.
     pub(super) fn list_hours(&self) -> Result<Vec<String>, ArchiveError> {
         let mut paths = self.list(LOG_DIR)?;
         paths.retain(|path| path.ends_with('/'));
@@ -120,7 +127,8 @@ impl ArchiveTarget {
     }
 
     pub(super) fn list_all_paths(&self) -> Result<Vec<String>, ArchiveError> {
-        // A base is stored after the entries up to it, so this order misses none of these.
+        // A full backup is stored after the entries up to it, so listing the backups first misses
+        // none of those entries.
         let mut paths = self.list(FULL_BACKUP_DIR)?;
         for hours in self.list_hours()?.chunks(PARALLEL_REQUESTS) {
             paths.extend(self.parallel_map(hours, |hour| self.list(hour))?.concat());
@@ -128,7 +136,7 @@ impl ArchiveTarget {
         Ok(paths)
     }
 
-    /// `None` if the file is missing.
+    /// Opens a file. Returns `None` if it is missing.
     pub fn open(&self, name: &FileName) -> Result<Option<Box<dyn Read>>, ArchiveError> {
         match self.storage.open(&self.full_path(&name.path())) {
             Ok(reader) => Ok(Some(reader)),
@@ -137,7 +145,7 @@ impl ArchiveTarget {
         }
     }
 
-    /// A log file as it is stored; `None` if it is missing.
+    /// Reads a log file's raw bytes. Returns `None` if it is missing.
     pub(super) fn read(&self, name: &FileName) -> Result<Option<Bytes>, ArchiveError> {
         let Some(reader) = self.open(name)? else { return Ok(None) };
         let mut bytes = Vec::new();
@@ -150,7 +158,7 @@ impl ArchiveTarget {
         self.storage.create(&self.full_path(&name.path()))
     }
 
-    /// Returns their number.
+    /// Deletes the files, and returns their count.
     pub(super) fn delete(&self, names: &[FileName]) -> Result<u64, ArchiveError> {
         let delete = |name: &FileName| {
             let path = name.path();
@@ -179,7 +187,8 @@ impl ArchiveTarget {
         self.storage_error(&name.path(), "read", source)
     }
 
-    /// Without the file's name, so that a lasting failure isn't printed again for each file.
+    /// The error omits the file name, so that a persistent failure isn't printed again for each
+    /// file.
     pub(super) fn write_error(&self, name: &FileName, source: io::Error) -> ArchiveError {
         self.storage_error(name.kind.directory(), "written", source)
     }

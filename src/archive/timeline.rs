@@ -1,5 +1,6 @@
-//! When all nodes are put back to an earlier state, they use terms and indexes again for other entries. The
-//! archiver then begins another *timeline*, which shares no file with the earlier ones.
+//! Archive timelines. When all nodes are rolled back to an earlier state, they reuse terms and
+//! indexes for different entries. The archiver then starts a new *timeline*, which shares no file
+//! with the earlier ones.
 
 use super::catalog::{Catalog, RecoveryWindow};
 use super::error::ArchiveError;
@@ -28,7 +29,8 @@ impl Timeline {
         Ok(timelines)
     }
 
-    /// The one that has this point. Without a point, it is the newest with a base.
+    /// Selects the timeline that contains `point` or, without a point, the newest timeline with a
+    /// full backup.
     pub fn select(
         timelines: &[Timeline],
         point: Option<RestorePoint>,
@@ -63,7 +65,8 @@ impl Timeline {
         })
     }
 
-    /// Refuses a time that the archiver's clock has passed twice, since a guess could restore the wrong state.
+    /// Rejects a time that the archiver's clock has passed twice, since a guess could restore the
+    /// wrong state.
     pub fn check_unambiguous(&self, point: RestorePoint) -> Result<(), ArchiveError> {
         let RestorePoint::Time(time) = point else { return Ok(()) };
         match self.catalog.find_ambiguity(time) {

@@ -1,4 +1,5 @@
-//! The two clocks of an archive: the archiver's wall clock, and log time.
+//! Timestamps on an archive's two clocks: the archiver's wall clock, and log time (the leader's
+//! timestamp in each entry).
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -8,18 +9,18 @@ use raft_model::{Index, LogTime};
 
 const NANOS_PER_MILLISECOND: u64 = 1_000_000;
 
-/// A time of a wall clock, in milliseconds since 1970.
+/// A wall-clock time, in milliseconds since the Unix epoch.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct WallTime(pub u64);
 
-/// One moment by two clocks. It converts the log times of the entries before it.
+/// One instant on both clocks. It maps the log times of earlier entries to wall-clock times.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DualTimestamp {
     pub wall: WallTime,
     pub log_ms: u64,
 }
 
-/// An entry or a time that a user asks for.
+/// The target of a restore: a log index or a wall-clock time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RestorePoint {
     Entry(Index),
@@ -35,7 +36,7 @@ impl WallTime {
         WallTime(self.0.saturating_sub(saturating_ms(duration)))
     }
 
-    /// Zero if that time is later.
+    /// Returns the time elapsed since `earlier`, or zero if `earlier` is later.
     pub const fn since(self, earlier: WallTime) -> Duration {
         Duration::from_millis(self.0.saturating_sub(earlier.0))
     }
@@ -50,7 +51,7 @@ impl From<SystemTime> for WallTime {
 
 impl fmt::Display for WallTime {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // 64 bits of nanoseconds end in the year 2554, which the format can hold.
+        // 64 bits of nanoseconds reach the year 2554, which RFC 3339 can represent.
         let since_epoch = Duration::from_nanos(self.0.saturating_mul(NANOS_PER_MILLISECOND));
         write!(f, "{}", humantime::format_rfc3339_millis(UNIX_EPOCH + since_epoch))
     }
@@ -71,7 +72,8 @@ impl DualTimestamp {
         LogTime(self.log_ms.saturating_mul(NANOS_PER_MILLISECOND))
     }
 
-    /// The moment of another log time. If log time has stood still since then, its wall time is too late.
+    /// Extrapolates this timestamp to another log time. If log time has stopped since `log_time`,
+    /// the resulting wall time is too late.
     pub const fn at_log_time(self, log_time: LogTime) -> DualTimestamp {
         let log_ms = log_time_ms(log_time);
         let wall = WallTime(self.wall.0.saturating_add(log_ms).saturating_sub(self.log_ms));
@@ -83,8 +85,8 @@ impl DualTimestamp {
         DualTimestamp { wall: self.wall.saturating_sub(duration), log_ms }
     }
 
-    /// Whether both clocks say that this moment isn't after `other`. Log time never runs ahead, so a wall
-    /// clock that was set wrongly makes nothing expire.
+    /// Whether this timestamp is at or before `other` on both clocks. Log time never runs ahead, so
+    /// a wrong wall clock can't make files expire early.
     pub fn is_certainly_before(self, other: DualTimestamp) -> bool {
         self.wall <= other.wall && self.log_ms <= other.log_ms
     }

@@ -1,4 +1,4 @@
-//! The command line of `raft`.
+//! The command line arguments of `raft`.
 
 use std::env;
 use std::ffi::OsString;
@@ -14,10 +14,11 @@ use raft_server::BootstrapMode;
 
 use super::exit;
 
-/// The node of `--single`, as an entry of `RAFT_NODES`.
+/// The `RAFT_NODES` value that `--single` uses.
 const SINGLE_NODE: &str = "A=127.0.0.1:3111";
 
-/// Its default directory isn't the usual one, which may hold node 1 of a larger cluster.
+/// The data directory variable and its default for `--single`. The regular default directory may
+/// contain node 1 of a larger cluster.
 const SINGLE_DIRECTORY: (&str, &str) = ("RAFT_CLUSTER_DATADIRECTORY", "./datasets/single");
 
 /// Run a node of a durable key-value store that is replicated with Raft
@@ -30,12 +31,11 @@ pub(crate) struct CliArgs {
     #[arg(short, long, value_name = "FILE", env = "RAFT_CONFIG")]
     pub(crate) config: Option<PathBuf>,
 
-    /// Run this node of the file (number or label)
+    /// Run this node from the configuration (id or label)
     #[arg(short, long, value_name = "NODE")]
     pub(crate) node: Option<String>,
 
-    /// Run every node of the file whose host is this machine, each in its own process; Ctrl-C stops
-    /// all
+    /// Run every configured node that is on this host, each in its own process; Ctrl-C stops all
     #[arg(long, conflicts_with_all = ["node", "data", "host", "port", "listen", "http", "check_config"])]
     pub(crate) all: bool,
 
@@ -55,15 +55,15 @@ pub(crate) struct CliArgs {
     #[arg(long, value_name = "DIR", requires = "one")]
     pub(crate) data: Option<String>,
 
-    /// Tell others to reach the node at this host, instead of the file's
+    /// Advertise this host to peers and clients, instead of the configured one
     #[arg(long, value_name = "HOST", requires = "one")]
     pub(crate) host: Option<String>,
 
-    /// Tell others to reach the node at this port, instead of the file's
+    /// Advertise this port to peers and clients, instead of the configured one
     #[arg(long, value_name = "PORT", requires = "one")]
     pub(crate) port: Option<String>,
 
-    /// Bind this address, if it isn't the one at which others reach the node, for example 0.0.0.0
+    /// Bind this address instead of the advertised one, for example 0.0.0.0
     #[arg(long, value_name = "HOST[:PORT]", requires = "one")]
     pub(crate) listen: Option<String>,
 
@@ -71,17 +71,17 @@ pub(crate) struct CliArgs {
     #[arg(long, value_name = "HOST:PORT", requires = "one")]
     pub(crate) http: Option<String>,
 
-    /// Override a key of the file, for example Cluster.ElectionTimeout=2s; can be repeated
+    /// Override a configuration key, for example Cluster.ElectionTimeout=2s; can be repeated
     #[arg(long, value_name = "SECTION.KEY=VALUE")]
     pub(crate) set: Vec<String>,
 
-    /// Log events from this level on (off, error, warn, info, debug, trace); modules (node, raft,
-    /// storage, wire) can have their own, for example info,wire=trace, which logs every message
+    /// Set the log level (off, error, warn, info, debug, trace), optionally per module (node, raft,
+    /// storage, wire), for example info,wire=trace, which logs every message
     #[arg(long, value_name = "SPEC", env = "RAFT_LOG")]
     pub(crate) log: Option<LogFilter>,
 
-    /// Log every event from level info on; without this and --log, text leaves out routine events,
-    /// and --all leaves out the events of its nodes
+    /// Log every event at level info or above; without this or --log, the text format omits routine
+    /// events, and --all omits the events of its nodes
     #[arg(short, long)]
     pub(crate) verbose: bool,
 
@@ -89,19 +89,19 @@ pub(crate) struct CliArgs {
     #[arg(long, value_name = "FORMAT", env = "RAFT_LOG_FORMAT", default_value = "text")]
     pub(crate) log_format: LogFormat,
 
-    /// Form a new cluster as soon as a quorum of the file's nodes is up and empty, without waiting
-    /// for the others
+    /// Bootstrap a new cluster as soon as a quorum of the configured nodes is up and empty, without
+    /// waiting for the rest
     #[arg(long)]
     pub(crate) form: bool,
 
     /// Start with an empty directory, and wait until a cluster adds the node (raft-ctl members
-    /// add); never form a new cluster. The node finds the cluster through the nodes of the file and
-    /// this address
+    /// add); never bootstrap a new cluster. The node finds the cluster through the configured nodes
+    /// and this address
     #[arg(long, value_name = "HOST:PORT", num_args = 0..=1, requires = "node", conflicts_with_all = ["form", "restore"])]
     pub(crate) join: Option<Option<Address>>,
 
-    /// Form a new cluster that begins with the state in FILE, which raft-ctl snapshot save has
-    /// written; start every node of the file with the same FILE and an empty directory
+    /// Bootstrap a new cluster from the state in FILE, as written by raft-ctl snapshot save; start
+    /// every configured node with the same FILE and an empty directory
     #[arg(long, value_name = "FILE", conflicts_with = "form")]
     pub(crate) restore: Option<PathBuf>,
 
@@ -118,7 +118,7 @@ pub(crate) struct CliArgs {
     #[arg(long, value_name = "DIR", exclusive = true)]
     pub(crate) pages: Option<PathBuf>,
 
-    /// This node is one of those that --all runs
+    /// Marks a child process that --all has started
     #[arg(long, hide = true, requires = "node")]
     pub(crate) one_of_all: bool,
 
@@ -135,14 +135,14 @@ Any key of the file can also be set in the environment: RAFT_CLUSTER_ELECTIONTIM
 override the environment, which overrides the file. RAFT_NODES=A=HOST:PORT,B=HOST:PORT,... lists \
 the nodes, so that no file is needed.";
 
-/// The flags with which the Python project that this one grew from chooses its runtime.
+/// The flags that select a runtime in the original Python project.
 const RUNTIME_FLAGS: [&str; 2] = ["-r", "--runtime"];
 
 const RUNTIME_TIP: &str = "ThreadedRuntime and AsyncRuntime belong to the Python version; this \
                            program has only one runtime, so leave the flag out: raft -c raft.ini \
                            -n 1";
 
-/// Adds advice to the error about a flag of the Python project.
+/// Adds a tip to the error if the unknown flag is one of `RUNTIME_FLAGS`.
 pub(super) fn add_runtime_tip(mut error: clap::Error) -> clap::Error {
     let flag = error.get(ContextKind::InvalidArg).map(ContextValue::to_string);
     if flag.is_some_and(|flag| RUNTIME_FLAGS.contains(&flag.as_str())) {
@@ -152,7 +152,7 @@ pub(super) fn add_runtime_tip(mut error: clap::Error) -> clap::Error {
 }
 
 impl CliArgs {
-    /// Sets the flags that `--single` stands for.
+    /// Sets the flags that `--single` implies.
     pub(crate) fn expand_single(&mut self) {
         if self.single {
             self.config = Some(PathBuf::from(NO_FILE));
@@ -171,7 +171,7 @@ impl CliArgs {
         vec![(NODES_VARIABLE.into(), SINGLE_NODE.into()), (directory_variable.into(), directory)]
     }
 
-    /// Whether this command stands for a cluster, and not for one node of it.
+    /// Whether this command runs a cluster (`--all` or `--single`), as opposed to one member.
     pub(crate) const fn runs_cluster(&self) -> bool {
         self.all || self.single
     }
@@ -182,13 +182,13 @@ impl CliArgs {
         path.unwrap_or_else(|| PathBuf::from(DEFAULT_PATHS[0]))
     }
 
-    /// Whether people read the log, and haven't asked for every event.
+    /// Whether the log is for a human who hasn't requested every event.
     pub(crate) fn is_terse(&self, config: &Config) -> bool {
         let is_verbose = self.verbose || self.log.is_some() || config.cluster.debug;
         self.log_format == LogFormat::Text && !is_verbose
     }
 
-    /// What this process logs, and how.
+    /// Returns the logging options for this process.
     pub(crate) fn log_options(&self, config: &Config, source: EventSource) -> LogOptions<'_> {
         LogOptions {
             source,
@@ -203,7 +203,7 @@ impl CliArgs {
         }
     }
 
-    /// The flag that another program needs to find the same nodes, if any.
+    /// Returns the flag, if any, that `raft-ctl` needs to reach the same nodes.
     pub(crate) fn config_flag(&self, config: &Config) -> String {
         if self.single {
             return format!(" -e {}", config.nodes[0].address());
@@ -215,7 +215,7 @@ impl CliArgs {
         }
     }
 
-    /// What a node with an empty directory does.
+    /// How a node with an empty directory bootstraps or joins a cluster.
     pub(crate) fn bootstrap_mode(&self) -> BootstrapMode {
         match &self.join {
             Some(contact) => BootstrapMode::Join(contact.clone()),

@@ -1,4 +1,4 @@
-//! `--check-config`: loads the files of `[Tls]` as the start of a node does.
+//! The TLS part of `--check-config`: loads the `[Tls]` files the same way as a starting node.
 
 use std::collections::BTreeSet;
 use std::time::SystemTime;
@@ -10,16 +10,16 @@ use raft_ops::daemon::{LineQueue, disable_core_dumps};
 
 use super::local_host::is_local;
 
-/// Which files of a node are loaded.
+/// Which of a node's TLS files to load.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum FileScope {
     AllFiles,
-    /// Only those that all nodes share, without the node's own certificate and key.
+    /// Only the files that all nodes share, without the node's certificate and key.
     SharedFiles,
 }
 
-/// Prints what is wrong with the files of the node that is `selected`, or else of the nodes on this
-/// machine. Returns whether they would start.
+/// Prints any problems with the TLS files of the `selected` node, or else of all nodes on this
+/// host. Returns whether the nodes would start.
 pub(super) fn check(
     loaded: &LoadedConfig,
     selected: Option<&NodeConfig>,
@@ -28,7 +28,7 @@ pub(super) fn check(
     if loaded.tls().mode == TlsMode::Off {
         return true;
     }
-    // Private keys are about to be read, so the process must leave no core file.
+    // Private keys are about to be read, so the process must not dump core.
     disable_core_dumps();
     let all_nodes = &loaded.config.nodes;
     let is_on_this_host = |node: &&NodeConfig| is_local(node).unwrap_or(false);
@@ -37,7 +37,7 @@ pub(super) fn check(
         None => all_nodes.iter().filter(is_on_this_host).collect(),
     };
     let results: Vec<_> = if nodes.is_empty() {
-        // A machine without a node has only the shared files, which are the same for any node.
+        // A host without a node has only the shared files, which are the same for any node.
         all_nodes
             .iter()
             .take(1)
@@ -46,7 +46,7 @@ pub(super) fn check(
     } else {
         nodes.iter().map(|node| load_credentials(loaded, node, FileScope::AllFiles)).collect()
     };
-    // Several nodes may find the same mistake.
+    // Several nodes may report the same error.
     let errors: BTreeSet<&String> =
         results.iter().filter_map(|result| result.as_ref().err()).collect();
     for error in &errors {

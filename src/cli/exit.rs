@@ -35,7 +35,7 @@ pub(crate) fn shell_code(status: ExitStatus) -> u8 {
     code.and_then(|code| u8::try_from(code).ok()).unwrap_or(u8::MAX)
 }
 
-/// Describes in a few words how a process has ended.
+/// Briefly describes how a process exited.
 pub(crate) fn describe_status(status: ExitStatus) -> String {
     match status.signal() {
         Some(6) => "aborted: a bug, or SIGABRT from another process".to_owned(),

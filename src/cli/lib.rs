@@ -1,6 +1,8 @@
-//! The command line of `raft`, for any state machine: options, help, and the supervisor of `--all`.
+//! The `raft` command line, for any state machine: options, help, and the process supervisor behind
+//! `--all`.
 //!
-//! Programs use it as `raft_node::cli`. It runs only around the node, so it is compiled without optimization.
+//! Programs use this crate as `raft_node::cli`. It is never on the request path, so it is compiled
+//! without optimization.
 //!
 //! # Guarantees
 //!
@@ -38,15 +40,17 @@ use supervisor::{EventChannel, LaunchPlan};
 
 const GATE_PROGRAM: &str = "raft-gate";
 
-/// Makes this program a node with the command line of `raft`: `-c raft.ini -n 3`, `--all` and the rest. It takes
-/// over signals, the logger and panics, and returns the exit code when the node has stopped.
+/// Runs this program as a node with the `raft` command line: `-c raft.ini -n 3`, `--all` and so on.
+/// Installs signal handlers, the global logger and a panic hook, and returns the exit code when the
+/// node has stopped.
 ///
-/// `open` makes the machine, if the command line needs one. It gets a directory for the machine's files: `machine`
-/// in the node's data directory, or a temporary one while the program serves `raft-ctl backup`. Another process may
-/// still be using these files, so leave all deleting to [`Machine::clear`]. If the files are damaged, return an
-/// [`io::Error`] of the kind `InvalidData`: the program then exits with 65, and says how to rebuild them.
+/// `open` creates the state machine, if the command needs one. It receives a directory for the
+/// state machine's files: `machine` in the node's data directory, or a temporary directory while
+/// the program serves `raft-ctl backup`. Another process may still be using these files, so only
+/// delete them in [`Machine::clear`]. If the files are corrupt, return an [`io::Error`] of kind
+/// `InvalidData`: the program then exits with code 65, and explains how to rebuild them.
 ///
-/// A clean shutdown drops the machine, unless one of its calls outlasts `ShutdownTimeout`.
+/// A clean shutdown drops the state machine, unless a call into it outlasts `ShutdownTimeout`.
 #[must_use]
 pub fn run_with<M: Machine>(open: impl FnOnce(&Path) -> Result<M, Error>) -> ExitCode {
     let open = |directory: &Path| {
@@ -56,7 +60,7 @@ pub fn run_with<M: Machine>(open: impl FnOnce(&Path) -> Result<M, Error>) -> Exi
     run_program(Some(M::NAME), Box::new(open), env::args_os())
 }
 
-/// Like [`run_with`], for a machine that begins as its `Default`.
+/// Like [`run_with`], for a state machine whose initial state is its `Default`.
 #[must_use]
 pub fn run<M: StateMachine>() -> ExitCode {
     run_as(MachineType::of::<M>(), env::args_os())
@@ -68,7 +72,7 @@ pub fn run_as(machine: MachineType, argv: impl IntoIterator<Item = OsString>) ->
     run_program(machine.name, Box::new(|_| Ok(machine)), argv)
 }
 
-/// Makes the machine, with its files in this directory.
+/// Opens the state machine, with its files in the given directory.
 type OpenMachineFn<'a> = Box<dyn FnOnce(&Path) -> Result<MachineType, Error> + 'a>;
 
 fn run_program(
@@ -92,10 +96,11 @@ fn run_program(
     daemon::run(args.log_format, |output| dispatch(&args, open, output).unwrap_or_else(|code| code))
 }
 
-/// Serves `raft-ctl backup`, which has started this process.
+/// Replays a backup archive on behalf of `raft-ctl backup`, which spawned this process.
 fn replay_archive(open: OpenMachineFn<'_>) -> ExitCode {
     let directory = env::temp_dir().join(format!("raft-replay-{:032x}", rand::random::<u128>()));
-    // Other users must not read the state. If this fails, so does a machine that needs the directory.
+    // Other users must not read the state. If this fails, a state machine that needs the directory
+    // fails too.
     let _ = fs::DirBuilder::new().mode(0o700).create(&directory);
     let open_result = open_machine(open, &directory).map_err(|exit| exit.to_string());
     let result = open_result.and_then(|machine| {
@@ -129,7 +134,7 @@ fn open_machine(
     })
 }
 
-/// Returns the exit code: as an error if nothing was started.
+/// Runs the selected mode and returns the exit code. `Err` means that nothing was started.
 fn dispatch(args: &CliArgs, open: OpenMachineFn<'_>, output: &LineQueue) -> Result<u8, u8> {
     match args {
         CliArgs { pages: Some(directory), .. } => {
@@ -141,7 +146,7 @@ fn dispatch(args: &CliArgs, open: OpenMachineFn<'_>, output: &LineQueue) -> Resu
     }
 }
 
-/// Reads the configuration, and prints its mistakes.
+/// Loads the configuration, and prints its errors and warnings.
 fn load_config(args: &CliArgs, output: &LineQueue) -> Result<LoadedConfig, u8> {
     let path = args.config_path();
     let loaded = config::load(&path, &args.overrides(), env::vars_os().chain(args.extra_env()));
@@ -151,7 +156,7 @@ fn load_config(args: &CliArgs, output: &LineQueue) -> Result<LoadedConfig, u8> {
         } else {
             loaded.check_start(
                 args.node.as_deref(),
-                // The cluster may have its name for long: on other hosts.
+                // In these cases, the cluster name may already be in use on other hosts.
                 args.join.is_some() || args.check_config,
                 raft_server::holds_data,
             )
@@ -161,7 +166,7 @@ fn load_config(args: &CliArgs, output: &LineQueue) -> Result<LoadedConfig, u8> {
         output.print_with_level(Level::Error, &format!("{errors}\n"));
         exit::CONFIGURATION
     })?;
-    // The supervisor has printed them already, once for all nodes.
+    // A supervisor has already printed the warnings, once for all nodes.
     for warning in loaded.warnings.iter().filter(|_| !daemon::is_supervised()) {
         output.print_with_level(Level::Warn, &format!("{warning}\n"));
     }
@@ -211,7 +216,7 @@ fn supervise(args: &CliArgs, output: &LineQueue) -> Result<u8, u8> {
     let node = selected_node(args, &loaded.config, output)?;
     let gate_executable = args.gate.then(|| find_gate_executable(args, output)).transpose()?;
     let mut options = args.log_options(&loaded.config, EventSource::Process);
-    // With --gate, a node logs as much as without.
+    // `--gate` alone doesn't make the node's log any terser.
     options.is_terse &= args.runs_cluster();
     let plan =
         LaunchPlan { args, loaded: &loaded, node, gate_executable, is_terse: options.is_terse };
@@ -219,7 +224,8 @@ fn supervise(args: &CliArgs, output: &LineQueue) -> Result<u8, u8> {
     Ok(supervisor::run(&plan, &log, events))
 }
 
-/// Finds `raft-gate`: beside this program, so that both have the same version, or else on the `PATH`.
+/// Looks for `raft-gate` next to this executable first, so that both have the same version, and
+/// then on the `PATH`.
 fn find_gate_executable(args: &CliArgs, output: &LineQueue) -> Result<PathBuf, u8> {
     let fail = |code, message: &str| {
         output.print_with_level(Level::Error, &format!("error: {message}; nothing was started\n"));
@@ -242,7 +248,7 @@ fn run_node(args: &CliArgs, open: OpenMachineFn<'_>, output: &LineQueue) -> Resu
         output.print_with_level(Level::Error, &format!("error: {exit}\n"));
         exit.code()
     };
-    // This comes first, since SIGHUP would end a process without a handler.
+    // This comes first, since SIGHUP would terminate a process without a handler.
     let signals = Signals::install().map_err(report)?;
     let loaded = load_config(args, output)?;
     let Some(node) = selected_node(args, &loaded.config, output)? else {
@@ -261,7 +267,7 @@ fn run_node(args: &CliArgs, open: OpenMachineFn<'_>, output: &LineQueue) -> Resu
             .name("host names".to_owned())
             .spawn(move || local_host::warn_if_unreachable(&path, &config, [&node], &output));
     }
-    // The nodes of `--all` have one limit together.
+    // The nodes that `--all` starts share one memory limit.
     let is_colocated =
         |other: &&NodeConfig| args.one_of_all && local_host::is_same_host(&node, other);
     let nodes_on_host = config.nodes.iter().filter(is_colocated).count().max(1) as u64;
@@ -283,7 +289,8 @@ fn run_node(args: &CliArgs, open: OpenMachineFn<'_>, output: &LineQueue) -> Resu
     };
     let exit_reason = raft_server::run_with_signals(start, signals);
     log.log_exit(exit_reason.code(), &exit_reason);
-    // A program with a machine of its own may do anything before it gets here, so it isn't run twice.
+    // A program with a custom state machine may have had side effects before it got here, so it
+    // isn't re-executed.
     if matches!(exit_reason, raft_server::ExitReason::Restart(_)) && args.machine_name.is_none() {
         output.finish();
         restart();
@@ -291,7 +298,8 @@ fn run_node(args: &CliArgs, open: OpenMachineFn<'_>, output: &LineQueue) -> Resu
     Ok(exit_reason.code())
 }
 
-/// Runs this program anew in this process. If that fails, the exit code asks the service manager to.
+/// Re-executes this program in the current process. If that fails, the exit code prompts the
+/// service manager to restart it.
 fn restart() {
     if let Ok(program) = env::current_exe() {
         let _ = Command::new(program).args(env::args_os().skip(1)).exec();

@@ -1,4 +1,4 @@
-//! Finds out which hosts of the file are this machine, and whether others can reach them.
+//! Determines which configured nodes are on this host, and whether other hosts can reach them.
 
 use std::io;
 use std::net::{IpAddr, TcpListener, ToSocketAddrs, UdpSocket};
@@ -8,17 +8,17 @@ use log::Level;
 use raft_ops::config::{Config, NodeConfig};
 use raft_ops::daemon::LineQueue;
 
-/// Whether the node's host is this machine: whether one of its addresses can be bound here.
+/// Whether the node is on this host, that is, whether one of its addresses can be bound here.
 ///
 /// # Errors
 ///
-/// The host's name has no address.
+/// If the host name can't be resolved.
 pub(crate) fn is_local(node: &NodeConfig) -> io::Result<bool> {
     let addresses = (node.host.as_str(), node.port).to_socket_addrs()?;
     Ok(addresses.map(|address| address.ip()).any(is_bindable))
 }
 
-/// Whether the two nodes clearly run on the same machine. That needs no look-up of names.
+/// Whether the two nodes are certainly on the same host. Doesn't resolve names.
 pub(crate) fn is_same_host(a: &NodeConfig, b: &NodeConfig) -> bool {
     let is_loopback = |node: &NodeConfig| {
         node.host == "localhost" || node.host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
@@ -26,10 +26,11 @@ pub(crate) fn is_same_host(a: &NodeConfig, b: &NodeConfig) -> bool {
     a.host == b.host || is_loopback(a) && is_loopback(b)
 }
 
-/// Why no other host will reach `node`: its name resolves to a loopback address here, although the
-/// file has nodes on other hosts. Numeric addresses were already checked when the file was read.
+/// Returns a warning if other hosts can't reach `node`: its host name resolves to a loopback
+/// address here, although other nodes are on other hosts. IP addresses were already checked when
+/// the file was loaded.
 pub(crate) fn unreachable_warning(config: &Config, node: &NodeConfig) -> Option<String> {
-    // An explicit `ListenAddress` is intended, for example behind a tunnel.
+    // An explicit `ListenAddress` is assumed to be deliberate, for example behind a tunnel.
     let binds_host_name = node.listen.is_none() && node.host.parse::<IpAddr>().is_err();
     let local_ips = if binds_host_name { resolve_host(node) } else { Vec::new() };
     let first = local_ips.first().filter(|_| local_ips.iter().all(IpAddr::is_loopback))?;
@@ -45,7 +46,7 @@ pub(crate) fn unreachable_warning(config: &Config, node: &NodeConfig) -> Option<
     })
 }
 
-/// Warns about nodes that no other host will reach. This looks up their names, which may take long.
+/// Warns about nodes that other hosts can't reach. This resolves host names, which may be slow.
 pub(crate) fn warn_if_unreachable<'a>(
     path: &Path,
     config: &Config,
@@ -57,14 +58,14 @@ pub(crate) fn warn_if_unreachable<'a>(
     }
 }
 
-/// The addresses on which a node without `ListenAddress` listens: those of its host, if they can be looked
-/// up.
+/// Resolves the node's host to the addresses that it listens on without `ListenAddress`. Empty if
+/// resolution fails.
 fn resolve_host(node: &NodeConfig) -> Vec<IpAddr> {
     let resolved = (node.host.as_str(), node.port).to_socket_addrs();
     resolved.map_or_else(|_| Vec::new(), |resolved| resolved.map(|address| address.ip()).collect())
 }
 
-/// Why the node can't listen here: the first of its addresses that is in use.
+/// Returns an error message for the first of the node's listen addresses that is already in use.
 pub(crate) fn find_port_conflict(node: &NodeConfig) -> Option<String> {
     let address = node.listen_address();
     let resolved = (address.host.as_str(), address.port).to_socket_addrs().ok()?;
@@ -102,7 +103,7 @@ mod tests {
     #[test]
     fn loopback_is_local_and_remote_address_is_not() {
         assert!(is_local(&node_with_host("127.0.0.1")).expect("an address"));
-        // From the block that is set aside for documentation.
+        // This address block is reserved for documentation.
         assert!(!is_local(&node_with_host("192.0.2.1")).expect("an address"));
     }
 

@@ -1,7 +1,8 @@
-//! `--all`, `--gate` and `--single`: runs nodes and a gate, each in its own process, with one log for all.
+//! The supervisor for `--all`, `--gate` and `--single`. It runs nodes and a gate (the Redis/etcd
+//! proxy) as child processes, and merges their logs.
 //!
-//! The supervisor ends with its last node, and with that node's exit code. So a service manager or a
-//! container engine can treat a node with a gate like a node alone.
+//! The supervisor exits when its last node does, with that node's exit code. So a service manager
+//! or container engine can treat a node with a gate like a plain node.
 
 mod announcements;
 mod child;
@@ -35,10 +36,10 @@ use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGTERM, SIGUSR2};
 
 use super::{exit, local_host};
 
-/// How much longer than its own timeouts a child may take to stop, before it is killed.
+/// How long a stopping child may exceed its own timeouts before it is killed.
 const STOP_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
-/// Runs the processes of the plan until all of them have ended. Returns the exit code.
+/// Runs the processes in `plan` until all have exited. Returns the exit code.
 pub(crate) fn run(plan: &LaunchPlan<'_>, log: &LogHandle, events: EventChannel) -> u8 {
     if plan.is_terse {
         for warning in raft_server::durability_warnings(&plan.loaded.config) {
@@ -78,33 +79,34 @@ pub(crate) fn run(plan: &LaunchPlan<'_>, log: &LogHandle, events: EventChannel) 
 struct Supervisor<'a> {
     plan: &'a LaunchPlan<'a>,
     log: &'a LogHandle,
-    /// Where all events are sent.
     event_tx: Sender<SupervisorEvent>,
     service_manager: ServiceManager,
     /// The timeout of systemd's watchdog, if the only node feeds it. The gate has the same timeout.
     watchdog_timeout: Option<Duration>,
     /// True until the nodes of this host are known.
     is_resolving_nodes: bool,
-    /// The nodes that haven't ended.
+    /// The nodes that haven't exited.
     nodes: Vec<(NodeConfig, ChildProcess)>,
     gate: GateState,
-    /// Finds out whether the cluster serves. One node of a cluster says that itself.
+    /// Detects when the cluster is ready. `None` when running one member of a cluster, which
+    /// reports that itself.
     readiness_probe: Option<ReadinessProbe>,
-    /// What the watch has found while the gate was starting.
+    /// A probe result that is held back while the gate is starting.
     pending_announcement: Option<Readiness>,
-    /// The last node that has ended while others continued.
+    /// The last node that exited while others kept running.
     last_exited: Option<NodeId>,
     /// Whether standard error was a terminal at the start.
     has_terminal: bool,
-    /// When the first signal to stop arrived.
+    /// When the first shutdown signal arrived.
     signalled_at: Option<Instant>,
-    /// During the shutdown: when the children that were asked to stop are killed.
+    /// During shutdown, the deadline after which the stopping children are killed.
     kill_at: Option<Instant>,
     exit_code: u8,
 }
 
 impl Supervisor<'_> {
-    /// Looks up the hosts on another thread, so that the supervisor can handle signals meanwhile.
+    /// Resolves the host names on another thread, so that the supervisor can handle signals
+    /// meanwhile.
     fn resolve_nodes(&mut self) {
         let config = self.plan.loaded.config.clone();
         let path = self.plan.args.config_path();
@@ -112,7 +114,7 @@ impl Supervisor<'_> {
         let resolve = move || {
             let local_nodes = discovery::find_local_nodes(&config);
             local_host::warn_if_unreachable(&path, &config, &local_nodes.nodes, &output);
-            // This fails only if the supervisor has ended.
+            // This fails only if the supervisor has exited.
             let _ = event_tx.send(SupervisorEvent::NodesResolved(local_nodes));
         };
         match thread::Builder::new().name("host names".to_owned()).spawn(resolve) {
@@ -152,12 +154,12 @@ impl Supervisor<'_> {
         }
         match self.readiness_probe {
             Some(_) => self.probe_readiness(),
-            // The gate can use the other nodes while this one reads its data.
+            // The gate can use the other nodes while the local node loads its data.
             None => self.start_gate(),
         }
     }
 
-    /// Handles events until all children have ended.
+    /// Handles events until all children have exited.
     fn run_event_loop(&mut self, events: &Receiver<SupervisorEvent>) {
         while self.is_resolving_nodes || self.children_mut().next().is_some() {
             match events.recv_timeout(self.max_wait()) {
@@ -177,7 +179,7 @@ impl Supervisor<'_> {
                 Ok(SupervisorEvent::ProbeResult(generation, result)) => {
                     self.handle_probe_result(generation, result)
                 }
-                // It can't be disconnected, since the supervisor itself holds a sender.
+                // The channel can't be disconnected, since the supervisor holds a sender.
                 Err(_) => self.handle_timeout(),
             }
             self.remove_exited();
@@ -216,8 +218,8 @@ impl Supervisor<'_> {
         self.children_mut().find(|child| child.pid == pid)
     }
 
-    /// Reaps all processes that have ended. As process 1 of a container, the supervisor also inherits
-    /// orphans, which would otherwise stay zombies.
+    /// Reaps all processes that have exited. As PID 1 in a container, the supervisor also inherits
+    /// orphans, which would otherwise remain zombies.
     fn reap(&mut self) {
         while let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG) {
             if let Some(child) = self.child_mut(pid) {
@@ -240,7 +242,7 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Tells systemd if all children have started.
+    /// Notifies systemd once all children have started.
     fn notify_if_ready(&mut self) {
         let are_nodes_ready = self.nodes.iter().all(|(_, child)| child.phase == ChildPhase::Ready);
         if are_nodes_ready && !self.is_waiting_for_gate() && !self.is_stopping() {
@@ -277,7 +279,7 @@ impl Supervisor<'_> {
         self.kill_at.is_some()
     }
 
-    /// Begins the shutdown, unless it has begun.
+    /// Starts the shutdown, unless it is already in progress.
     fn start_shutdown(&mut self) {
         if !self.is_stopping() {
             self.is_resolving_nodes = false;
@@ -286,12 +288,13 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Asks the gate to stop or, once it is gone, the nodes: it needs them for its last answers.
+    /// Stops the gate or, once it has exited, the nodes. The gate needs the nodes for its last
+    /// responses.
     fn stop_next(&mut self) {
         let loaded = self.plan.loaded;
         let timeout = if let Some(gate) = &self.gate.child {
             gate.stop();
-            // It waits for the rest of a pipeline, and then for the answers.
+            // The gate waits for the rest of a pipeline, and then for the responses.
             loaded.gate().timeout * 2
         } else {
             self.nodes.iter().for_each(|(_, child)| child.stop());
@@ -300,7 +303,7 @@ impl Supervisor<'_> {
         self.kill_at = Some(Instant::now() + timeout + STOP_GRACE_PERIOD);
     }
 
-    /// Nodes that keep their data in files lose nothing by this that they have acknowledged.
+    /// Sends SIGKILL to all nodes. Nodes with file storage lose no acknowledged writes.
     fn kill_nodes(&self, reason: &str) {
         warn!(target: log_target::CLI, nodes = self.nodes.len(), reason; "killed");
         self.nodes.iter().for_each(|(_, child)| child.signal(Signal::KILL));
@@ -327,14 +330,14 @@ impl Supervisor<'_> {
             self.set_exit_code(code);
             self.start_shutdown();
         } else {
-            // The others continue, so this node doesn't affect the exit code.
+            // The other nodes keep running, so this node doesn't affect the exit code.
             self.last_exited = Some(node.id);
             self.notify_if_ready();
             self.probe_readiness();
         }
     }
 
-    /// The exit code of a child, and how it has ended in words.
+    /// Returns a child's exit code, and a description of how it exited.
     fn classify_exit(&self, status: ExitStatus) -> (u8, String) {
         match status.signal() {
             Some(SIGINT | SIGTERM) if self.is_stopping() => {

@@ -1,4 +1,5 @@
-//! How a client proves who it is, and how it recognises the nodes.
+//! Client authentication: the TLS credentials and token that identify a client and verify the
+//! nodes.
 
 use std::fmt;
 use std::sync::Arc;
@@ -20,23 +21,23 @@ use crate::tls::{
     Validity,
 };
 
-/// The longest token in bytes.
+/// The maximum token length in bytes.
 const MAX_TOKEN_BYTES: usize = 1024;
 
-/// How a client proves who it is, and how it recognises the nodes. Without it, connections aren't
-/// encrypted, and the client is nobody in particular.
+/// The credentials with which a client authenticates itself and verifies the nodes. By default,
+/// connections are unencrypted and the client is anonymous.
 ///
-/// [`Options::with_auth`] combines it with the options:
+/// [`Options::with_auth`] combines the credentials with the options:
 ///
 /// ```no_run
-/// use raft_node::client::{ClientAuth, Client, Endpoint, Options};
+/// use raft_node::client::{Client, ClientAuth, Endpoint, Options};
 /// use raft_node::tls::{Credentials, TlsFiles};
 ///
 /// let settings = raft_node::config::TlsConfig::default();
-/// let credentials = Credentials::load_with(&TlsFiles::for_client(&settings), &settings.names)?;
-/// let access = ClientAuth::new().tls(credentials);
+/// let files = TlsFiles::for_client(&settings);
+/// let auth = ClientAuth::new().tls(Credentials::load_with(&files, &settings.names)?);
 /// let options = Options::new(vec![Endpoint::parse("10.0.0.1:3111")?]);
-/// let mut client = Client::from_setup(options.with_auth(&access));
+/// let mut client = Client::from_setup(options.with_auth(&auth));
 /// client.put(b"greeting", b"hello")?;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
@@ -44,12 +45,14 @@ const MAX_TOKEN_BYTES: usize = 1024;
 pub struct ClientAuth {
     #[cfg(feature = "tls")]
     credentials: Option<Reloadable<Credentials>>,
-    /// The names with which the credentials are loaded from their files.
+    /// The rules that map certificate names to nodes and users, applied whenever the credentials
+    /// are loaded.
     #[cfg(feature = "tls")]
     names: Arc<Mutex<CertificateNames>>,
     token: Option<TokenSource>,
     on_behalf_of: Option<Arc<str>>,
-    /// `None`: each client finds its own, so that a program can use one access for several clusters.
+    /// The cluster that the clients are bound to. If `None`, each client binds separately, so one
+    /// `ClientAuth` can serve several clusters.
     pub(super) binding: Option<ClusterBinding>,
 }
 
@@ -60,7 +63,7 @@ enum TokenSource {
     File(Reloadable<Arc<[u8]>>),
 }
 
-/// An [`ClientAuth`] can't be made. The text names the file, if the reason is in one.
+/// An error from building a [`ClientAuth`]. If a file is the cause, the message names it.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct ClientAuthError(String);
@@ -72,23 +75,25 @@ impl ClientAuthError {
 }
 
 impl ClientAuth {
-    /// No encryption, and no token.
+    /// Creates a `ClientAuth` with no encryption and no token.
     #[must_use]
     pub fn new() -> ClientAuth {
         ClientAuth::default()
     }
 
-    /// Connects only to nodes of the cluster with this id, which is `ClusterId` in raft.ini. With `None`,
-    /// all clients that use this access or its clones stay with the first cluster that serves one of them.
+    /// Connects only to nodes of the cluster with this id (`ClusterId` in raft.ini). With `None`,
+    /// all clients that use this value or its clones are bound to the first cluster that serves any
+    /// of them.
     ///
-    /// Without this call, each client stays with the first cluster that serves it.
+    /// Without this call, each client is bound to the first cluster that serves it.
     #[must_use]
     pub fn cluster_id(mut self, id: Option<ClusterId>) -> ClientAuth {
         self.binding = Some(id.map(ClusterBinding::new).unwrap_or_default());
         self
     }
 
-    /// Its clients stay with the history of this hash. Call it after [`ClientAuth::cluster_id`].
+    /// Binds the clients to the cluster whose first log entry has this hash. Call this after
+    /// [`ClientAuth::cluster_id`].
     #[doc(hidden)]
     #[must_use]
     pub fn history(mut self, hash: Option<u128>) -> ClientAuth {
@@ -100,7 +105,7 @@ impl ClientAuth {
         self.binding.as_ref()?.history()
     }
 
-    /// Its clients stay with the same cluster as those of `other`.
+    /// Binds the clients to the same cluster as the clients of `other`.
     #[doc(hidden)]
     #[must_use]
     pub fn with_binding_from(mut self, other: &ClientAuth) -> ClientAuth {
@@ -108,25 +113,25 @@ impl ClientAuth {
         self
     }
 
-    /// The id of the cluster that its clients stay with, once that is known.
+    /// The id of the cluster that the clients are bound to, once it is known.
     #[doc(hidden)]
     #[must_use]
     pub fn known_cluster(&self) -> Option<ClusterId> {
         self.binding.as_ref()?.id()
     }
 
-    /// Connects with TLS only, and only to nodes of the cluster. Their certificates must name it:
-    /// the cluster of [`Options::cluster`], or else that of the client's own certificate. If the
-    /// number of a node is known, its certificate must name that too.
+    /// Requires TLS, and accepts only nodes whose certificate names the expected cluster:
+    /// [`Options::cluster`] if set, otherwise the cluster in the client's certificate. If the node
+    /// id is known, the certificate must match that too.
     #[cfg(feature = "tls")]
     #[must_use]
     pub fn tls(self, credentials: Credentials) -> ClientAuth {
         ClientAuth { credentials: Some(Reloadable::fixed(credentials)), ..self }
     }
 
-    /// Like [`ClientAuth::tls`], with the credentials in these files. When the files change, clients
-    /// connect again with what they have then. So a program that runs for long needs no restart when
-    /// its certificate is renewed.
+    /// Like [`ClientAuth::tls`], but loads the credentials from `files`. When the files change,
+    /// clients reconnect with the new contents, so a long-running application needs no restart
+    /// after a certificate renewal.
     ///
     /// # Errors
     ///
@@ -136,8 +141,8 @@ impl ClientAuth {
         self.tls_files_with(files, CertificateNames::default())
     }
 
-    /// Like [`ClientAuth::tls_files`], with the [`names`](raft_ops::config::TlsConfig::names) that raft.ini gives nodes
-    /// and users.
+    /// Like [`ClientAuth::tls_files`], with the certificate
+    /// [`names`](raft_ops::config::TlsConfig::names) that raft.ini assigns to nodes and users.
     ///
     /// # Errors
     ///
@@ -161,14 +166,15 @@ impl ClientAuth {
         Ok(ClientAuth { credentials: Some(Reloadable::load(paths, load)?), names, ..self })
     }
 
-    /// Uses these names from the next [`ClientAuth::reload`] on, also in all clones.
+    /// Sets the certificate names that this value and all its clones use from the next
+    /// [`ClientAuth::reload`] on.
     #[cfg(feature = "tls")]
     pub fn set_names(&self, names: CertificateNames) {
         *self.names.lock().unwrap_or_else(PoisonError::into_inner) = names;
     }
 
-    /// Proves with this token which user the client is. It is sent only with TLS, or to an address
-    /// of this machine. Other connections fail.
+    /// Authenticates the client with `token`. The token is only sent over TLS or to a loopback
+    /// address; any other connection fails.
     ///
     /// # Errors
     ///
@@ -177,8 +183,9 @@ impl ClientAuth {
         Ok(self.with_token(TokenSource::Static(validate_token(token)?)))
     }
 
-    /// Acts as the user of this name, with its permissions and no others. While permissions are on, the
-    /// token or certificate must be that of an admin. Nodes before version 0.7 refuse the connection.
+    /// Impersonates `user`, with exactly that user's permissions. If permissions are enabled, the
+    /// token or certificate must belong to an admin. Nodes before version 0.7 reject the
+    /// connection.
     ///
     /// # Errors
     ///
@@ -190,13 +197,13 @@ impl ClientAuth {
         Ok(ClientAuth { on_behalf_of: Some(user.into()), ..self })
     }
 
-    /// Like [`ClientAuth::token`], with the token that a file has at the time.
+    /// Like [`ClientAuth::token`], with a token that is reloaded when its file changes.
     #[cfg(feature = "tls")]
     pub(super) fn with_token_file(self, token: Reloadable<Arc<[u8]>>) -> ClientAuth {
         self.with_token(TokenSource::File(token))
     }
 
-    /// The same TLS credentials, without a claim to be another user than they name.
+    /// Removes the token and the impersonated user, but keeps the TLS credentials.
     pub(super) fn without_claim(mut self) -> ClientAuth {
         self.token = None;
         self.on_behalf_of = None;
@@ -208,20 +215,20 @@ impl ClientAuth {
         self
     }
 
-    /// When the client's certificate and its CAs are valid. Without a certificate, when the CA is.
-    /// `None` without TLS.
+    /// The validity period of the client's certificate chain, or of the CA if the client has no
+    /// certificate. Returns `None` without TLS.
     #[cfg(feature = "tls")]
     #[must_use]
     pub fn validity(&self) -> Option<Validity> {
         Some(self.credentials.as_ref()?.with(|credentials| credentials.validity().clone()))
     }
 
-    /// Loads the files of the certificates and of the token again. That happens by itself when they
-    /// change, so this is for a program that wants to know the result, as after SIGHUP.
+    /// Reloads the certificate and token files. Changed files are reloaded automatically, so this
+    /// is for applications that need the result, for example after SIGHUP.
     ///
     /// # Errors
     ///
-    /// If a file can't be read or used. What was loaded from it earlier then stays in use.
+    /// If a file can't be read or used. Its previous contents then stay in use.
     #[cfg(feature = "tls")]
     pub fn reload(&self) -> Result<(), ClientAuthError> {
         let credentials = self.credentials.as_ref().map_or(Ok(()), Reloadable::reload);
@@ -237,7 +244,8 @@ impl ClientAuth {
         }
     }
 
-    /// Loads the files that have changed. [`ClientAuth::revision`] looks at them only now and then.
+    /// Reloads any changed files immediately. [`ClientAuth::revision`] only checks them
+    /// periodically.
     pub(super) fn refresh(&self) {
         #[cfg(feature = "tls")]
         {
@@ -250,7 +258,7 @@ impl ClientAuth {
         }
     }
 
-    /// A number that rises when a file has new credentials or a new token.
+    /// A counter that increases whenever the credentials or the token are reloaded.
     #[cfg(feature = "tls")]
     pub(super) fn revision(&self) -> u64 {
         let credentials = self.credentials.as_ref().map_or(0, Reloadable::revision);
@@ -262,8 +270,8 @@ impl ClientAuth {
         0
     }
 
-    /// The user that the client's certificate names. The cluster may have no such user. `None` if
-    /// there is a token, which counts instead.
+    /// The user named by the client's certificate, who may not exist in the cluster. Returns `None`
+    /// if a token is set, because the token takes precedence.
     #[cfg(feature = "tls")]
     #[must_use]
     pub fn certificate_user(&self) -> Option<String> {
@@ -275,7 +283,8 @@ impl ClientAuth {
         })
     }
 
-    /// The proof that a hello carries. Fails if it would travel for others to read.
+    /// Builds the authentication data for the handshake. Fails if the token would be sent over an
+    /// insecure connection.
     pub(super) fn authentication(
         &self,
         is_secure: bool,
@@ -290,7 +299,7 @@ impl ClientAuth {
             .encode())
     }
 
-    /// Begins a TLS session with a node of this cluster; `None` for a connection without TLS.
+    /// Starts a TLS session with a node of `cluster`. Returns `None` if TLS isn't configured.
     #[cfg(feature = "tls")]
     pub(super) fn new_tls_session(
         &self,
@@ -346,7 +355,7 @@ impl From<LoadError> for ClientAuthError {
     }
 }
 
-/// The same credentials, not equal ones, are the same access. The cluster's id isn't compared.
+/// Credentials are compared by identity, not by value. The cluster id is ignored.
 impl PartialEq for ClientAuth {
     fn eq(&self, other: &ClientAuth) -> bool {
         #[cfg(feature = "tls")]
@@ -364,7 +373,7 @@ impl PartialEq for ClientAuth {
 impl Eq for ClientAuth {}
 
 impl fmt::Debug for ClientAuth {
-    /// Leaves out everything secret, since what is printed often ends in a log.
+    /// Omits all secrets, because debug output often ends up in logs.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut debug = f.debug_struct("Access");
         #[cfg(feature = "tls")]
@@ -373,8 +382,8 @@ impl fmt::Debug for ClientAuth {
     }
 }
 
-/// The options of a client with its [`ClientAuth`], for [`Client::from_setup`](super::Client::from_setup) and the
-/// functions whose names end in `_with`.
+/// A client's options together with its [`ClientAuth`], for
+/// [`Client::from_setup`](super::Client::from_setup) and the functions whose names end in `_with`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ClientSetup {
     pub(super) options: Options,
@@ -382,7 +391,7 @@ pub struct ClientSetup {
 }
 
 impl Options {
-    /// Adds how the client proves who it is, and how it recognises the nodes.
+    /// Combines these options with the client's credentials.
     #[must_use]
     pub fn with_auth(self, auth: &ClientAuth) -> ClientSetup {
         ClientSetup { options: self, auth: auth.clone() }
@@ -390,7 +399,7 @@ impl Options {
 }
 
 impl ClientSetup {
-    /// The handshake of a new client.
+    /// Builds the handshake options for a new client.
     pub(super) fn handshake_options(&self) -> HandshakeOptions {
         let start = StartNumber(rand::random());
         HandshakeOptions::new(self.options.cluster.as_deref(), start).with_auth(&self.auth)

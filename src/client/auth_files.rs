@@ -1,4 +1,4 @@
-//! Loads an access from the files that a program's options or raft.ini name.
+//! Loads a client's credentials from the files named by command-line options or raft.ini.
 
 use std::fs::File;
 use std::io::Read;
@@ -10,28 +10,30 @@ use raft_ops::config::{CertificateNames, TlsConfig, TlsMode, strip_bom};
 use super::auth::{ClientAuth, ClientAuthError, validate_token};
 use crate::tls::{LoadError, Reloadable, TlsFiles};
 
-/// How much of a token's file is read. That is more than a token may have.
+/// The read limit for a token file. It exceeds the maximum token length.
 const MAX_TOKEN_FILE_BYTES: u64 = 64 << 10;
 
-/// The files that a program's options name, of which each may be missing. What they leave open comes
-/// from `[Tls]` in raft.ini.
+/// The paths of a client's credential files. Each is optional, and the defaults come from `[Tls]`
+/// in raft.ini.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ClientAuthFiles {
-    /// The certificates of the CAs. With them, or with a certificate, the client uses TLS.
+    /// The CA certificates. Setting this or `certificate` enables TLS.
     pub ca: Option<PathBuf>,
     /// The client's certificate.
     pub certificate: Option<PathBuf>,
-    /// Its private key. By default it has the name of the certificate, with the ending `.key`.
+    /// The certificate's private key. Defaults to the certificate path with the extension `.key`.
     pub key: Option<PathBuf>,
     /// A text file with the client's token.
     pub token: Option<PathBuf>,
 }
 
 impl ClientAuthFiles {
-    /// Loads the files. `settings` are those of raft.ini, if the program has read one. By them alone,
-    /// the client uses TLS as soon as the nodes call each other with it, from `Mode = prefer` on.
+    /// Loads the files. `settings` is the `[Tls]` section of raft.ini, if the application has read
+    /// one. The settings alone enable TLS as soon as the nodes use it among themselves, that is,
+    /// from `Mode = prefer` on.
     ///
-    /// When a file changes later, also that of the token, clients connect again with what it has then.
+    /// If any file changes later, including the token file, clients reconnect with the new
+    /// contents.
     ///
     /// # Errors
     ///
@@ -41,7 +43,8 @@ impl ClientAuthFiles {
         self.load_with(settings, names)
     }
 
-    /// Like [`ClientAuthFiles::load`], with these names in the place of those in `settings`.
+    /// Like [`ClientAuthFiles::load`], but uses `names` instead of the certificate names in
+    /// `settings`.
     ///
     /// # Errors
     ///
@@ -62,7 +65,7 @@ impl ClientAuthFiles {
         Ok(auth)
     }
 
-    /// The files for TLS, or `None` if it isn't used.
+    /// Resolves the paths of the TLS files. Returns `None` if TLS isn't used.
     fn resolve_tls_files(
         &self,
         settings: Option<&TlsConfig>,
@@ -85,7 +88,8 @@ impl ClientAuthFiles {
             }
         };
         let (ca, defaults) = defaults;
-        // A token says who the client is, so the usual certificate must not say something else.
+        // A token identifies the client, so skip the default certificate, which might name a
+        // different user.
         let defaults = Some(defaults).filter(|defaults| self.token.is_none() && defaults.exists());
         let identity = self.certificate.clone().or(defaults).map(|certificate| {
             let key = self.key.clone().unwrap_or_else(|| certificate.with_extension("key"));
@@ -96,7 +100,7 @@ impl ClientAuthFiles {
     }
 }
 
-/// Reads a token, without the end of its line.
+/// Reads a token, without the trailing newline.
 fn read_token(path: &Path) -> Result<Arc<[u8]>, LoadError> {
     let mut text = Vec::new();
     File::open(path)

@@ -1,27 +1,28 @@
-//! Exponential backoff with jitter, for the pauses between a client's attempts.
+//! Exponential backoff with jitter between a client's attempts.
 
 use std::time::Duration;
 
 use raft_model::SplitMix64;
 
-/// The limit of the first pause after a success.
+/// The delay limit for the first retry after a success.
 pub(super) const INITIAL_BACKOFF: Duration = Duration::from_millis(10);
 
-/// The limit grows up to this.
+/// The cap on the delay limit.
 pub(super) const MAX_BACKOFF: Duration = Duration::from_millis(500);
 
-/// How a pause raises the limit of the next one.
+/// How the delay limit grows after each delay.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum BackoffGrowth {
-    /// A client that waits for an election then retries before it has waited half as long again.
+    /// Multiplies the limit by 1.25, so a client that waits for an election retries before its
+    /// total wait has grown by half.
     ByQuarter,
-    /// This spares a busy node.
+    /// Doubles the limit, which takes load off a busy node.
     Double,
 }
 
 #[derive(Clone, Debug)]
 pub(super) struct Backoff {
-    /// The longest that the next pause may be.
+    /// The upper bound of the next delay.
     limit: Duration,
     jitter: SplitMix64,
 }
@@ -35,7 +36,7 @@ impl Backoff {
         self.limit = INITIAL_BACKOFF;
     }
 
-    /// Draws a pause between half of the limit and all of it, and raises the limit.
+    /// Returns a random delay in `limit / 2..=limit`, and raises the limit.
     pub(super) fn next_delay(&mut self, growth: BackoffGrowth) -> Duration {
         let half = self.limit / 2;
         let next_limit = match growth {

@@ -28,48 +28,50 @@ use super::{
     RejectionReason, WriteResponse,
 };
 
-/// A connection that was idle for longer is checked before something is sent on it.
+/// A connection that has been idle for this long is checked before it is reused.
 const IDLE_CHECK_THRESHOLD: Duration = Duration::from_millis(100);
 
-/// How often a client that waits for a socket looks whether another node leads.
+/// How often the client checks for a new leader while a dial is in progress.
 const DIAL_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// A blocking client of a cluster. It sends one request at a time.
+/// A blocking cluster client that sends one request at a time.
 ///
-/// It finds the leader and follows it. Every call ends within [`Options::timeout`], in one of three
-/// ways: done, refused (certainly without effect), or unknown. Until then the client retries
-/// whatever is safe to repeat: reads, changes in a session, and every request whose earlier
-/// attempts certainly had no effect. If there is no answer after a second, it logs which nodes it
-/// tries (crate `log`, level info).
+/// The client finds the leader and follows leader changes. Every call returns within
+/// [`Options::timeout`] with one of three outcomes: success, rejected (known to have had no
+/// effect), or unknown. Until then the client retries whatever is safe to retry: reads, writes in a
+/// session, and any request whose earlier attempts are known to have had no effect. After one
+/// second without a response, it logs the nodes that it is trying (`log` crate, info level).
 ///
-/// While a call has had no answer for 100 ms, background threads ask the other endpoints who leads. So the
-/// client needn't wait for its timeout to leave a leader that has gone silent.
+/// Once a call has had no response for 100 ms, background threads query the other endpoints for the
+/// current leader. This lets the client leave an unresponsive leader without waiting for the
+/// timeout.
 ///
 /// ```
 /// # use raft_test_cluster::lone_node;
-/// use raft_node::client::{Client, Endpoint, ClientError, Options};
+/// use raft_node::client::{Client, ClientError, Endpoint, Options};
 ///
 /// let endpoint = Endpoint::parse("127.0.0.1:3111")?;
 /// # let endpoint = Endpoint::parse(&lone_node::start().0.to_string())?;
 /// let mut client = Client::new(Options::new(vec![endpoint]));
 /// match client.put(b"user:1", b"ann") {
-///     Ok(done) => println!("version {}, entry {}", done.answer, done.id),
-///     Err(ClientError::Refused(refused)) => println!("nothing was changed: {refused}"),
-///     Err(ClientError::Unknown(unknown)) => println!("{unknown}"),
+///     Ok(response) => println!("version {}, entry {}", response.answer, response.id),
+///     Err(ClientError::Refused(error)) => println!("nothing was changed: {error}"),
+///     Err(ClientError::Unknown(error)) => println!("{error}"),
 /// }
-/// let seen = client.get(&[b"user:1"])?;
-/// assert_eq!(seen.answer[0].as_ref().map(|value| value.value.as_slice()), Some(&b"ann"[..]));
+/// let values = client.get(&[b"user:1"])?.answer;
+/// assert_eq!(values[0].as_ref().expect("the key exists").value, b"ann");
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[derive(Debug)]
 pub struct Client {
-    /// Only a pipeline needs the tags: they are the numbers of its changes.
+    /// Only pipelines use the `u64` tags, which hold the sequence numbers of their writes.
     pub(super) dispatcher: Dispatcher<DeadlineSocket, u64>,
     pub(super) sequencer: Sequencer,
     pub(super) reopen_state: ReopenState,
-    /// When the last request succeeded. After a refusal the node may close the connection.
+    /// When the last request succeeded, if it did. After a rejection, the node may close the
+    /// connection.
     last_success_at: Option<Time>,
-    /// The deadline of several requests that are one call together.
+    /// The common deadline of several requests that make up one call.
     shared_deadline: Option<Time>,
     pub(super) clock: Clock,
 }
@@ -85,7 +87,7 @@ impl Client {
         Client::from_setup(options.into())
     }
 
-    /// Like [`Client::new`], with an [`ClientAuth`](super::ClientAuth).
+    /// Like [`Client::new`], with a [`ClientAuth`](super::ClientAuth).
     ///
     /// # Panics
     ///
@@ -109,15 +111,15 @@ impl Client {
         &self.dispatcher.options
     }
 
-    /// The verified certificate of the node that has answered last. `None` if the connection doesn't
-    /// use TLS, or is closed.
+    /// The verified certificate of the node that responded last. Returns `None` if the connection
+    /// is closed or doesn't use TLS.
     #[cfg(feature = "tls")]
     #[must_use]
     pub fn node_certificate(&self) -> Option<&crate::tls::Certificate> {
         self.dispatcher.connection.as_ref()?.node_certificate()
     }
 
-    /// What the node that has answered last has told in the handshake.
+    /// The handshake information of the node that responded last.
     #[doc(hidden)]
     #[must_use]
     pub fn node_info(&self) -> super::NodeInfo {
@@ -125,19 +127,19 @@ impl Client {
         connection.map(|connection| connection.node_info()).unwrap_or_default()
     }
 
-    /// The highest feature level that the node which has answered last supports. `None` if the
+    /// The highest feature level supported by the node that responded last. Returns `None` if the
     /// connection is closed.
     #[must_use]
     pub fn node_feature_level(&self) -> Option<u32> {
         Some(self.dispatcher.connection.as_ref()?.node.as_ref()?.features.highest)
     }
 
-    /// The options with the access that the client was created with.
+    /// The options and credentials that the client was created with.
     pub(super) fn setup(&self) -> ClientSetup {
         self.options().clone().with_auth(self.dispatcher.auth())
     }
 
-    /// Reads the status of the node that answers. A leader also reports on the other nodes.
+    /// Reads the status of the responding node. A leader also reports on the other nodes.
     pub fn status(&mut self) -> Result<Box<StatusReply>, ClientError> {
         match self.execute(ClientRequest::status())? {
             ReplyBody::Status(status) => Ok(status),
@@ -145,7 +147,7 @@ impl Client {
         }
     }
 
-    /// Asks something about the node that answers, and returns its encoded answer.
+    /// Sends an admin request about the responding node, and returns the encoded response.
     pub fn admin_request(&mut self, request: &AdminRequest) -> Result<Bytes, ClientError> {
         match self.execute(ClientRequest::admin(request))? {
             ReplyBody::Answer { answer, .. } => Ok(answer),
@@ -153,8 +155,8 @@ impl Client {
         }
     }
 
-    /// Asks the node where it sees the other members now. Each handshake tells that too, but all nodes may
-    /// move during one connection.
+    /// Fetches the addresses at which the node currently observes the other members. Every
+    /// handshake reports them too, but all nodes may move during the lifetime of one connection.
     #[doc(hidden)]
     pub fn update_routes(&mut self) -> Result<(), ClientError> {
         let response = self.admin_request(&AdminRequest::ObservedAddresses)?;
@@ -164,8 +166,8 @@ impl Client {
         Ok(())
     }
 
-    /// Reads a page of the events that the node has recorded. `from` is 0, or where the page before
-    /// ended.
+    /// Reads a page of the node's event log. `from` is 0, or the position at which the previous
+    /// page ended.
     pub fn events(&mut self, from: u64) -> Result<EventPage, ClientError> {
         let response = self.admin_request(&AdminRequest::Events { from })?;
         let page = EventPage::decode(&response);
@@ -174,10 +176,10 @@ impl Client {
         )
     }
 
-    /// Sends a small request and measures how long the answer takes.
+    /// Sends a small request and measures the round-trip time.
     pub fn ping(&mut self) -> Result<Duration, ClientError> {
         self.with_shared_deadline(|client| {
-            // Connecting and the search for a node don't count.
+            // Exclude the time needed to find a node and connect to it.
             if client.dispatcher.connection.is_none() {
                 client.execute(ClientRequest::ping())?;
             }
@@ -187,8 +189,8 @@ impl Client {
         })
     }
 
-    /// Asks the leader to transfer leadership to `to`, or to the most advanced of the others.
-    /// Returns the new leader and its term.
+    /// Transfers leadership to `to`, or to the most up-to-date other node if `None`. Returns the
+    /// new leader and its term.
     pub fn transfer_leadership(
         &mut self,
         to: Option<NodeId>,
@@ -199,10 +201,10 @@ impl Client {
         }
     }
 
-    /// Asks the leader to make these the members, each a voter or a learner. The leader refuses
-    /// unless the configuration at index `expected` is still in force. Returns the index of the
-    /// configuration that starts the change, once it is committed. The cluster finishes the change
-    /// on its own: the configuration in its status shows how far it is.
+    /// Starts a membership change to `members`, each a voter or a learner. The leader rejects it
+    /// unless the configuration at index `expected` is still current. Returns the index of the
+    /// configuration that starts the change, once it is committed. The cluster completes the change
+    /// by itself; the configuration in the status shows the progress.
     pub fn change_members(
         &mut self,
         expected: Index,
@@ -214,8 +216,8 @@ impl Client {
         }
     }
 
-    /// Asks the leader to have every node take a snapshot at the same entry. Returns the leader's
-    /// snapshot, once it is durable there.
+    /// Makes every node take a snapshot at the same entry. Returns the leader's snapshot once it is
+    /// durable on the leader.
     pub fn take_snapshot(&mut self) -> Result<RetainedSnapshot, ClientError> {
         match self.execute(ClientRequest::take_snapshot())? {
             ReplyBody::Snapshots(snapshots) => snapshots.first().copied().ok_or_else(|| {
@@ -225,7 +227,7 @@ impl Client {
         }
     }
 
-    /// Lists the snapshots that the node keeps, the newest first.
+    /// Lists the node's retained snapshots, newest first.
     pub fn snapshots(&mut self) -> Result<Vec<RetainedSnapshot>, ClientError> {
         match self.execute(ClientRequest::snapshots())? {
             ReplyBody::Snapshots(snapshots) => Ok(snapshots),
@@ -233,8 +235,8 @@ impl Client {
         }
     }
 
-    /// Reads the file of a snapshot that the node keeps, from `offset` on, which must be before the
-    /// end of the file. Returns at least one byte and at most
+    /// Reads a chunk of a retained snapshot file, starting at `offset`, which must be less than the
+    /// file size. Returns at least one byte and at most
     /// [`MAX_CHUNK_BYTES`](raft_model::MAX_CHUNK_BYTES).
     pub fn snapshot_chunk(
         &mut self,
@@ -258,7 +260,7 @@ impl Client {
         }
     }
 
-    /// Carries out a change, and decodes its answer.
+    /// Executes a write and decodes its response.
     pub(super) fn write<T>(
         &mut self,
         request: ClientRequest,
@@ -268,7 +270,7 @@ impl Client {
         self.disconnect_if_unreadable(WriteResponse::decode(reply, decode))
     }
 
-    /// Like [`Client::write`], for a change that gets the next number. It may reopen an expired session.
+    /// Like [`Client::write`], but assigns the next sequence number. May reopen an expired session.
     pub(super) fn write_sequenced<T>(
         &mut self,
         dependency: SessionDependency,
@@ -300,7 +302,7 @@ impl Client {
         self.disconnect_if_unreadable(WriteResponse::decode(reply, decode))
     }
 
-    /// Asks a question, and decodes its answer.
+    /// Executes a read and decodes its response.
     pub(super) fn read<T>(
         &mut self,
         request: ClientRequest,
@@ -321,7 +323,8 @@ impl Client {
         )
     }
 
-    /// Makes several requests one call: together they end within [`Options::timeout`].
+    /// Runs several requests under a single deadline, so that together they finish within
+    /// [`Options::timeout`].
     pub fn with_shared_deadline<T>(
         &mut self,
         requests: impl FnOnce(&mut Client) -> Result<T, ClientError>,
@@ -329,7 +332,7 @@ impl Client {
         self.with_time_limit(self.options().timeout, requests)
     }
 
-    /// Makes several requests that together end within this time, and each of them within
+    /// Runs several requests that together finish within `limit`. Each request is also bounded by
     /// [`Options::timeout`].
     pub fn with_time_limit<T>(
         &mut self,
@@ -343,14 +346,14 @@ impl Client {
         result
     }
 
-    /// The deadline of a request that may take this time, but no longer than the call it is part
-    /// of.
+    /// The deadline of a request that may take `timeout`, capped by the shared deadline of the
+    /// enclosing call.
     pub(super) fn deadline_after(&self, timeout: Duration) -> Time {
         let deadline = self.clock.now() + timeout;
         self.shared_deadline.map_or(deadline, |shared_deadline| shared_deadline.min(deadline))
     }
 
-    /// Carries out a request.
+    /// Executes a request, including retries, and returns its reply.
     pub(super) fn execute(&mut self, request: ClientRequest) -> Result<ReplyBody, ClientError> {
         self.run_to_completion(self.new_tracker(request))
     }
@@ -362,7 +365,8 @@ impl Client {
 
     /// Sends a request, and waits for its outcome.
     fn run_to_completion(&mut self, tracker: RequestTracker) -> Result<ReplyBody, ClientError> {
-        // A caller that isn't patient retries by itself, and a snapshot may take long.
+        // Don't log the delay if the caller does its own retries (`patient` is off), or for a
+        // snapshot, which may be slow.
         let should_log_delay = self.options().patient && !tracker.request.is_take_snapshot();
         let mut log_delay_at = should_log_delay.then(|| self.clock.now() + SLOW_CALL_THRESHOLD);
         let deadline = tracker.deadline;
@@ -380,16 +384,17 @@ impl Client {
         }
     }
 
-    /// Connects if that is needed, and sends what is due, until `deadline` at most.
+    /// Connects if necessary and sends the queued requests. Returns by `deadline`.
     pub(super) fn send(&mut self, deadline: Time) {
         self.advance(deadline);
         self.flush(self.dispatcher.next_deadline().map_or(deadline, |timer| timer.min(deadline)));
     }
 
-    /// Like [`Client::send`], but leaves the requests in the output of the connection.
+    /// Like [`Client::send`], but leaves the requests in the connection's output buffer.
     pub(super) fn advance(&mut self, deadline: Time) {
         let now = self.clock.now();
-        // Anything sent into a closed connection would needlessly have an unknown outcome.
+        // Detect a closed connection first. A request sent on it would needlessly have an unknown
+        // outcome.
         if self.dispatcher.in_flight == 0
             && self
                 .last_success_at
@@ -403,12 +408,13 @@ impl Client {
         }
     }
 
-    /// Opens a socket. A thread does that, so that a silent host doesn't keep the client from a new leader.
+    /// Opens a socket on a helper thread, so that an unresponsive host can't keep the client from a
+    /// new leader.
     fn dial(&mut self, address: Address, deadline: Instant) {
         let (sender, receiver) = mpsc::channel();
         let thread_address = address.clone();
         let dial = move || {
-            // This fails if the client has turned to another node meanwhile.
+            // Sending fails if the client has switched to another node in the meantime.
             let _ = sender.send(DeadlineSocket::dial(&thread_address, deadline));
         };
         let is_on_thread = self.dispatcher.can_probe()
@@ -434,7 +440,7 @@ impl Client {
         }
     }
 
-    /// Waits for something to happen, until `deadline` at most.
+    /// Waits for a reply or the dispatcher's timer. Returns by `deadline`.
     pub(super) fn wait(&mut self, deadline: Time) {
         let Some(timer) = self.dispatcher.next_deadline().filter(|_| self.dispatcher.is_waiting())
         else {
@@ -446,13 +452,15 @@ impl Client {
             thread::sleep(remaining);
         }
         self.receive(remaining);
-        // Only now is it certain that no reply came in time, however late the client has looked.
+        // Handle timeouts only after reading, so that a reply that arrived in time counts even if
+        // the client reads it late.
         self.dispatcher.handle_timeout(now);
         let has_succeeded = matches!(self.dispatcher.completed.back(), Some((_, Ok(_))));
         self.last_success_at = has_succeeded.then(|| self.clock.now());
     }
 
-    /// Processes what arrives within this time, or else all that has already arrived.
+    /// Processes the data that arrives within `timeout`, or only what has already arrived if it is
+    /// zero.
     fn receive(&mut self, timeout: Duration) {
         if let Some(connection) = &self.dispatcher.connection
             && let Err(error) = connection.socket().allow_read(timeout)
@@ -462,7 +470,7 @@ impl Client {
         self.dispatcher.read();
     }
 
-    /// Waits for the next reply to the last request, which has several.
+    /// Waits for the next reply to the last request, which must be one with multiple replies.
     pub(super) fn next_streamed_reply(&mut self) -> Result<ReplyBody, AttemptResult> {
         let deadline = self.clock.instant_at(self.deadline_after(self.options().timeout));
         let Some(connection) = &mut self.dispatcher.connection else {
@@ -488,7 +496,7 @@ impl Client {
         Err(result)
     }
 
-    /// Closes the connection if the node gave an answer that doesn't belong to the request.
+    /// Closes the connection if `result` shows that the response didn't match the request.
     pub(super) fn disconnect_if_unreadable<T>(
         &mut self,
         result: Result<T, ClientError>,

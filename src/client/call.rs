@@ -1,4 +1,5 @@
-//! One request at a time, for programs that manage their connections themselves.
+//! A sans-I/O state machine for a single request, for applications that manage their own
+//! connections.
 
 use std::time::Duration;
 
@@ -11,10 +12,11 @@ use super::request::ClientRequest;
 use super::request_tracker::{AttemptDecision, RequestTracker, RetryTarget};
 use super::{Channel, ClientError, Endpoint, Options};
 
-/// One request from start to end, without socket, clock or randomness.
+/// Drives one request to completion, without using sockets, clocks or randomness.
 ///
-/// It says what to do [next](CallAction). The program does that and reports the [`CallEvent`], until the call
-/// has ended. Every call ends by its deadline if [`CallEvent::TimePassed`] is reported in time.
+/// Each step returns the next [action](CallAction). The application performs it and reports the
+/// resulting [`CallEvent`], until the call ends. Every call ends by its deadline, provided that
+/// [`CallEvent::TimePassed`] is reported on time.
 ///
 /// ```
 /// use std::time::Duration;
@@ -40,7 +42,7 @@ pub struct Call {
     state: CallState,
 }
 
-/// What a call waits for.
+/// What a call is waiting for.
 #[derive(Debug)]
 enum CallState {
     Connecting(Endpoint),
@@ -49,50 +51,52 @@ enum CallState {
     Finished,
 }
 
-/// What a program has to do next for a call.
+/// The next action that the application must perform for a call.
 #[derive(Debug)]
 pub enum CallAction {
-    /// Open a connection to this node, handshake included, or use the one that is open. Then report
-    /// [`CallEvent::Connected`] or [`CallEvent::Unopened`].
+    /// Connect to this node and complete the handshake, or reuse an open connection to it. Then
+    /// report [`CallEvent::Connected`] or [`CallEvent::Unopened`].
     Connect {
         /// The node to connect to.
         endpoint: Endpoint,
         /// When to report [`CallEvent::TimePassed`] instead.
         until: Time,
     },
-    /// Send the request, which [`Call::write_request`] writes, on that connection. Then report
+    /// Encode the request with [`Call::write_request`] and send it on that connection. Then report
     /// [`CallEvent::Replied`] or [`CallEvent::Lost`].
     Send {
         /// When to report [`CallEvent::TimePassed`] instead.
         until: Time,
     },
-    /// Wait.
+    /// Back off before the next attempt.
     Pause {
         /// When to report [`CallEvent::TimePassed`].
         until: Time,
     },
-    /// The call has ended, with the node's answer or with a failure. If [`ClientError::is_unreadable`],
-    /// the answer didn't belong to the request: close the connection.
+    /// The call has finished with the node's reply or an error. If [`ClientError::is_unreadable`],
+    /// the reply didn't match the request, and the connection must be closed.
     End(Result<ReplyBody, ClientError>),
 }
 
-/// What has happened since a call said what to do next.
+/// The result of a call's last action, as reported by the application.
 #[derive(Debug)]
 pub enum CallEvent {
     /// The connection is open, and the node has accepted the handshake.
     Connected,
-    /// The connection couldn't be opened, so nothing of the request was sent.
+    /// Connecting failed, so no part of the request was sent.
+    #[doc(alias = "ConnectFailed")]
     Unopened(ConnectError),
     /// The node has replied.
     Replied(ReplyBody),
     /// The connection is lost. The request, or part of it, may have arrived.
     Lost(ConnectionLostError),
-    /// The time given by [`CallAction`] has come.
+    /// Timeout: the deadline given in the [`CallAction`] was reached.
+    #[doc(alias = "Timeout")]
     TimePassed,
 }
 
 impl Call {
-    /// Begins a request at the time `now`, and returns what to do first.
+    /// Starts a request at time `now`, and returns the call with its first action.
     pub fn begin(
         request: ClientRequest,
         options: &Options,
@@ -105,11 +109,11 @@ impl Call {
         (call, action)
     }
 
-    /// Takes an event, and returns what to do next.
+    /// Handles an event and returns the next action.
     ///
     /// # Panics
     ///
-    /// If the event can't happen now, for example a reply before anything was sent.
+    /// If the event is invalid in the current state, for example a reply before anything was sent.
     pub fn handle(&mut self, finder: &mut LeaderFinder, now: Time, event: CallEvent) -> CallAction {
         let state = std::mem::replace(&mut self.state, CallState::Finished);
         let decision = match (state, event) {
@@ -150,12 +154,12 @@ impl Call {
         }
     }
 
-    /// Adds the request to the output of the channel, after [`CallAction::Send`]. Its reply has the
-    /// number `id`, which must be unique on its connection.
+    /// Appends the request to the channel's output buffer, after [`CallAction::Send`]. The reply
+    /// will carry `id`, which must be unique on the connection.
     ///
     /// # Panics
     ///
-    /// If the last step wasn't [`CallAction::Send`].
+    /// If the last action wasn't [`CallAction::Send`].
     pub fn write_request(&self, channel: &mut Channel, id: u64) {
         let CallState::AwaitingReply { timeout, .. } = self.state else {
             panic!("nothing is to be sent by a call that is {:?}", self.state);
@@ -163,7 +167,7 @@ impl Call {
         self.tracker.write_request(channel, id, timeout);
     }
 
-    /// Asks the next node, pauses, or gives up.
+    /// Decides whether to try the next node, back off, or give up.
     fn next_action(
         &mut self,
         retry: Option<RetryTarget>,

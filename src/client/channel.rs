@@ -1,4 +1,5 @@
-//! One connection to a node, without its socket: bytes in, bytes out.
+//! The sans-I/O half of a connection to a node: encodes the handshake and requests, and decodes
+//! replies.
 
 use std::io::{self, Read, Write};
 use std::time::Duration;
@@ -15,7 +16,7 @@ use raft_wire::{
 use super::ClientAuth;
 use super::routes::RouteTable;
 
-/// What a client says in the handshake.
+/// The parameters that a client sends in its hello, the handshake message.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct HandshakeOptions {
     cluster: String,
@@ -25,8 +26,8 @@ pub struct HandshakeOptions {
 }
 
 impl HandshakeOptions {
-    /// For a cluster of this name, or for any. The start number should be random: it distinguishes
-    /// this client from others.
+    /// Creates options for the cluster named `cluster`, or for any cluster if `None`. The start
+    /// number distinguishes this client from others, and should be random.
     #[must_use]
     pub fn new(cluster: Option<&str>, start_number: StartNumber) -> HandshakeOptions {
         let cluster = cluster.unwrap_or_default().to_owned();
@@ -34,8 +35,8 @@ impl HandshakeOptions {
         HandshakeOptions { cluster, start_number, feature_level: FEATURE_LEVEL, auth }
     }
 
-    /// The same for a client of an earlier version, which can't read what needs a higher feature
-    /// level. Only tests need this.
+    /// Imitates a client of an earlier version, which can't decode anything above feature level
+    /// `level`. For tests only.
     #[doc(hidden)]
     #[must_use]
     pub const fn with_feature_level(mut self, level: u32) -> HandshakeOptions {
@@ -43,8 +44,8 @@ impl HandshakeOptions {
         self
     }
 
-    /// Adds how the client proves who it is, and how it recognises the nodes. It counts for a
-    /// [`Connection`](super::Connection), and not for a channel alone.
+    /// Adds the client's credentials. They are used by a [`Connection`](super::Connection), but not
+    /// by a bare channel.
     #[must_use]
     pub fn with_auth(self, auth: &ClientAuth) -> HandshakeOptions {
         let mut auth = auth.clone();
@@ -52,7 +53,7 @@ impl HandshakeOptions {
         HandshakeOptions { auth, ..self }
     }
 
-    /// The name of the cluster, unless it may be any.
+    /// The expected cluster name, or `None` if any is accepted.
     #[cfg(feature = "tls")]
     pub(super) fn cluster(&self) -> Option<&str> {
         Some(self.cluster.as_str()).filter(|name| !name.is_empty())
@@ -66,12 +67,13 @@ impl HandshakeOptions {
         &self.auth.binding.as_ref().expect("each greeting has a home").routes
     }
 
-    /// The part that decides which nodes the client trusts.
+    /// Returns a copy without the token and the impersonated user. What remains determines which
+    /// nodes the client trusts.
     pub(super) fn without_claim(&self) -> HandshakeOptions {
         HandshakeOptions { auth: self.auth.clone().without_claim(), ..self.clone() }
     }
 
-    /// Whether nodes treat both clients alike.
+    /// Whether nodes would treat both clients identically.
     pub(super) fn has_same_identity(&self, other: &HandshakeOptions) -> bool {
         self.cluster == other.cluster && self.auth == other.auth
     }
@@ -100,10 +102,10 @@ impl HandshakeOptions {
     }
 }
 
-/// One connection to a node, without its socket. Requests are collected and sent with one write.
-/// Replies arrive in any order, each with the number of its request.
+/// A connection to a node, without the socket. Requests are buffered and sent with a single write.
+/// Replies arrive in any order, each with the id of its request.
 ///
-/// A channel never waits, so a loop over many non-blocking sockets can use one for each.
+/// A channel never blocks, so an event loop can use one for each of many non-blocking sockets.
 ///
 /// ```
 /// # use raft_test_cluster::lone_node;
@@ -120,7 +122,8 @@ impl HandshakeOptions {
 /// stream.set_nonblocking(true)?;
 /// let mut channel = Channel::new(&HandshakeOptions::new(None, StartNumber(7)), None);
 /// let operation = Operation::Put { key: b"k", value: b"v" };
-/// channel.queue_command(1, Duration::from_secs(5), &Command::Change { session: None, operation });
+/// let command = Command::Change { session: None, operation };
+/// channel.queue_command(1, Duration::from_secs(5), &command);
 /// let reply = 'replied: loop {
 ///     // A loop over many sockets waits until one of them is ready.
 ///     std::thread::sleep(Duration::from_millis(1));
@@ -143,38 +146,40 @@ pub struct Channel {
     scratch: Vec<u8>,
 }
 
-/// What a node tells in the handshake beside its [`PeerInfo`]. Versions up to 0.9 tell only their machine.
+/// What a node reports in the handshake in addition to its [`PeerInfo`]. Versions up to 0.9 report
+/// only their state machine.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default)]
 #[non_exhaustive]
 pub struct NodeInfo {
     pub history: Option<HistoryId>,
-    /// Its `MaxFeatureLevel`, if that holds the cluster back.
+    /// The node's `MaxFeatureLevel`, if that setting holds the cluster back.
     pub held_level: Option<u32>,
-    /// Whether it runs a program's own state machine.
+    /// Whether the node runs a custom state machine.
     pub has_own_machine: bool,
 }
 
-/// What a node has sent.
+/// A message received from a node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ChannelEvent {
-    /// The answer to the handshake, which comes first.
+    /// The handshake reply, which is always the first event.
+    #[doc(alias = "HandshakeReply")]
     Greeted(Box<HelloReply>),
     /// The reply to a request.
     Reply(Reply),
-    /// The node closes the connection for this reason.
+    /// The node is closing the connection, for the given reason.
     Goodbye(String),
 }
 
 impl Channel {
-    /// Creates a channel. Its first output is the handshake, addressed to this node if it is known.
+    /// Creates a channel whose first output is the handshake, addressed to `node` if given.
     #[must_use]
     pub fn new(handshake: &HandshakeOptions, node: Option<NodeId>) -> Channel {
         let recipient = Recipient { id: node, incarnation: None };
         Channel::with_authentication(handshake, recipient, Authentication::default())
     }
 
-    /// Like [`Channel::new`], with a proof of who the client is.
+    /// Like [`Channel::new`], but includes authentication data in the handshake.
     pub(super) fn with_authentication(
         handshake: &HandshakeOptions,
         recipient: Recipient,
@@ -190,7 +195,7 @@ impl Channel {
         Channel { reader, is_handshake_done: false, output, scratch: Vec::new() }
     }
 
-    /// Whether the node has answered the handshake.
+    /// Whether the node has replied to the handshake.
     pub(super) const fn is_handshake_done(&self) -> bool {
         self.is_handshake_done
     }
@@ -203,12 +208,12 @@ impl Channel {
         }
     }
 
-    /// Where the node saw the other members when it answered the handshake.
+    /// The addresses at which the node observed the other members at the time of the handshake.
     pub(super) fn observed_addresses(&self) -> &[ObservedAddress] {
         self.reader.observed_addresses()
     }
 
-    /// Adds a change to the output.
+    /// Appends a command to the output buffer.
     ///
     /// # Panics
     ///
@@ -220,7 +225,7 @@ impl Channel {
         encode_write(id, to_timeout_ms(timeout), &self.scratch, &mut self.output);
     }
 
-    /// Adds a query to the output.
+    /// Appends a query to the output buffer.
     pub fn queue_query(
         &mut self,
         id: u64,
@@ -233,29 +238,29 @@ impl Channel {
         encode_read(id, to_timeout_ms(timeout), consistency, &self.scratch, &mut self.output);
     }
 
-    /// Adds a request of another kind to the output.
+    /// Appends any other kind of request to the output buffer.
     pub fn queue_request(&mut self, id: u64, timeout: Duration, body: RequestBody) {
         Request { id, timeout_ms: to_timeout_ms(timeout), body }.encode(&mut self.output);
     }
 
-    /// Whether there is output that wasn't sent yet.
+    /// Whether there is unsent output.
     #[must_use]
     pub fn has_output(&self) -> bool {
         !self.output.is_empty()
     }
 
-    /// How many bytes of output weren't sent yet.
+    /// The number of unsent bytes.
     #[must_use]
     pub fn output_bytes(&self) -> usize {
         self.output.len()
     }
 
-    /// Sends as much output as the socket takes. [`Channel::has_output`] tells whether some is
-    /// left.
+    /// Sends as much output as the socket accepts. [`Channel::has_output`] reports whether any
+    /// remains.
     ///
     /// # Errors
     ///
-    /// Errors of the socket, except that it would block.
+    /// Any socket error other than `WouldBlock`.
     pub fn write_to(&mut self, socket: &mut impl Write) -> io::Result<()> {
         while self.has_output() {
             match socket.write(&self.output) {
@@ -269,11 +274,11 @@ impl Channel {
         Ok(())
     }
 
-    /// Reads until the socket would block, has ended, or has returned `budget` bytes.
+    /// Reads until the socket would block, reaches EOF, or has returned `budget` bytes.
     ///
     /// # Errors
     ///
-    /// Errors of the socket, except that it would block.
+    /// Any socket error other than `WouldBlock`.
     pub fn read_from(
         &mut self,
         socket: &mut impl Read,
@@ -286,7 +291,7 @@ impl Channel {
     ///
     /// # Errors
     ///
-    /// If bytes arrived that no node sends. Nothing more can be read from the connection.
+    /// If the received bytes violate the protocol. Nothing more can be read from the connection.
     pub fn next_event(&mut self) -> Result<Option<ChannelEvent>, WireError> {
         if !self.is_handshake_done {
             let hello_reply = self.reader.read_hello_reply()?;
@@ -303,7 +308,7 @@ impl Channel {
     }
 }
 
-/// The timeout as it is sent: at least 1, because 0 lets the node choose.
+/// Converts a timeout to its wire value. The result is at least 1, because 0 lets the node choose.
 pub(super) fn to_timeout_ms(timeout: Duration) -> u32 {
     u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX).max(1)
 }

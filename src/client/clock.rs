@@ -1,4 +1,4 @@
-//! The system's monotonic clock, in the unit of time that the rules use.
+//! Converts between the system's monotonic clock and the `Time` values that the sans-I/O code uses.
 
 use std::time::Instant;
 

@@ -1,5 +1,5 @@
-//! The cluster that a client stays with. Addresses move, and names in DNS can be stale, so an endpoint may
-//! lead to a node of another cluster.
+//! Binds a client to one cluster. Addresses get reassigned and DNS records can be stale, so an
+//! endpoint may lead to a node of a different cluster.
 
 use std::sync::{Arc, OnceLock};
 
@@ -8,14 +8,16 @@ use raft_wire::ReplyBody;
 
 use super::routes::RouteTable;
 
-/// The id of a client's cluster: the configured one, or that of the first cluster that has served it.
-/// Clones share it. Nodes of other clusters refuse a hello that names it.
+/// The cluster that a client is bound to: the configured one, or else the first that served the
+/// client. Clones share the binding. The cluster id is sent in the handshake, which nodes of other
+/// clusters then reject.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ClusterBinding {
     id: Arc<OnceLock<ClusterId>>,
-    /// The hash of its history, since two clusters may have one `ClusterId`.
+    /// The hash of the cluster's first log entry. It is needed because two clusters may have the
+    /// same `ClusterId`.
     history: Arc<OnceLock<u128>>,
-    /// The ways to the cluster's nodes.
+    /// The known routes to the cluster's nodes.
     pub(super) routes: RouteTable,
 }
 
@@ -32,22 +34,22 @@ impl ClusterBinding {
         self.history.get().copied()
     }
 
-    /// Makes this history the client's own, if it has none yet.
+    /// Sets the history hash, unless it is already set.
     pub(super) fn bind_history(&self, history: Option<u128>) {
         if let Some(history) = history {
             self.history.get_or_init(|| history);
         }
     }
 
-    /// Makes this cluster the client's own, if it has none yet and the reply shows that the cluster
-    /// will last.
+    /// Binds the client to `cluster` if it is still unbound and `reply` proves that the cluster is
+    /// permanent.
     pub(super) fn bind_on_reply(
         &self,
         cluster: ClusterId,
         history: Option<u128>,
         reply: &ReplyBody,
     ) {
-        // Until a cluster has committed something, its nodes may give it up for a competing one.
+        // Until a cluster has committed an entry, its nodes may abandon it for a competing cluster.
         let has_committed = match reply {
             ReplyBody::Done { .. } => true,
             ReplyBody::Answer { read_index: index, .. }

@@ -1,4 +1,5 @@
-//! A connection to a node: a channel over a socket, with TLS or without.
+//! A connection to a node: a channel over a socket, optionally with TLS. Also defines the
+//! connection errors.
 
 use std::io::{self, Read, Write};
 use std::mem::replace;
@@ -17,23 +18,25 @@ use super::{AttemptResult, ClientAuth, ClientAuthError};
 #[cfg(feature = "tls")]
 use crate::tls;
 
-/// The most bytes that are read before the replies in them are processed.
+/// The maximum number of bytes to read before processing the replies in them.
 pub(super) const READ_BUDGET_BYTES: usize = 256 << 10;
 
-/// A [`Channel`] over a socket. It uses TLS if the [`ClientAuth`] of its [`HandshakeOptions`] says so.
+/// A [`Channel`] over a socket. It uses TLS if the [`ClientAuth`] in its [`HandshakeOptions`]
+/// enables it.
 ///
-/// The socket may block or not. A loop over many sockets calls [`Connection::write`] after it has
-/// added requests to the channel, and [`Connection::read`] and [`Connection::write`] whenever the
-/// socket is ready. An error becomes an [`ConnectError`] or a [`ConnectionLostError`] with `into()`.
+/// The socket may be blocking or non-blocking. An event loop calls [`Connection::write`] after
+/// adding requests to the channel, and both [`Connection::read`] and [`Connection::write`] whenever
+/// the socket is ready. Use `into()` to convert an I/O error into a [`ConnectError`] or a
+/// [`ConnectionLostError`].
 #[derive(Debug)]
 pub struct Connection<S> {
-    /// The requests and replies.
+    /// The buffered requests and replies.
     pub channel: Channel,
     stream: MaybeTlsStream<S>,
     auth: ClientAuth,
-    /// The revision of `access` with which the connection began.
+    /// The revision of `auth` when the connection was opened.
     auth_revision: u64,
-    /// What the node said of itself when it accepted the handshake.
+    /// The node's description of itself. `Some` once it has accepted the handshake.
     pub(super) node: Option<PeerInfo>,
     has_replied: bool,
 }
@@ -41,20 +44,20 @@ pub struct Connection<S> {
 #[derive(Debug)]
 enum MaybeTlsStream<S> {
     Plain(S),
-    /// A caught panic leaves a session that fails. So a client can pass `catch_unwind`, with TLS or
-    /// without.
+    /// A caught panic merely leaves a TLS session that returns errors, so a client is unwind safe
+    /// with or without TLS.
     #[cfg(feature = "tls")]
     Tls(AssertUnwindSafe<Box<tls::TlsStream<S>>>),
 }
 
 impl<S: Read + Write> Connection<S> {
-    /// Begins a connection to a node, whose number may be known, over a socket that is connected to
-    /// `address`, or soon will be. The first output of the channel is the handshake.
+    /// Creates a connection over a socket that is connected, or connecting, to `address`. `node` is
+    /// the expected node id, if known. The channel's first output is the handshake.
     ///
     /// # Errors
     ///
-    /// If others could read the token of the greeting on its way, or no certificate can name the
-    /// cluster.
+    /// If the token would be sent over an insecure connection, or the cluster name isn't valid in a
+    /// certificate.
     pub fn new(
         handshake: &HandshakeOptions,
         node: Option<NodeId>,
@@ -69,14 +72,16 @@ impl<S: Read + Write> Connection<S> {
         )
     }
 
-    /// Like [`Connection::new`], for a node whose incarnation may be known too.
+    /// Like [`Connection::new`], but `recipient` may also specify the node's incarnation (the id of
+    /// its data directory).
     pub(super) fn with_recipient(
         handshake: &HandshakeOptions,
         recipient: Recipient,
         socket: S,
         address: IpAddr,
     ) -> Result<Connection<S>, ClientAuthError> {
-        // Otherwise the handshake would load a changed file, and the connection be outdated at once.
+        // Refresh first. Otherwise the handshake would load a changed file, and the connection
+        // would be outdated immediately.
         handshake.auth().refresh();
         let (auth, auth_revision) = (handshake.auth().clone(), handshake.auth().revision());
         let stream = MaybeTlsStream::new(handshake, recipient.id, socket)?;
@@ -86,8 +91,8 @@ impl<S: Read + Write> Connection<S> {
         Ok(Connection { channel, stream, auth, auth_revision, node: None, has_replied: false })
     }
 
-    /// Whether the next request belongs on a new connection, because the handshake no longer holds: the
-    /// files of the certificate or token have changed, or the node may be of another cluster.
+    /// Whether the next request needs a new connection because the handshake is stale: the
+    /// certificate or token files have changed, or the node may belong to another cluster.
     pub fn is_outdated(&self) -> bool {
         self.auth.revision() != self.auth_revision || self.may_be_wrong_cluster()
     }
@@ -102,22 +107,23 @@ impl<S: Read + Write> Connection<S> {
 
     fn may_be_wrong_cluster(&self) -> bool {
         match self.node.as_ref().and_then(|node| node.cluster) {
-            // Another connection may have met a cluster since this one began.
+            // Another connection may have bound the client to a cluster since this one was opened.
             Some(cluster) => {
                 let histories = self.auth.known_history().zip(self.history_hash());
                 self.auth.known_cluster().is_some_and(|expected| expected != cluster)
                     || histories.is_some_and(|(expected, actual)| expected != actual)
             }
-            // The node was in no cluster, and only a handshake tells which one it has joined since.
+            // The node wasn't in a cluster yet, and only a new handshake reveals which one it has
+            // joined since.
             None => self.has_replied,
         }
     }
 
-    /// Sends as much output as the socket takes. Returns whether that was all.
+    /// Sends as much output as the socket accepts. Returns `true` if everything was sent.
     ///
     /// # Errors
     ///
-    /// Errors of TLS and of the socket, except that it would block.
+    /// Any TLS or socket error other than `WouldBlock`.
     pub fn write(&mut self) -> io::Result<bool> {
         self.channel.write_to(&mut self.stream)?;
         match self.stream.flush() {
@@ -127,28 +133,28 @@ impl<S: Read + Write> Connection<S> {
         }
     }
 
-    /// Reads until the socket would block, has ended, or has returned `budget` bytes.
+    /// Reads until the socket would block, reaches EOF, or has returned `budget` bytes.
     ///
     /// # Errors
     ///
-    /// Errors of TLS and of the socket, except that it would block.
+    /// Any TLS or socket error other than `WouldBlock`.
     pub fn read(&mut self, budget: usize) -> io::Result<FillStopReason> {
         let was_handshaking = self.is_handshaking();
         let fill_end = self.channel.read_from(&mut self.stream, budget)?;
         if was_handshaking {
-            // The output waits for the end of the TLS handshake, which may just have arrived.
+            // Output is held back until the TLS handshake completes, which may just have happened.
             self.write()?;
         }
         Ok(fill_end)
     }
 
-    /// Like [`Connection::read`], but saves the last read, which would find nothing. It is for a
-    /// non-blocking socket after a poll that reports each arrival, as edge-triggered epoll does.
-    /// `is_closed` is whether the poll has reported the end of the connection.
+    /// Like [`Connection::read`], but skips the final read that would find no data. Use it with a
+    /// non-blocking socket and a poller that reports every arrival, such as edge-triggered epoll.
+    /// `is_closed` is whether the poller has reported a hang-up.
     ///
     /// # Errors
     ///
-    /// Errors of TLS and of the socket, except that it would block.
+    /// Any TLS or socket error other than `WouldBlock`.
     pub fn read_polled(&mut self, budget: usize, is_closed: bool) -> io::Result<FillStopReason> {
         if self.is_handshaking() {
             return self.read(budget);
@@ -166,8 +172,8 @@ impl<S: Read + Write> Connection<S> {
         }
     }
 
-    /// Returns the next reply if it has arrived completely. It checks the node's answer to the
-    /// handshake, which comes first.
+    /// Returns the next reply if it has arrived completely. Also checks the handshake reply, which
+    /// comes first.
     pub(super) fn next_reply(&mut self) -> Result<Option<Reply>, ConnectionError> {
         loop {
             let event = self.channel.next_event();
@@ -207,13 +213,13 @@ impl<S: Read + Write> Connection<S> {
         }
     }
 
-    /// Whether the replies so far have shown that the node accepts the handshake.
+    /// Whether the node has accepted the handshake, according to the data read so far.
     #[doc(hidden)]
     pub const fn is_accepted(&self) -> bool {
         self.node.is_some()
     }
 
-    /// Whether the TLS handshake may still be going on, so that a write may have to read.
+    /// Whether the TLS handshake may still be in progress, in which case a write may need to read.
     pub(super) const fn is_handshaking(&self) -> bool {
         !self.stream.is_plain() && !self.channel.is_handshake_done()
     }
@@ -227,7 +233,7 @@ impl<S: Read + Write> Connection<S> {
         }
     }
 
-    /// The socket.
+    /// The underlying socket.
     pub fn socket(&self) -> &S {
         match &self.stream {
             MaybeTlsStream::Plain(socket) => socket,
@@ -241,19 +247,20 @@ impl<S: Read + Write> Connection<S> {
 #[derive(Debug)]
 pub struct ReplyReader {
     is_polled: bool,
-    /// How the last read has ended. The replies that came before the end still count.
+    /// The result of the last read. Replies received before an EOF or error are still returned
+    /// first.
     last_read: io::Result<FillStopReason>,
 }
 
 impl ReplyReader {
-    /// `is_polled`: a poll has reported data, but not the end of the connection, and will report further
-    /// data. That saves a read, as in [`Connection::read_polled`].
+    /// Creates a reader. Set `is_polled` if a poller has reported data but no hang-up, and will
+    /// report further data. That saves a read, as in [`Connection::read_polled`].
     #[must_use]
     pub const fn new(is_polled: bool) -> ReplyReader {
         ReplyReader { is_polled, last_read: Ok(FillStopReason::Budget) }
     }
 
-    /// A reader that knows of no poll, and so reads until the socket says that it would block.
+    /// Creates a reader that doesn't rely on a poller, and so reads until the socket would block.
     #[must_use]
     pub const fn until_blocked() -> ReplyReader {
         ReplyReader { is_polled: false, last_read: Ok(FillStopReason::Budget) }
@@ -344,25 +351,26 @@ impl<S: Read + Write> Write for MaybeTlsStream<S> {
 pub enum ConnectError {
     /// The address can't be reached.
     Unreachable(io::Error),
-    /// The node refused the connection.
+    /// The node rejected the handshake.
     Refused {
-        /// The code of the refusal.
+        /// The rejection code.
         code: HelloRejection,
         /// The node's explanation.
         text: String,
     },
-    /// Something other than a node answered.
+    /// The peer speaks a different protocol, so it isn't a node.
     Foreign(WireError),
 }
 
 /// Why a connection was lost.
 #[derive(Debug)]
 pub enum ConnectionLostError {
-    /// It ended.
+    /// The connection was closed or reset without explanation.
+    #[doc(alias = "Disconnected")]
     Cut,
-    /// The node closed it for this reason.
+    /// The node closed the connection, for the given reason.
     Goodbye(String),
-    /// Bytes arrived that no node sends.
+    /// The received bytes violate the protocol.
     Malformed(WireError),
 }
 
@@ -382,20 +390,20 @@ impl ConnectError {
     }
 }
 
-/// Why a connection has ended. It becomes an [`ConnectError`] during the handshake, and a [`ConnectionLostError`] after
-/// it.
+/// Why a connection failed. Converts to a [`ConnectError`] during the handshake, and to a
+/// [`ConnectionLostError`] afterwards.
 #[derive(Debug)]
 pub enum ConnectionError {
-    /// The node refused the handshake.
+    /// The node rejected the handshake.
     Refused {
-        /// The code of the refusal.
+        /// The rejection code.
         code: HelloRejection,
         /// The node's explanation.
         text: String,
     },
-    /// The socket has failed, or the node has closed it or broken the protocol.
+    /// The socket failed, or the node closed it or violated the protocol.
     Lost(ConnectionLostError),
-    /// TLS has failed.
+    /// A TLS error occurred.
     Tls(io::Error),
 }
 
@@ -410,8 +418,8 @@ const fn is_by_tls(_: &io::Error) -> bool {
     false
 }
 
-/// Why one side refuses the other's certificate, if the error says so. Other failures of TLS are like
-/// those of the network: they may pass.
+/// Returns the reason if `error` means that either side rejected the other's certificate. Other TLS
+/// errors are treated like network errors, because they may be transient.
 #[cfg(feature = "tls")]
 fn certificate_rejection(error: &io::Error) -> Option<String> {
     match tls::TlsError::from_io(error)? {

@@ -1,8 +1,8 @@
-//! Commands and queries for a program's own state machine, in place of the key-value store.
+//! Commands and queries for a custom state machine, which replaces the key-value store.
 //!
-//! Each call has two forms. The typed one encodes with CBOR, and needs the feature `serde`. The one that ends
-//! in `_bytes` leaves the encoding to the caller. The node wraps the machine's reply, to tell it from its own
-//! answers, and `own::decode_reply` unwraps it.
+//! Each call has two forms. The typed form encodes with CBOR and requires the `serde` feature. The
+//! `_bytes` form leaves the encoding to the caller. The node wraps the state machine's reply to
+//! distinguish it from the node's own responses, and `own::decode_reply` unwraps it.
 
 #[cfg(feature = "serde")]
 use raft_model::log_target;
@@ -16,17 +16,17 @@ use super::outcome::{ResponseDecoder, UNEXPECTED_RESPONSE};
 use super::session_reopen::SessionDependency;
 use super::{Client, ClientError, ClientRequest, ReadResponse, SequenceOutcome, WriteResponse};
 
-/// The reply that a session remembers for a number, or else why there is none.
+/// The reply that a session has cached for a sequence number, or the reason why there is none.
 pub type CachedResponse<T> = Result<WriteResponse<T>, SequenceOutcome>;
 
 impl Client {
-    /// Has the cluster apply a command of its state machine `M`, and returns the machine's reply. In a
-    /// session the command takes effect exactly once, like every other change.
+    /// Applies a command to the cluster's state machine `M`, and returns its reply. In a session
+    /// the command takes effect exactly once, like any other write.
     ///
     /// # Errors
     ///
-    /// A cluster with another machine refuses. If the reply can't be decoded, the failure is
-    /// [`ClientError::Unknown`]: don't send the command again.
+    /// A cluster that runs a different state machine rejects the command. If the reply can't be
+    /// decoded, the error is [`ClientError::Unknown`]; don't resend the command.
     #[cfg(feature = "serde")]
     pub fn propose<M: SerdeMachine>(
         &mut self,
@@ -40,7 +40,7 @@ impl Client {
         )
     }
 
-    /// Asks the cluster's state machine `M`, with the consistency of the options.
+    /// Queries the cluster's state machine `M`, with the configured consistency level.
     #[cfg(feature = "serde")]
     pub fn query<M: SerdeMachine>(
         &mut self,
@@ -51,8 +51,8 @@ impl Client {
         self.read(request, from_cbor)
     }
 
-    /// Like `propose`, for the [`Machine`](raft_state::machine::Machine) of this name, which has
-    /// encodings of its own.
+    /// Like `propose`, for the [`Machine`](raft_state::machine::Machine) named `machine`, which has
+    /// its own encoding.
     pub fn propose_bytes(
         &mut self,
         machine: &str,
@@ -65,13 +65,13 @@ impl Client {
         )
     }
 
-    /// Like [`Client::propose_bytes`], but the command takes effect only as an entry of this term. Use it for a
-    /// decision that your program has made as that term's leader.
+    /// Like [`Client::propose_bytes`], but the command takes effect only if it is appended in
+    /// `term`. Use this for a decision that your application made as the leader of that term.
     ///
     /// # Errors
     ///
-    /// In another term it is refused. If the term ends during the call, the outcome may be unknown even in a
-    /// session, since no later leader takes the retry.
+    /// In any other term the command is rejected. If the term ends during the call, the outcome may
+    /// be unknown even in a session, because no later leader accepts the retry.
     pub fn propose_bytes_in_term(
         &mut self,
         term: Term,
@@ -108,7 +108,7 @@ impl Client {
         )
     }
 
-    /// Like `query`, for a machine with encodings of its own.
+    /// Like `query`, for a state machine with its own encoding.
     pub fn query_bytes(
         &mut self,
         machine: &str,
@@ -118,8 +118,8 @@ impl Client {
         self.read(request, decode_reply_bytes)
     }
 
-    /// Like [`Client::outcome`], for a command of the state machine `M`. A reply that was too long to be
-    /// remembered is [`SequenceOutcome::Forgotten`].
+    /// Like [`Client::outcome`], for a command of the state machine `M`. A reply that was too large
+    /// to cache is reported as [`SequenceOutcome::Forgotten`].
     #[cfg(feature = "serde")]
     pub fn cached_response<M: SerdeMachine>(
         &mut self,
@@ -129,7 +129,7 @@ impl Client {
         self.cached_response_with(session, seq, from_cbor)
     }
 
-    /// Like `remembered`, for a machine with encodings of its own.
+    /// Like `cached_response`, for a state machine with its own encoding.
     pub fn cached_response_bytes(
         &mut self,
         session: &[u8],
@@ -138,14 +138,15 @@ impl Client {
         self.cached_response_with(session, seq, decode_reply_bytes)
     }
 
-    /// Asks what the session `name` remembers for a sequence number, and decodes the reply if there is one.
+    /// Looks up a sequence number in the session `name`, and decodes the cached reply if there is
+    /// one.
     fn cached_response_with<T>(
         &mut self,
         name: &[u8],
         seq: u64,
         decode: ResponseDecoder<T>,
     ) -> Result<ReadResponse<CachedResponse<T>>, ClientError> {
-        // The closure returns `None` for an answer that can't be understood.
+        // The closure returns `None` for a response that can't be decoded.
         self.query_store(&Query::Outcome { name, number: seq }, |answer| {
             let Response::Outcome(outcome) = *answer else { return None };
             if let kv::SequenceOutcome::Done { id, answer } = outcome
@@ -154,13 +155,13 @@ impl Client {
                 let answer = decode(answer).ok()?;
                 return Some(Ok(WriteResponse { id, answer }));
             }
-            // The session has no reply of the machine for this number.
+            // The session has no state machine reply for this sequence number.
             SequenceOutcome::from_response(&outcome).map(Err)
         })
     }
 }
 
-/// The machine's own bytes within an answer.
+/// Extracts the state machine's reply from a response.
 pub(super) fn decode_reply_bytes(response: &[u8]) -> Result<Vec<u8>, DecodeError> {
     let reply = custom::decode_reply(response).ok_or(UNEXPECTED_RESPONSE)?;
     Ok(reply.to_vec())

@@ -1,4 +1,4 @@
-//! Opens a connection before a deadline, including the name look-up.
+//! Resolves a host name and opens a TCP connection, both under a deadline.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpStream, ToSocketAddrs};
@@ -13,8 +13,8 @@ pub fn dial(address: &Address, deadline: Instant) -> io::Result<TcpStream> {
     connect(&resolve(address, deadline)?, deadline)
 }
 
-/// Connects to the first of the addresses that accepts. Each gets an equal share of the time that
-/// is left, so one that doesn't answer leaves time for the others.
+/// Connects to the first address that accepts. Each address gets an equal share of the remaining
+/// time, so an unresponsive one leaves time for the others.
 fn connect(addresses: &[SocketAddr], deadline: Instant) -> io::Result<TcpStream> {
     let mut last_error = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
     for (address, remaining_addrs) in addresses.iter().zip((1..=addresses.len() as u32).rev()) {
@@ -29,10 +29,10 @@ fn connect(addresses: &[SocketAddr], deadline: Instant) -> io::Result<TcpStream>
     Err(last_error)
 }
 
-/// The IP addresses of `address`, in the order in which to try them.
+/// Resolves `address` to IP addresses, in the order in which to try them.
 ///
-/// The system's name look-up has no timeout. So it runs on a thread of its own, which ends when the
-/// look-up does.
+/// The system resolver has no timeout, so it runs on a separate thread, which exits when the lookup
+/// returns.
 pub fn resolve(address: &Address, deadline: Instant) -> io::Result<Vec<SocketAddr>> {
     if let Ok(ip) = address.host.parse::<IpAddr>() {
         return Ok(vec![SocketAddr::new(ip, address.port)]);
@@ -41,7 +41,7 @@ pub fn resolve(address: &Address, deadline: Instant) -> io::Result<Vec<SocketAdd
     let (host, port) = (address.host.clone(), address.port);
     thread::Builder::new().name("name look-up".to_owned()).spawn(move || {
         let result = (host.as_str(), port).to_socket_addrs().map(Iterator::collect);
-        // After the deadline, nobody waits for this any more.
+        // After the deadline, the receiver is gone.
         let _ = sender.send(result);
     })?;
     receiver.recv_timeout(time_until(deadline)?).unwrap_or_else(|_| {
@@ -65,7 +65,7 @@ mod tests {
 
     #[test]
     fn unresponsive_address_leaves_time_for_the_next() {
-        // If nobody accepts connections and the queue is full, the system answers no further ones.
+        // Once the accept backlog is full, the kernel ignores further connection attempts.
         let unresponsive = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
         unresponsive.bind(&SocketAddr::from((Ipv4Addr::LOCALHOST, 0)).into()).unwrap();
         unresponsive.listen(0).unwrap();

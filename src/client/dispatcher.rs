@@ -1,16 +1,18 @@
-//! The client's core: any number of requests over one connection that follows the leader. It opens no
-//! socket, never waits, and has neither clock nor randomness. A [`LeaderProbe`] tells it of new leaders.
+//! Multiplexes any number of requests over one connection that follows the leader. The dispatcher
+//! opens no sockets, never blocks, and uses no clock or randomness. A [`LeaderProbe`] informs it of
+//! new leaders.
 //!
-//! The blocking client, the async client and the gate each drive a [`Dispatcher`] from their own *loop*.
-//! An *attempt* is one sending of a request to one node. Each request's [`RequestTracker`] judges whether a reply ends
-//! it or calls for another attempt, and the [`LeaderFinder`] chooses the node. All requests share one [`DispatchState`]:
+//! The blocking client, the async client and the gate each drive a [`Dispatcher`] from their own
+//! event loop. An *attempt* is one transmission of a request to one node. Each request's
+//! [`RequestTracker`] decides whether a reply completes the request or requires another attempt,
+//! and the [`LeaderFinder`] chooses the node. All requests share one [`DispatchState`]:
 //!
 //! ```text
-//! Pausing <---> Searching ---> Connecting ---> Sending
+//! Backoff <---> Searching ---> Connecting ---> Sending
 //!                ^  ^  |           |            ^  |
 //!                |  '--|-- fails --'            |  |
 //!                |     '-- already connected ---'  |
-//!                '-- an attempt fails, or no request is left
+//!                '-- an attempt fails, or no request remains
 //! ```
 
 mod connecting;
@@ -45,68 +47,75 @@ use super::{
     UnknownOutcomeReason,
 };
 
-/// Carries out requests over sockets of type `S`. Each request has a tag of type `T`, which comes back
-/// with its outcome.
+/// Executes requests over sockets of type `S`. Each request has a tag of type `T`, which is
+/// returned with its outcome.
 ///
-/// A loop calls [`send`](Self::send), and opens the socket that this may ask for. Then it waits for the
-/// socket until the [`next_deadline`](Self::next_deadline), calls [`read`](Self::read) or
+/// The event loop calls [`send`](Self::send), and opens a socket if that call requests one. It then
+/// waits on the socket until [`next_deadline`](Self::next_deadline), calls [`read`](Self::read) or
 /// [`handle_timeout`](Self::handle_timeout), and [takes the outcomes](Self::take_completed).
 ///
-/// Requests are sent as they come, until an attempt fails. Then the dispatcher sends nothing until the
-/// node has answered the others, whose outcomes would be unknown if it left at once. After that it
-/// pauses or changes the node, and sends all remaining requests in their order.
+/// Requests are sent as they are submitted, until an attempt fails. The dispatcher then stops
+/// sending until the node has replied to the other in-flight requests, whose outcomes would be
+/// unknown if it disconnected immediately. After that it backs off or switches nodes, and sends all
+/// remaining requests in order.
 #[derive(Debug)]
 pub struct Dispatcher<S, T> {
     pub(super) options: Options,
-    /// What it sends in each handshake: the cluster that it expects, and its credentials.
+    /// The expected cluster and the credentials, which are sent in each handshake.
     pub(super) handshake: HandshakeOptions,
     /// Remembers the leader, and chooses the node to try next.
     pub(super) finder: LeaderFinder,
-    /// The node of the connection, or the one that is being dialed.
+    /// The node that is connected or being dialed.
     endpoint: Endpoint,
-    /// The way by which it was dialed.
+    /// The route by which `endpoint` was dialed.
     route: Route,
-    /// The other way to it, after that one has failed. The next search takes it.
+    /// The alternative route to `endpoint`, set after `route` has failed. The next node selection
+    /// consumes it.
     fallback_route: Option<Route>,
-    /// `Some` from [`Dispatcher::on_dialed`] on, so the handshake may still be under way.
+    /// `Some` from [`Dispatcher::on_dialed`] on, so the handshake may still be in progress.
     pub(super) connection: Option<Connection<S>>,
-    /// A request has timed out on the connection, which is closed once it owes no more replies. The
-    /// node may have stopped reading, and requests would pile up.
+    /// Whether a request has timed out on the connection, which is then closed once nothing is in
+    /// flight. The node may have stopped reading, and further requests would pile up.
     is_draining: bool,
     state: DispatchState,
-    /// Where the first failed attempt since the last search suggests to go. The next search takes it.
+    /// The target suggested by the first failed attempt since the last node selection. The next
+    /// selection consumes it.
     retry_target: Option<RetryTarget>,
-    /// The requests that haven't ended, by rising id.
+    /// The pending requests, in ascending id order.
     requests: VecDeque<PendingRequest<T>>,
-    /// How many of them await a reply. While the state is `Sending`, these are the first ones.
+    /// The number of requests that await a reply. In the `Sending` state, they are a prefix of
+    /// `requests`.
     pub(super) in_flight: usize,
     /// The total length of the commands and queries in `requests`.
     pub(super) pending_bytes: usize,
-    /// The id of the latest request. Ids begin with 1.
+    /// The id of the latest request. Ids start at 1.
     pub(super) last_id: u64,
     last_reply: LastReplyTime,
-    /// No request times out before this. It may be too early, which saves a search after each reply.
+    /// A lower bound on the next request timeout. It may be too early, which saves a scan of the
+    /// queue after each reply.
     next_timeout: Option<Time>,
-    /// Pings a silent node, and looks out for a new leader.
+    /// Pings an unresponsive node and probes for a new leader.
     stall_detector: StallDetector,
-    /// The outcomes that the loop hasn't taken yet, each with its request's tag.
+    /// The outcomes that the event loop hasn't taken yet, each with its request's tag.
     pub(super) completed: VecDeque<(T, Result<ReplyBody, ClientError>)>,
-    /// The connection that one of these has [taken along](detached). The loop takes it with that outcome.
+    /// A connection that was [handed over](detached) to a completed request. The event loop takes
+    /// it with that outcome.
     pub(super) detached: Option<Box<DetachedConnection<S>>>,
-    /// The changes that have ended, but that their pipeline may send again in another session.
+    /// Writes that were rejected because their session ended, and that the pipeline may resend in a
+    /// new session.
     pub(super) orphaned_writes: Vec<OrphanedWrite<T>>,
 }
 
-/// What the dispatcher does with the requests that wait to be sent.
+/// Determines what happens to requests that are waiting to be sent.
 #[derive(Clone, Copy, Debug)]
 enum DispatchState {
-    /// The next request needs a search for a node, once none is in flight.
+    /// A node must be selected for the next request, as soon as nothing is in flight.
     Searching,
-    /// No node can serve them now, so the next search waits until this time.
+    /// No node can serve the requests now, so the next selection is delayed.
     Backoff { until: Time },
-    /// The loop dials, or the handshake is under way. The node counts as unreachable at this time.
+    /// A dial or handshake is in progress. At `until`, the node is considered unreachable.
     Connecting { until: Time },
-    /// The node has accepted the connection, and gets each request at once.
+    /// The node has accepted the connection, and each request is sent immediately.
     Sending,
 }
 
@@ -114,22 +123,22 @@ enum DispatchState {
 #[derive(Clone, Copy, Debug)]
 enum LastReplyTime {
     At(Time),
-    /// [`Dispatcher::read`] isn't told the time. A later call that is told it fills it in.
+    /// [`Dispatcher::read`] has no time parameter, so a later call fills in the timestamp.
     JustNow,
 }
 
-/// A socket that the loop must open, and hand to [`Dispatcher::on_dialed`].
+/// Instructs the event loop to open a socket and pass it to [`Dispatcher::on_dialed`].
 #[derive(Debug)]
 pub struct DialRequest {
-    /// Where it leads.
+    /// The address to connect to.
     pub address: Address,
     /// When to give up.
     pub deadline: Time,
 }
 
 impl<S: Read + Write, T> Dispatcher<S, T> {
-    /// Creates a dispatcher without a connection. The seed is that of its [`LeaderFinder`]. Threads look out
-    /// for a new leader, unless the options fix the nodes.
+    /// Creates a disconnected dispatcher. `seed` is passed to its [`LeaderFinder`]. Background
+    /// threads probe for a new leader, unless `options.fixed` is set.
     ///
     /// # Panics
     ///
@@ -144,7 +153,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         Dispatcher::with_probe(options, handshake, seed, probe)
     }
 
-    /// Like [`Dispatcher::new`], with this lookout in place of the threads.
+    /// Like [`Dispatcher::new`], but uses `probe` instead of background threads.
     #[must_use]
     pub fn with_probe(
         options: Options,
@@ -176,31 +185,31 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         }
     }
 
-    /// As whom it connects.
+    /// The credentials that the dispatcher connects with.
     pub const fn auth(&self) -> &ClientAuth {
         self.handshake.auth()
     }
 
-    /// Closes the connection, and opens the next ones with this access.
+    /// Closes the connection, and uses `auth` for all future connections.
     pub fn set_auth(&mut self, auth: &ClientAuth) {
         self.disconnect();
         self.handshake = self.handshake.clone().with_auth(auth);
         self.stall_detector.reset_for(&self.handshake);
     }
 
-    /// The node that it has asked last.
+    /// The most recently contacted node.
     #[doc(hidden)]
     pub const fn endpoint(&self) -> &Endpoint {
         &self.endpoint
     }
 
-    /// Makes this node the first choice, as if it had just answered.
+    /// Makes `endpoint` the first choice, as if it had just responded.
     #[doc(hidden)]
     pub fn prefer_endpoint(&mut self, endpoint: &Endpoint) {
         self.finder.on_success(endpoint);
     }
 
-    /// Adds a request that ends at most `timeout` after `now`.
+    /// Adds a request that completes by `now + timeout`.
     pub fn submit(&mut self, request: ClientRequest, tag: T, now: Time, timeout: Duration) {
         self.enqueue(RequestTracker::new(request, &self.options, now + timeout, timeout), tag);
     }
@@ -219,13 +228,14 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         });
     }
 
-    /// The tags of the requests that haven't ended, the oldest first.
+    /// The tags of the pending requests, oldest first.
     pub(super) fn pending_tags(&self) -> impl ExactSizeIterator<Item = &T> {
         self.requests.iter().map(|request| &request.tag)
     }
 
-    /// Ends the unwanted requests that [`Dispatcher::send`] would send now. The search for a node goes
-    /// on, or callers with short timeouts would never get a connection.
+    /// Drops the cancelled requests that [`Dispatcher::send`] would send now. A search for a node
+    /// isn't interrupted, because callers with short timeouts would otherwise never get a
+    /// connection.
     #[cfg(feature = "tokio")]
     pub(super) fn cancel_unsent(&mut self, is_cancelled: impl Fn(&T) -> bool) {
         if matches!(self.state, DispatchState::Backoff { .. } | DispatchState::Connecting { .. }) {
@@ -243,7 +253,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         matches!(self.state, DispatchState::Connecting { .. })
     }
 
-    /// Whether a request that hasn't ended may have taken effect.
+    /// Whether any pending request may have taken effect.
     #[doc(hidden)]
     pub fn may_have_taken_effect(&self) -> bool {
         self.requests
@@ -251,7 +261,8 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
             .any(|request| request.is_in_flight() || request.tracker.unknown_reason.is_some())
     }
 
-    /// Sends this in place of the only request, which has [certainly](Self::may_have_taken_effect) had no effect.
+    /// Replaces the only pending request, which must be [known](Self::may_have_taken_effect) to
+    /// have had no effect.
     #[doc(hidden)]
     pub fn replace_request(&mut self, request: ClientRequest) {
         assert!(
@@ -262,7 +273,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         self.requests[0].tracker.request = request;
     }
 
-    /// The memory of the answers that have arrived in part.
+    /// The total size of the partially received responses.
     #[doc(hidden)]
     pub fn partial_bytes(&self) -> usize {
         self.requests.iter().map(|request| request.partial_response.len()).sum()
@@ -282,7 +293,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         [state, self.next_timeout, self.stall_detector.next_deadline()].into_iter().flatten().min()
     }
 
-    /// Whether only the socket or the timer can bring progress.
+    /// Whether progress depends entirely on the socket or the timer.
     pub(super) fn is_waiting(&self) -> bool {
         self.in_flight > 0
             || matches!(
@@ -291,32 +302,32 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
             )
     }
 
-    /// Sends what is due, as far as a non-blocking socket takes it. Returns a socket that the loop must open,
-    /// if the dispatcher needs a new connection.
+    /// Sends as many queued requests as the non-blocking socket accepts. Returns a dial request for
+    /// the event loop if a new connection is needed.
     pub fn send(&mut self, now: Time) -> Option<DialRequest> {
         loop {
             let dial = self.advance(now);
             match self.connection.as_mut().map(Connection::write) {
-                // The next round finds another node for the requests that can be retried.
+                // The next iteration selects another node for the requests that can be retried.
                 Some(Err(error)) => self.close(error.into()),
                 _ => return dial,
             }
         }
     }
 
-    /// Like [`Dispatcher::send`], but leaves the requests in the output of the connection.
+    /// Like [`Dispatcher::send`], but leaves the requests in the connection's output buffer.
     pub(super) fn advance(&mut self, now: Time) -> Option<DialRequest> {
         self.timestamp_last_reply(now);
         if !self.requests.is_empty() {
             self.stall_detector.start(now);
         }
-        // Some requests wait to be sent.
+        // Loop while there are unsent requests.
         while self.in_flight < self.requests.len() {
             match self.state {
                 DispatchState::Sending if self.is_connection_usable() => self.write_queued(now),
                 DispatchState::Sending => self.state = DispatchState::Searching,
                 DispatchState::Searching if self.in_flight == 0 => return self.select_node(now),
-                // A pause, a handshake or the replies in flight must end first.
+                // The backoff, the handshake or the in-flight attempts must finish first.
                 _ => break,
             }
         }
@@ -345,13 +356,13 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
                 }
                 continue;
             }
-            // Without an attempt that awaits it, the reply has come too late.
+            // Ignore late replies, which match no in-flight attempt.
             let position = self.requests.binary_search_by_key(&id, |request| request.id).ok();
             let Some(index) = position.filter(|index| self.requests[*index].is_in_flight()) else {
                 continue;
             };
             self.last_reply = LastReplyTime::JustNow;
-            // A node that only refuses is no progress, so the lookout keeps looking for a leader.
+            // A rejection isn't progress, so keep probing for a leader.
             if !matches!(body, ReplyBody::Refused { .. } | ReplyBody::Unknown { .. }) {
                 self.stall_detector.clear();
             }
@@ -359,7 +370,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
                 return self.detach_connection(index, body);
             }
             let Some(body) = self.requests[index].join_parts(body) else { continue };
-            // A part that is left after joining is the first page of a scan.
+            // A `Part` that wasn't consumed by joining is the first page of a scan.
             let has_more_pages = matches!(body, ReplyBody::Part { .. });
             let decision =
                 self.requests[index].tracker.on_reply(&mut self.finder, &self.endpoint, body);
@@ -367,17 +378,18 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
                 matches!(&decision, AttemptDecision::Complete(Err(error)) if error.is_unreadable());
             self.finish_attempt(index, decision);
             if is_unreadable {
-                // The answer doesn't fit the request, so nothing else on this connection can be trusted.
+                // The reply doesn't match the request, so nothing else on this connection can be
+                // trusted.
                 self.disconnect();
             } else if has_more_pages {
-                // The loop takes the further pages from the connection itself.
+                // The event loop reads the remaining pages directly from the connection.
                 return;
             }
         }
     }
 
-    /// The node has named the requests that it has been executing for long, by their ids. It has finished those
-    /// that it named before.
+    /// Marks the requests that the node reports as long-running. `ids` replaces the previous list,
+    /// whose requests have finished executing.
     fn mark_long_running(&mut self, ids: &[u8]) {
         let (ids, _) = ids.as_chunks();
         for request in &mut self.requests {
@@ -385,7 +397,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         }
     }
 
-    /// Ends the pauses, attempts and requests whose time is over.
+    /// Handles all expired backoffs, attempts and requests.
     pub fn handle_timeout(&mut self, now: Time) {
         match self.state {
             DispatchState::Connecting { until } if until <= now => {
@@ -404,7 +416,8 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         self.next_timeout = None;
         let last_reply_at = self.timestamp_last_reply(now);
         let mut index = 0;
-        // A request that ends leaves the queue, and one whose attempt times out is looked at again.
+        // Don't advance `index` on expiry: a completed request leaves the queue, and one whose
+        // attempt timed out is checked again.
         while let Some(request) = self.requests.get(index) {
             let deadline = request.timeout_at(last_reply_at);
             if now < deadline {
@@ -423,14 +436,15 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         self.close(ConnectionError::Lost(ConnectionLostError::Cut));
     }
 
-    /// Gives the connection away, after a request with many replies has got its first one and no other is
-    /// in flight. The next search begins at another node, since it follows the loss of this one.
+    /// Takes the connection, after a streaming request has received its first reply and nothing
+    /// else is in flight. The next search starts at another node, because it only happens once this
+    /// connection is lost.
     pub fn take_connection(&mut self) -> Option<Connection<S>> {
         self.finder.on_failure();
         self.connection.take()
     }
 
-    /// Drops a connection that is `error`, and ends the attempts in flight with an unknown outcome.
+    /// Drops a failed connection. The in-flight attempts get an unknown outcome.
     pub(super) fn close(&mut self, error: ConnectionError) {
         if self.connection.take().is_none() {
             return;
@@ -443,10 +457,11 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         self.fail_in_flight(&ConnectionLostError::from(error));
     }
 
-    /// Ends the attempts in flight, whose connection is gone.
+    /// Fails all in-flight attempts after their connection was lost.
     fn fail_in_flight(&mut self, error: &ConnectionLostError) {
         let mut index = 0;
-        // `index` stays after an attempt has ended: the request has left the queue, or is no longer in flight.
+        // `index` doesn't advance after a finished attempt: the request has left the queue, or is
+        // no longer in flight.
         while self.in_flight > 0 {
             if !self.requests[index].is_in_flight() {
                 index += 1;
@@ -458,8 +473,9 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         }
     }
 
-    /// Why no request has ended since the last report, or `None` if there is no request. The failure is
-    /// a refusal only if none of them can have taken effect.
+    /// Returns an error that explains why no request has completed since the last call, or `None`
+    /// if no request is pending. The error is a rejection only if no pending request can have taken
+    /// effect.
     pub(super) fn take_stall_error(&mut self) -> Option<ClientError> {
         let unknown_reason = self
             .may_have_taken_effect()
@@ -467,18 +483,19 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         Some(self.requests.front_mut()?.tracker.take_error(unknown_reason))
     }
 
-    /// Whether the node has accepted the connection, with the client's present token and certificate.
+    /// Whether the node has accepted the connection with the client's current token and
+    /// certificate.
     fn is_connection_usable(&self) -> bool {
         let Some(connection) = &self.connection else { return false };
         connection.is_accepted() && !connection.is_outdated()
     }
 
-    /// Chooses the next step while nothing is in flight: sends on the open connection, dials another node,
-    /// pauses, or gives all requests up.
+    /// Chooses the next step while nothing is in flight: send on the open connection, dial another
+    /// node, back off, or fail all requests.
     fn select_node(&mut self, now: Time) -> Option<DialRequest> {
         self.adopt_known_leader();
-        // The request with the most time left sets the pace. After a long outage the oldest one is
-        // always about to time out, and would allow no handshake to finish.
+        // Use the request with the latest deadline. After a long outage the oldest request is
+        // always about to time out, and would never leave enough time for a handshake.
         let latest = self.requests.iter().max_by_key(|request| request.tracker.deadline)?;
         match latest.tracker.next_action(self.retry_target.take(), &mut self.finder, now) {
             Some(CallAction::Connect { endpoint, until }) => {
@@ -503,7 +520,8 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         None
     }
 
-    /// Begins an attempt for each request that waits: adds it to the output of the connection.
+    /// Starts an attempt for each queued request, by appending it to the connection's output
+    /// buffer.
     fn write_queued(&mut self, now: Time) {
         while let Some(request) = self.requests.get_mut(self.in_flight) {
             // `None` means that the request's deadline has passed.
@@ -515,8 +533,8 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
             if let Some(node) =
                 connection.node.as_mut().filter(|_| request.tracker.request.has_effect())
             {
-                // Before the first write, warn if the cluster isn't the expected one. Taking the name makes
-                // that happen once for each connection.
+                // Before the first write, warn if the cluster isn't the expected one. Taking the
+                // name limits this to once per connection.
                 self.options.check_name(&take(&mut node.cluster_name));
             }
             request.tracker.write_request(&mut connection.channel, request.id, attempt_timeout);
@@ -526,7 +544,8 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         }
     }
 
-    /// Ends the attempt of the request at this position, because the node has been silent for too long.
+    /// Fails the attempt of the request at `index`, because the node has been unresponsive for too
+    /// long.
     fn time_out_attempt(&mut self, index: usize) {
         let decision = self.requests[index].tracker.on_timeout(&self.endpoint);
         self.is_draining = true;
@@ -534,8 +553,8 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         self.finish_attempt(index, decision);
     }
 
-    /// Ends the attempt of the request at this position. As `decision` says, the request ends or waits for
-    /// a retry.
+    /// Finishes the attempt of the request at `index`. Depending on `decision`, the request
+    /// completes or waits for a retry.
     fn finish_attempt(&mut self, index: usize, decision: AttemptDecision) {
         self.requests[index].attempt = None;
         self.requests[index].partial_response = Vec::new();
@@ -557,13 +576,13 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         }
     }
 
-    /// Ends a request that isn't in flight, with the failure that its attempts add up to.
+    /// Fails a request that isn't in flight, with an error that summarizes its attempts.
     fn give_up(&mut self, index: usize) {
         let result = self.requests[index].tracker.give_up();
         self.complete_request(index, result);
     }
 
-    /// Moves the request at this position from the queue to the outcomes.
+    /// Removes the request at `index` from the queue and records its outcome.
     fn complete_request(&mut self, index: usize, result: Result<ReplyBody, ClientError>) {
         let request = self.requests.remove(index).expect("it was found there");
         self.pending_bytes -= request.tracker.request.payload_len();
@@ -587,7 +606,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         }
     }
 
-    /// Returns when the node last replied. A reply that has no time yet gets `now`.
+    /// Returns when the node last replied. A reply without a timestamp is stamped with `now`.
     fn timestamp_last_reply(&mut self, now: Time) -> Time {
         let time = match self.last_reply {
             LastReplyTime::At(time) => time,
@@ -597,7 +616,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         time
     }
 
-    /// Makes sure that the timer fires at this time or earlier.
+    /// Ensures that the timer fires no later than `deadline`.
     fn schedule_timeout(&mut self, deadline: Time) {
         self.next_timeout =
             Some(self.next_timeout.map_or(deadline, |timeout| timeout.min(deadline)));

@@ -1,4 +1,4 @@
-//! The address of a node.
+//! Node addresses, and their parsing from `host:port`.
 
 use std::fmt;
 use std::net::{Ipv6Addr, SocketAddrV6};
@@ -9,7 +9,7 @@ use raft_ops::config::Address;
 /// A node that a client may connect to.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Endpoint {
-    /// The number of the node, if it is known.
+    /// The node id, if it is known.
     pub node: Option<NodeId>,
     /// The label of the node, if it is known.
     pub label: Option<String>,
@@ -17,7 +17,7 @@ pub struct Endpoint {
     pub address: Address,
 }
 
-/// A text that isn't an endpoint.
+/// An error from parsing an endpoint.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{text:?} is not an endpoint: {reason}; write host:port, for example 10.0.0.1:3111")]
 pub struct EndpointError {
@@ -60,7 +60,7 @@ impl Endpoint {
     }
 }
 
-/// The longest name that a host can have.
+/// The maximum length of a host name.
 const MAX_HOST_BYTES: usize = 253;
 
 impl fmt::Display for Endpoint {

@@ -1,8 +1,8 @@
-//! The earlier values of a key, from the changes that the leader still knows.
+//! Reads the earlier values of a key from the changes that the leader still retains.
 //!
-//! The blocking and the async client both drive a [`HistoryCollector`], which says what to ask next. It gets the
-//! changes by *polls*: reads that return the changes of a key from some log entry on, as events in etcd's
-//! format.
+//! The blocking and the async client both drive a [`HistoryCollector`], which produces the requests
+//! to send. It fetches the changes with *polls*: reads that return the changes to a key from some
+//! log entry on, as etcd events.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -19,20 +19,20 @@ use super::keys::extract_values;
 use super::outcome::{UNEXPECTED_RESPONSE, response_decoder};
 use super::{Client, ClientError, ClientRequest, ReadResponse, Value};
 
-/// The most memory that a [`KeyHistory`] takes, unless its last value alone has more.
+/// The memory limit of a [`KeyHistory`]. It is exceeded only if the last value alone is larger.
 const MAX_HISTORY_BYTES: usize = 16 << 20;
 
-/// A poll from this entry gets the earliest changes that the node has.
+/// The start index that makes a poll return the earliest retained changes.
 const FROM_EARLIEST: u64 = 0;
 
 /// The latest changes of a key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct KeyHistory {
-    /// The key is known as it was after this entry and after all later ones. Between this entry and
-    /// the first change, it didn't exist.
+    /// The state of the key is known as of this entry and all later ones. Between this entry and
+    /// the first change, the key didn't exist.
     pub known_since: Index,
-    /// The changes, the oldest first.
+    /// The changes, oldest first.
     pub changes: Vec<KeyChange>,
 }
 
@@ -46,24 +46,24 @@ pub struct KeyChange {
     pub value: Option<Value>,
 }
 
-/// A key as it was after some entry.
+/// The state of a key as of some log entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum ValueAt {
     /// The key had this value; `None` if it didn't exist.
     Known(Option<Value>),
-    /// The leader no longer knows. It knows the key from this later entry on.
+    /// The leader no longer retains that state. The key's history starts at this later entry.
     KnownSince(Index),
-    /// The entry isn't committed yet. [`ReadResponse::read_index`] is the last one that is.
+    /// The entry isn't committed yet. [`ReadResponse::read_index`] is the last committed entry.
     Future,
 }
 
 impl Client {
-    /// Reads the changes of a key that the leader still knows, or the latest 16 MiB of them. It knows
-    /// those in its last `RecentBytes` of entries, and the last write of a key that exists. A
-    /// collection shows as an empty value.
+    /// Reads the changes to a key that the leader still retains, up to the latest 16 MiB. The
+    /// leader retains the changes in its last `RecentBytes` of entries, and the last write of every
+    /// existing key. A Redis collection appears as an empty value.
     ///
-    /// The read is always linearizable. It needs the feature `history`, and nodes of version 0.7.
+    /// The read is always linearizable. It requires the `history` feature and nodes of version 0.7.
     ///
     /// ```
     /// # use raft_test_cluster::lone_node;
@@ -111,7 +111,7 @@ impl Client {
     }
 }
 
-/// What a history says of the key after an entry.
+/// Extracts the state of the key as of entry `index` from its history.
 pub(super) fn value_at(response: ReadResponse<KeyHistory>, index: Index) -> ReadResponse<ValueAt> {
     let ReadResponse {
         read_index,
@@ -130,31 +130,31 @@ pub(super) fn value_at(response: ReadResponse<KeyHistory>, index: Index) -> Read
     ReadResponse { read_index, log_time, heard_ago, answer }
 }
 
-/// Collects the history of a key, without a socket or a clock. It makes these requests:
+/// A sans-I/O state machine that collects the history of a key. It makes these requests:
 ///
-/// 1. One *poll* for the earliest changes that the leader knows. A poll is what serves etcd's watches.
-/// 2. A read of the key's present value.
-/// 3. Further polls, until they have reached the index of that read.
+/// 1. One poll for the earliest changes that the leader retains. Polls also serve etcd watches.
+/// 2. A read of the key's current value.
+/// 3. More polls, until they reach the index of that read.
 ///
-/// A poll silently leaves out a key that the user may not read, while the read is refused. In this
-/// order, a poll also shows whether the rights have changed between the two.
+/// A poll silently omits a key that the user may not read, whereas the read is rejected. With this
+/// order, a poll also reveals whether the permissions changed between the two.
 #[derive(Debug, Default)]
 pub(super) struct HistoryCollector<'a> {
     key: &'a [u8],
     /// Set if the caller only wants the value after this entry. Then only the last change up to it
     /// is kept.
     target_index: Option<Index>,
-    /// `None` until the first poll is answered.
+    /// `None` until the first poll completes.
     last_poll: Option<PollPosition>,
-    /// The key's value at the read. `None` until the read is answered.
+    /// The key's current value. `None` until the read completes.
     current: Option<ReadResponse<Option<Value>>>,
-    /// Becomes [`KeyHistory::known_since`]. It rises when old changes are dropped.
+    /// Becomes [`KeyHistory::known_since`]. It increases when old changes are dropped.
     known_since: Index,
     /// Whether a poll has reported a change.
     has_seen_change: bool,
-    /// The changes so far, the oldest first.
+    /// The changes so far, oldest first.
     changes: VecDeque<KeyChange>,
-    /// The memory that `changes` take.
+    /// The memory used by `changes`.
     changes_bytes: usize,
 }
 
@@ -163,7 +163,7 @@ pub(super) struct HistoryCollector<'a> {
 struct PollPosition {
     /// The last entry that the poll has covered.
     through: u64,
-    /// A number that changes when the rights of any user do.
+    /// Changes whenever any user's permissions change.
     permissions_version: u64,
 }
 
@@ -177,7 +177,6 @@ impl<'a> HistoryCollector<'a> {
         self.last_poll.is_some() && self.current.is_none()
     }
 
-    /// The next request.
     pub(super) fn next_request(&self) -> Result<ClientRequest, ClientError> {
         if self.is_read_next() {
             return ClientRequest::query(
@@ -190,12 +189,13 @@ impl<'a> HistoryCollector<'a> {
             spans: vec![KeySpan { key: Bytes::copy_from_slice(self.key), ..KeySpan::default() }],
             // Only the value before the first change is of interest.
             prev_kv: !self.has_seen_change,
-            // With this, a compaction by a client of etcd hides nothing that the node still has.
+            // With this flag, a compaction by an etcd client doesn't hide changes that the node
+            // still retains.
             is_synced: true,
         }))
     }
 
-    /// Takes the reply to that request. Returns the history once it is complete.
+    /// Handles the reply to the last request. Returns the history once it is complete.
     pub(super) fn handle_reply(
         &mut self,
         reply: ReplyBody,
@@ -214,12 +214,12 @@ impl<'a> HistoryCollector<'a> {
         Ok(self.try_finish())
     }
 
-    /// The history, if the polls have reached the read.
+    /// Returns the history if the polls have reached the read index.
     fn try_finish(&mut self) -> Option<ReadResponse<KeyHistory>> {
         let polled_through = self.last_poll?.through;
         let current = self.current.take_if(|current| current.read_index.0 <= polled_through)?;
         let ReadResponse { read_index, log_time, heard_ago, answer: current_value } = current;
-        // Without any change, the present value is the whole history.
+        // If there were no changes, the current value is the whole history.
         if !self.has_seen_change
             && let Some(value) = current_value
         {
@@ -230,16 +230,16 @@ impl<'a> HistoryCollector<'a> {
         Some(ReadResponse { read_index, log_time, heard_ago, answer: history })
     }
 
-    /// Takes the answer to a poll. It has the changes of the entries `from` to `through`.
+    /// Handles a poll response, which has the changes of the entries `from..=through`.
     fn handle_poll(&mut self, changes: PollResponse) {
         let PollResponse { events, from, through, compact_revision, permissions_index, .. } =
             changes;
-        // The node no longer has the entry at which the poll was to begin.
+        // The node no longer has the entry at which the poll should have started.
         let is_compacted = compact_revision != 0;
         let permissions_changed =
             self.last_poll.is_some_and(|last| last.permissions_version != permissions_index);
         if is_compacted || permissions_changed {
-            // Changes may be missing between the two polls, so begin again.
+            // Changes may be missing between the two polls, so start over.
             *self = HistoryCollector::new(self.key, self.target_index);
             return;
         }
@@ -257,7 +257,7 @@ impl<'a> HistoryCollector<'a> {
         let is_put = event.r#type() == EventType::Put;
         let new_value = value_from_etcd(event.kv.unwrap_or_default());
         let change = KeyChange { index: new_value.mod_index, value: is_put.then_some(new_value) };
-        // The history ends at the read.
+        // The history ends at the read index.
         if self.current.as_ref().is_some_and(|current| change.index > current.read_index) {
             return;
         }
@@ -268,7 +268,7 @@ impl<'a> HistoryCollector<'a> {
                 Some(previous) => self.push_initial_value(value_from_etcd(previous)),
                 // The key didn't exist before, so it is known since the beginning of the first poll.
                 None if creates_key => {}
-                // The key had a value before, but the leader no longer knows it.
+                // The key had an earlier value, but the leader no longer retains it.
                 None => self.known_since = change.index,
             }
         }

@@ -1,4 +1,4 @@
-//! Inspections: requests for all that the cluster holds about keys and sessions.
+//! Inspections: reads that return keys and sessions with all of their metadata.
 
 use std::time::Duration;
 
@@ -9,12 +9,12 @@ use raft_wire::{Consistency, ReplyBody};
 use super::request::ClientRequest;
 use super::{Client, ClientError, KeyExpiry, ReadResponse, RejectionReason};
 
-/// What an inspection has found, all as of one entry.
+/// The result of an inspection, read at a single log entry.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct InspectionResult {
-    /// The last entry that the state contains.
+    /// The last entry applied to the inspected state.
     pub id: LogId,
-    /// The longest timeout that a session can have.
+    /// The maximum session timeout.
     pub session_timeout: Duration,
     /// The ranges, in the order of the [`Inspection`].
     pub ranges: Vec<InspectedRange>,
@@ -22,53 +22,55 @@ pub struct InspectionResult {
     pub sessions: Vec<Option<InspectedSession>>,
 }
 
-/// What an inspection has found in a range of keys.
+/// The inspection result for one key range.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct InspectedRange {
     /// The keys, in order: all, or as many as the [`RangeQuery`](raft_state::kv::RangeQuery) allows.
     pub keys: Vec<InspectedKey>,
     /// Whether the range has more keys.
     pub has_more: bool,
-    /// How many keys the range has, if the query asks for that, or else how many are in `keys`.
+    /// The total number of keys in the range if the query requested a count, and `keys.len()`
+    /// otherwise.
     pub count: u64,
 }
 
-/// What an inspection has found about a key.
+/// A key with all of its metadata.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct InspectedKey {
     /// The key.
     pub key: Vec<u8>,
-    /// Its value; `None` if only keys were asked for.
+    /// The value, or `None` for a keys-only query.
     pub value: Option<Vec<u8>>,
-    /// The length of its value.
+    /// The length of the value.
     pub length: u32,
-    /// How often the key was written since it was created.
+    /// The number of writes to the key since it was created.
     pub version: u64,
     /// The entry that created the key, or [`UNKNOWN_CREATION`](raft_state::kv::UNKNOWN_CREATION).
     pub created: Index,
-    /// The entry that wrote the key last.
+    /// The entry that last modified the key.
     pub mod_index: Index,
-    /// How long it lives.
+    /// The key's expiry.
+    #[doc(alias = "expiry")]
     pub life: KeyExpiry,
 }
 
-/// What an inspection has found about an open session.
+/// An open session with all of its metadata.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct InspectedSession {
-    /// The log time it was opened with.
+    /// The log time at which the session was opened.
     pub opened_at: LogTime,
     /// The session expires after this much log time without a command.
     pub timeout: Duration,
     /// The log time at which the session expires if there is no further command.
-    /// [`ReadResponse::log_time`] is the present one.
+    /// [`ReadResponse::log_time`] is the current log time.
     pub expires_at: LogTime,
     /// The keys that belong to the session, in order.
     pub keys: Vec<Vec<u8>>,
 }
 
 impl Client {
-    /// Reads all that the cluster holds about several ranges of keys and sessions, at one index and
-    /// however much that is. This needs nodes that support feature level 5.
+    /// Reads several key ranges and sessions with all their metadata, at a single index and without
+    /// a size limit. Requires nodes that support feature level 5.
     ///
     /// ```
     /// # use raft_test_cluster::lone_node;
@@ -95,7 +97,7 @@ impl Client {
         self.inspect_with(inspection, self.options().consistency)
     }
 
-    /// Like [`Client::inspect`], with a consistency of its own.
+    /// Like [`Client::inspect`], with an explicit consistency level.
     pub(super) fn inspect_with(
         &mut self,
         inspection: &Inspection<'_>,
@@ -128,18 +130,20 @@ impl Client {
                     }
                     reply = client.next_streamed_reply();
                 }
-                // The node couldn't send all pages. They must be of one state, so begin anew.
+                // The node couldn't send all pages. They must come from the same state, so start
+                // over.
             }
         })
     }
 }
 
-/// The pages of an inspection that have arrived.
+/// Assembles an inspection result from its pages.
 #[derive(Default)]
 struct InspectionBuilder {
     result: InspectionResult,
-    /// The range and the keys of the session that aren't complete yet.
+    /// The range that is still being received.
     current_range: InspectedRange,
+    /// The keys of the session that is still being received.
     session_keys: Vec<Vec<u8>>,
 }
 

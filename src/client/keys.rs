@@ -1,4 +1,5 @@
-//! Requests that read and change keys.
+//! The blocking client's key-value operations, and the response extractors that it shares with the
+//! async client.
 
 use raft_state::kv::{ExpectedState, ExpiryPolicy, Operation, Query, Response, Scan, Transaction};
 
@@ -21,7 +22,7 @@ impl Client {
         self.write_operation(Operation::Delete { key }, extract_existed)
     }
 
-    /// Sets the value of a key if the key is as expected.
+    /// Sets the value of a key if its current state matches `expected`.
     pub fn compare_and_swap(
         &mut self,
         key: &[u8],
@@ -32,7 +33,7 @@ impl Client {
         self.write_operation(operation, extract_swap)
     }
 
-    /// Adds to the decimal number that is the value of a key. A missing key counts as 0.
+    /// Adds `by` to a key whose value is a decimal integer. A missing key counts as 0.
     pub fn increment(
         &mut self,
         key: &[u8],
@@ -41,14 +42,14 @@ impl Client {
         self.write_operation(Operation::Increment { key, by }, extract_increment)
     }
 
-    /// Reads one key. The answer is `None` if the key doesn't exist.
+    /// Reads one key. The result is `None` if the key doesn't exist.
     pub fn get_one(&mut self, key: &[u8]) -> Result<ReadResponse<Option<Value>>, ClientError> {
         let ReadResponse { read_index, log_time, heard_ago, mut answer } = self.get(&[key])?;
         Ok(ReadResponse { read_index, log_time, heard_ago, answer: answer.pop().flatten() })
     }
 
-    /// Reads several keys at one index. The answer has the values of the first of them: as many as
-    /// fit into one reply, and at least one.
+    /// Reads several keys at a single index. The result covers a prefix of `keys`: as many as fit
+    /// into one reply, and at least one.
     pub fn get(&mut self, keys: &[&[u8]]) -> Result<ReadResponse<Vec<Option<Value>>>, ClientError> {
         self.query_store(&Query::Get { keys: keys.to_vec() }, |response| {
             extract_values(response, keys.len())
@@ -72,8 +73,8 @@ impl Client {
         self.write_operation(Operation::PutFor { key, value, lifetime }, extract_version)
     }
 
-    /// Sets how long a key lives from now on. Returns whether the key exists. This is no write: the
-    /// key's value and version stay as they are.
+    /// Replaces the expiry of a key, counting from now. Returns whether the key exists. The key's
+    /// value and version are unchanged.
     pub fn set_expiry(
         &mut self,
         key: &[u8],
@@ -85,7 +86,7 @@ impl Client {
         })
     }
 
-    /// Reads how long a key lives. The answer is `None` if the key doesn't exist.
+    /// Reads the expiry of a key. The result is `None` if the key doesn't exist.
     pub fn expiry(&mut self, key: &[u8]) -> Result<ReadResponse<Option<KeyExpiry>>, ClientError> {
         self.query_store(&Query::Lifetime { key }, |response| match response {
             Response::KeyEnd(expiry) => Some(expiry.map(KeyExpiry::from)),
@@ -93,7 +94,8 @@ impl Client {
         })
     }
 
-    /// Compares keys, then carries out one of two lists of steps, all at one index.
+    /// Evaluates the transaction's conditions and executes one of its two branches, atomically at a
+    /// single index.
     ///
     /// ```
     /// # use raft_test_cluster::lone_node;
@@ -124,8 +126,8 @@ impl Client {
         )
     }
 
-    /// Carries out a transaction like [`Client::transact`]. `extract` gets the whole answer, with those
-    /// to nested transactions, and returns what the caller needs of it.
+    /// Executes a transaction like [`Client::transact`]. `extract` receives the full response,
+    /// including the responses of nested transactions, and returns the part that the caller needs.
     ///
     /// ```
     /// # use raft_test_cluster::lone_node;
@@ -197,7 +199,8 @@ pub(super) const fn extract_increment(response: &Response<'_>) -> Option<Increme
     Some(IncrementResult { value, version })
 }
 
-/// The values of the first of so many keys.
+/// Extracts the values from the response to a read of `key_count` keys. They may cover only a
+/// prefix of the keys.
 pub(super) fn extract_values(
     response: &Response<'_>,
     key_count: usize,

@@ -1,5 +1,5 @@
-//! Decides which node to ask next: the last leader, the node that another one names as the leader,
-//! or the next in turn. It does no I/O and has no clock.
+//! Chooses the node to try next: the last known leader, the target of a leader hint, or the next
+//! endpoint in round-robin order. It does no I/O and has no clock.
 
 use std::time::Duration;
 
@@ -8,31 +8,33 @@ use raft_model::Term;
 use super::Endpoint;
 use super::backoff::{Backoff, BackoffGrowth};
 
-/// After this many answers in a row that any node could have given, the client moves on to the next node.
-/// So clients spread over all nodes again after one was down and theirs moved away.
+/// After this many consecutive responses that any node could have served, the client moves on to
+/// the next node. This spreads the clients over all nodes again after an outage has driven them off
+/// one.
 const REBALANCE_AFTER_RESPONSES: u32 = 1 << 16;
 
-/// Decides which node to ask next.
+/// Chooses the node that a client tries next.
 ///
-/// It follows a hint only once for each term until a node answers. So two nodes that name each
-/// other can't send a client in circles, and neither can a node that doesn't know yet that it was
-/// replaced as the leader. After each round without success it backs off exponentially.
+/// Until a node responds successfully, a leader hint is followed only once per term. This prevents
+/// redirect loops, whether between two nodes that point at each other or through a deposed leader
+/// that hasn't noticed yet. After each unsuccessful round, the finder backs off exponentially.
 #[derive(Clone, Debug)]
 pub struct LeaderFinder {
     endpoints: Vec<Endpoint>,
-    /// Only these endpoints may be asked, whatever other nodes say.
+    /// Whether to ignore leader hints and use only `endpoints`.
     fixed: bool,
-    /// The next endpoint in turn, and the distance to the one after it. Some clients go forward and
-    /// some backward, so that not all clients of a failed node move to the same one.
+    /// The round-robin position in `endpoints`, which advances by `stride`. Some clients go forward
+    /// and some backward, so that the clients of a failed node don't all move to the same node.
     cursor: usize,
     stride: usize,
-    /// The node to ask next, out of turn.
+    /// The node to try next, ahead of the round-robin order.
     preferred: Option<Endpoint>,
     /// The term of the last hint that was followed.
     hint_term: Option<Term>,
-    /// How many nodes were asked without success since the last pause.
+    /// The number of nodes tried without success since the last backoff.
     attempts_in_round: usize,
-    /// How many answers in a row any node could have given, since the client last moved on to the next node.
+    /// The number of consecutive responses that any node could have served, since the last
+    /// rebalance.
     any_node_streak: u32,
     backoff: Backoff,
 }
@@ -40,16 +42,16 @@ pub struct LeaderFinder {
 /// What to do next.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum FinderStep {
-    /// Ask this node.
+    /// Try this node.
     Try(Endpoint),
-    /// All were asked without success: wait this long, then ask again.
+    /// All nodes were tried without success. Wait this long before the next round.
     Backoff(Duration),
 }
 
 impl LeaderFinder {
-    /// Creates a finder for these endpoints. With `fixed` it asks no others. The seed decides where
-    /// the turn begins and how long pauses are. Give each client a different one, so that they
-    /// neither begin at the same node nor return at the same moment.
+    /// Creates a finder for `endpoints`. If `fixed` is set, it never chooses any other node. `seed`
+    /// determines the first node and the backoff jitter. Give each client a different seed, so that
+    /// clients neither start at the same node nor retry in lockstep.
     ///
     /// # Panics
     ///
@@ -85,7 +87,7 @@ impl LeaderFinder {
         FinderStep::Try(endpoint)
     }
 
-    /// The node that was asked isn't the leader. It may have named the leader.
+    /// Records that the node isn't the leader, along with its leader hint, if any.
     pub(super) fn on_redirect(&mut self, hint: Option<(Term, Endpoint)>) {
         let Some((term, endpoint)) = hint else { return };
         if self.fixed || self.hint_term.is_some_and(|hint_term| term <= hint_term) {
@@ -97,13 +99,14 @@ impl LeaderFinder {
         self.preferred = Some(configured.cloned().unwrap_or(endpoint));
     }
 
-    /// The node that was asked has answered properly: it stays the first choice.
+    /// Records a successful response from `endpoint`, which stays the first choice.
     pub(super) fn on_success(&mut self, endpoint: &Endpoint) {
         self.any_node_streak = 0;
         if self.preferred.as_ref() != Some(endpoint) {
             self.preferred = Some(endpoint.clone());
         }
-        // If it falls silent, it has the last turn: asking it again would cost another timeout.
+        // If this node becomes unresponsive, try it last, since retrying it would cost another
+        // timeout.
         if let Some(index) =
             self.endpoints.iter().position(|configured| configured.address == endpoint.address)
         {
@@ -114,7 +117,7 @@ impl LeaderFinder {
         self.backoff.reset();
     }
 
-    /// The node that was asked has answered a request that any node could have answered.
+    /// Records a successful response to a request that any node could have served.
     pub(super) fn on_any_node_success(&mut self, endpoint: &Endpoint) {
         let streak = self.any_node_streak + 1;
         self.on_success(endpoint);
@@ -124,26 +127,27 @@ impl LeaderFinder {
         }
     }
 
-    /// The node that was the first choice has failed: the others are asked first.
+    /// Records that the preferred node has failed, so that the other nodes are tried first.
     pub(super) fn on_failure(&mut self) {
         self.preferred = None;
     }
 
-    /// There is another way to the node that couldn't be reached, so it is asked again at once.
+    /// Retries an unreachable node without delay, because there is another route to it.
     pub(super) fn retry_immediately(&mut self, endpoint: &Endpoint) {
         self.preferred = Some(endpoint.clone());
     }
 
-    /// The node that was asked can't do it now but may soon: it is asked again after this pause.
+    /// Records that the node is temporarily unable to serve the request. Returns the delay before
+    /// it is retried.
     pub(super) fn on_busy(&mut self, endpoint: &Endpoint) -> Duration {
         self.preferred = Some(endpoint.clone());
         self.back_off(BackoffGrowth::Double)
     }
 
-    /// Ends a round of attempts, and returns the pause before the next one.
+    /// Ends a round of attempts, and returns the delay before the next one.
     fn back_off(&mut self, growth: BackoffGrowth) -> Duration {
         self.attempts_in_round = 0;
-        // The node that was named before may have been elected meanwhile.
+        // The target of an earlier hint may have been elected in the meantime.
         self.hint_term = None;
         self.backoff.next_delay(growth)
     }
@@ -189,7 +193,7 @@ mod tests {
         assert_eq!(next_port(&mut finder), 2);
         finder.on_success(&endpoint(2));
         assert_eq!(next_port(&mut finder), 2);
-        // The node has failed, so the others have their turn.
+        // The node has failed, so the other nodes come first.
         assert_eq!([3, 1, 2], [(); 3].map(|()| next_port(&mut finder)));
     }
 

@@ -1,7 +1,7 @@
-//! How a client learns of a new leader while its own connection hangs.
+//! Lets a client discover a new leader while its own connection hangs.
 //!
-//! A dispatcher that gets no answer *looks*: it asks its [`LeaderProbe`] who leads. The lookout finds that out
-//! from the other nodes.
+//! A dispatcher that gets no response polls its [`LeaderProbe`], which queries the other nodes for
+//! the current leader.
 
 mod threaded;
 
@@ -15,33 +15,35 @@ use raft_model::{NodeId, Term};
 pub(super) use self::threaded::ThreadedLeaderProbe;
 use super::{Endpoint, HandshakeOptions};
 
-/// The bounds of the pause between two looks.
+/// The bounds of the interval between two probes.
 const MIN_PROBE_INTERVAL: Duration = Duration::from_millis(10);
 const MAX_PROBE_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Between these bounds, the pause is the time without a leader divided by this.
+/// Within those bounds, interval = time without a leader / this divisor.
 const PROBE_INTERVAL_DIVISOR: u32 = 32;
 
-/// Tells a [`Dispatcher`](super::Dispatcher) who leads. No method may block.
+/// Reports the current leader to a [`Dispatcher`](super::Dispatcher). No method may block.
 ///
-/// Programs use threads that ask the nodes. The simulator answers from its world.
+/// Real clients use threads that query the nodes. The simulator reads its simulation state instead.
 pub trait LeaderProbe: Debug + Send + Sync + RefUnwindSafe {
-    /// The present leader, if it is known. The client gets no answer from the node at `unresponsive`.
+    /// Returns the current leader, if known. `unresponsive` is the node from which the client gets
+    /// no response.
     fn find_leader(
         self: Arc<Self>,
         unresponsive: &Endpoint,
         handshake: &HandshakeOptions,
     ) -> Option<LeaderInfo>;
 
-    /// The latest leader that was seen, however long ago. `None` if there is none, or if it is that of the
-    /// term `known_term`, which the caller has seen already.
+    /// Returns the most recently observed leader, regardless of its age. Returns `None` if there is
+    /// none, or if its term is `known_term`, which the caller has already seen.
     fn last_seen_leader(&self, known_term: Term) -> Option<LeaderInfo>;
 
-    /// The lookout for a client that now connects with this greeting, and so may trust other nodes.
+    /// Returns the probe for a client that now connects with `handshake`, and so may trust
+    /// different nodes.
     fn for_handshake(self: Arc<Self>, handshake: &HandshakeOptions) -> Arc<dyn LeaderProbe>;
 }
 
-/// A leader that a [`LeaderProbe`] has seen.
+/// A leader observed by a [`LeaderProbe`].
 #[derive(Clone, Debug)]
 pub struct LeaderInfo {
     pub(super) term: Term,
@@ -50,27 +52,27 @@ pub struct LeaderInfo {
 }
 
 impl LeaderInfo {
-    /// The node `id` leads in this term, and clients reach it at this endpoint.
+    /// Describes node `id` as the leader of `term`, reachable at `endpoint`.
     #[must_use]
     pub const fn new(term: Term, id: NodeId, endpoint: Endpoint) -> LeaderInfo {
         LeaderInfo { term, id, endpoint }
     }
 
-    /// The term in which it leads.
+    /// The leader's term.
     #[must_use]
     pub const fn term(&self) -> Term {
         self.term
     }
 
-    /// Where clients reach it.
+    /// The endpoint at which clients reach the leader.
     #[must_use]
     pub const fn endpoint(&self) -> &Endpoint {
         &self.endpoint
     }
 }
 
-/// The pause before the next look, after a leader has been missing for this long. It grows in
-/// proportion, so it adds little to any election timeout, and a long outage costs little work.
+/// The delay before the next probe. It grows in proportion to the time without a leader, so it adds
+/// little to any election timeout, and a long outage causes few probes.
 pub(super) fn probe_interval(leaderless_for: Duration) -> Duration {
     (leaderless_for / PROBE_INTERVAL_DIVISOR).clamp(MIN_PROBE_INTERVAL, MAX_PROBE_INTERVAL)
 }

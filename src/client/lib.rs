@@ -1,14 +1,16 @@
-//! The client library, and the TLS connections that clients and nodes share.
+//! The client library, and the TLS layer shared by clients and nodes.
 //!
-//! Programs use it as `raft_node::build_client_config`, which is stable and has an introduction. The [`Dispatcher`] decides about
-//! retries without I/O; the blocking [`Client`], the async client and the gate each drive one.
+//! Applications use this crate through `raft_node::build_client_config`, which is stable and has an
+//! introduction. The [`Dispatcher`] holds the sans-I/O retry logic. The blocking [`Client`], the
+//! async client and the gate (the Redis/etcd proxy) each drive one.
 //!
 //! # Guarantees
 //!
-//! - A request fails with [`ClientError::Refused`] only if every attempt certainly had no effect.
-//! - After an unknown outcome, only reads and the numbered writes of a session are retried. So a write takes effect at
-//!   most once.
-//! - A client stays with the first cluster that serves it.
+//! - A request fails with [`ClientError::Refused`] only if every attempt is known to have had no
+//!   effect.
+//! - After an unknown outcome, only reads and writes with a session sequence number are retried, so
+//!   a write takes effect at most once.
+//! - A client is bound to the first cluster that serves it.
 
 #[cfg(feature = "tokio")]
 mod asynchronous;

@@ -1,5 +1,5 @@
-//! Locks and elections. The clients that want a lock queue up with one key each, which lives with
-//! the client's session.
+//! Distributed locks and leader elections. Each client that wants a lock joins a queue as a
+//! *waiter*: it writes one key, which is attached to its session. The first waiter holds the lock.
 
 use std::collections::BTreeMap;
 use std::thread;
@@ -16,40 +16,42 @@ use super::{
     Client, ClientError, ClientSetup, Options, Record, RejectionReason, Watch, WatchError,
 };
 
-/// Comes after the name of a lock in the keys of its queue, before the number of the place.
+/// Separates the lock name from the waiter id in a waiter's key.
 const WAITER_INFIX: &[u8] = b"/lock-";
 
-/// How many hexadecimal digits the number of a place has.
+/// The number of hexadecimal digits in a waiter id.
 const WAITER_ID_DIGITS: usize = 16;
 
-/// How many keys that look like places are remembered at a time. Usually the first one is a place.
+/// The maximum number of candidate waiter keys kept per scan. Usually the first candidate is a real
+/// waiter.
 const MAX_CANDIDATES: usize = 32;
 
-/// The pause before the nodes are asked again for a place, if none has answered.
+/// The delay before a waiter is checked again, if no node responded.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// The least timeout of a call that keeps the place alive.
+/// The minimum timeout of a renewal.
 const MIN_RENEW_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// A place in the queue for a lock. The client holds the lock when its place is the first.
+/// A client's entry in the queue for a distributed lock. The client holds the lock when it is the
+/// first waiter.
 ///
-/// The queue consists of the keys `NAME/lock-NUMBER`, where the number has 16 hexadecimal digits
-/// and the session `lock-NUMBER` is open. Other keys below the name don't belong to it. The place
-/// that was written first is the first.
+/// The queue consists of the keys `NAME/lock-ID`, where the id has 16 hexadecimal digits and the
+/// session `lock-ID` is open. Other keys under the name are ignored. Waiters are ordered by when
+/// their keys were written.
 ///
-/// The place lives with a session of its own. [`Lock::acquire`] keeps it alive while it waits. A
-/// client that holds the lock calls [`Lock::renew`] regularly; otherwise its place expires, and the
-/// next client gets the lock.
+/// Each waiter has its own session, which [`Lock::acquire`] keeps alive while it waits. The holder
+/// must call [`Lock::renew`] regularly; otherwise its key expires, and the next client gets the
+/// lock.
 ///
 /// **A lock can be lost while it is held**, because the client didn't reach the cluster in time or
-/// somebody deleted its key. Then [`Lock::renew`] fails. To learn of a deleted key at once, give the
-/// [place](Lock::waiter) to a thread of its own.
+/// its key was deleted. [`Lock::renew`] then fails. To detect a deleted key immediately, monitor
+/// the [waiter](Lock::waiter) on a separate thread.
 ///
 /// **A lock alone doesn't protect anything.** A client that was paused may believe that it holds
 /// the lock while another client does. No clock can prevent that, since the client may be paused
-/// again right after looking at it. So send the [fencing token](Lock::token) with every request to
-/// the resource that the lock protects. The resource must refuse any token lower than the highest
-/// it has seen. Tokens rise from one holder to the next.
+/// again right after reading it. So send the [fencing token](Lock::token) with every request to the
+/// protected resource, which must reject any token lower than the highest it has seen. Tokens
+/// increase from one holder to the next.
 ///
 /// ```
 /// # use raft_test_cluster::lone_node;
@@ -59,9 +61,10 @@ const MIN_RENEW_TIMEOUT: Duration = Duration::from_millis(100);
 /// let endpoint = Endpoint::parse("127.0.0.1:3111")?;
 /// # let endpoint = Endpoint::parse(&lone_node::start().0.to_string())?;
 /// let options = Options::new(vec![endpoint]);
-/// let mut lock = Lock::enqueue(options.clone(), b"printer", b"", Duration::from_secs(10))?;
+/// let ttl = Duration::from_secs(10);
+/// let mut lock = Lock::enqueue(options.clone(), b"printer", b"", ttl)?;
 /// assert!(lock.acquire(Duration::from_secs(5))?);
-/// let mut other = Lock::enqueue(options, b"printer", b"", Duration::from_secs(10))?;
+/// let mut other = Lock::enqueue(options, b"printer", b"", ttl)?;
 /// assert!(!other.acquire(Duration::ZERO)?);
 /// lock.release()?;
 /// assert!(other.acquire(Duration::from_secs(5))?);
@@ -70,26 +73,25 @@ const MIN_RENEW_TIMEOUT: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 pub struct Lock {
     client: Client,
-    /// What all keys of the queue begin with.
+    /// The common prefix of all keys in the queue.
     queue_prefix: Vec<u8>,
-    /// The key of this place.
+    /// This waiter's key.
     key: Vec<u8>,
     token: Index,
     ttl: Duration,
     alive_until: Instant,
-    /// Reports when the place before this one is gone.
+    /// Reports when the preceding waiter is gone.
     predecessor_watch: Option<Watch>,
 }
 
 impl Lock {
-    /// Takes the last place in the queue for the lock of this name. Other clients can read `value`:
-    /// in an election, for example, the name of the candidate.
+    /// Joins the back of the queue for the lock `name`. Other clients can read `value`; in an
+    /// election, it could be the candidate's name.
     ///
-    /// `ttl` is how long the place survives without a request from the client: at least 1
-    /// second. More than 1 hour counts as 1 hour, the default timeout of all sessions. With a short
-    /// time, other clients get the lock sooner after a crash, but a shorter pause is enough to lose
-    /// it. A client that stops waiting without calling [`Lock::release`] blocks the others for this
-    /// long.
+    /// `ttl` is how long the waiter survives without a request from the client. It must be at least
+    /// 1 second, and is capped at 1 hour, the default session timeout. With a short TTL, other
+    /// clients get the lock sooner after a crash, but a shorter stall is enough to lose it. A
+    /// client that stops waiting without calling [`Lock::release`] blocks the others for this long.
     pub fn enqueue(
         options: Options,
         name: &[u8],
@@ -99,7 +101,7 @@ impl Lock {
         Lock::enqueue_with(options.into(), name, value, ttl)
     }
 
-    /// Like [`Lock::enqueue`], with an [`ClientAuth`](super::ClientAuth).
+    /// Like [`Lock::enqueue`], with a [`ClientAuth`](super::ClientAuth).
     pub fn enqueue_with(
         setup: ClientSetup,
         name: &[u8],
@@ -108,7 +110,7 @@ impl Lock {
     ) -> Result<Lock, ClientError> {
         let ClientSetup { options, auth } = setup;
         let ttl = ttl.min(Settings::default().session_timeout);
-        // A call that takes longer than the session lives is useless.
+        // A call that takes longer than the session's TTL is useless.
         let (total_timeout, timeout) = (options.timeout, options.timeout.min(ttl / 3));
         let consistency = Consistency::Linearizable;
         let mut client =
@@ -124,7 +126,7 @@ impl Lock {
             client.put_with_expiry(&key, value, ExpiryPolicy::Session)
         });
         if put_result.is_err() {
-            // The place may exist, or may still be created, and then nobody would give it up.
+            // The key may exist or may still be created, and nothing else would release it.
             let _ = client.with_time_limit(total_timeout / 4, Client::close_session);
         }
         let (token, alive_until) = (put_result?.id.index, sent_at + with_drift_margin(ttl));
@@ -132,21 +134,21 @@ impl Lock {
         Ok(Lock { client, queue_prefix, key, token, ttl, alive_until, predecessor_watch })
     }
 
-    /// Waits for the lock, for at most `max_wait`, and keeps the place alive meanwhile. Returns
-    /// whether the client holds the lock.
+    /// Waits up to `max_wait` for the lock, renewing the waiter in the meantime. Returns whether
+    /// the client holds the lock.
     ///
     /// # Errors
     ///
-    /// Those of [`Lock::renew`].
+    /// The same as for [`Lock::renew`].
     pub fn acquire(&mut self, max_wait: Duration) -> Result<bool, ClientError> {
         let deadline = Instant::now().checked_add(max_wait);
         let remaining = || time_until(deadline);
         if max_wait.is_zero() {
-            // The last report of a watch may be old.
+            // The watch's last report may be stale.
             self.predecessor_watch = None;
         }
         loop {
-            // This comes first, because the rest may take long when nodes fail.
+            // Renew first, because the remaining steps can be slow when nodes fail.
             self.renew_if_needed()?;
             if self.predecessor_watch.is_none() {
                 let Some((predecessor, read_index)) = self.find_predecessor()? else {
@@ -164,7 +166,7 @@ impl Lock {
                 Some(Ok(None)) if remaining.is_zero() => return Ok(false),
                 Some(Ok(None)) => {}
                 Some(Ok(Some(batch))) if batch.events.is_empty() => {}
-                // The place before this one is gone, or may be.
+                // The predecessor is gone, or may be.
                 _ => self.predecessor_watch = None,
             }
         }
@@ -173,15 +175,15 @@ impl Lock {
     fn renew_if_needed(&mut self) -> Result<(), ClientError> {
         if self.needs_renewal() {
             self.renew()?;
-            // Look again for the place before this one. If somebody has changed the lifetime of its
-            // key, the key survives the session, and no watch reports that the place is gone.
+            // Look up the predecessor again. If its key's expiry was changed, the key outlives the
+            // session, and no watch reports that the waiter is gone.
             self.predecessor_watch = None;
         }
         Ok(())
     }
 
-    /// Watches the key of the place before this one, from the entry after `read_index` on. Returns `None`
-    /// if those changes are no longer available.
+    /// Watches the predecessor's key, starting after `read_index`. Returns `None` if those changes
+    /// are no longer available.
     fn watch_predecessor(
         &self,
         predecessor: &[u8],
@@ -198,19 +200,17 @@ impl Lock {
         }
     }
 
-    /// Checks that the place still exists, and extends it, and so the lock, by another
-    /// `time_to_live`.
+    /// Checks that the waiter still exists, and extends it, and thus the lock, by another TTL.
     ///
     /// # Errors
     ///
-    /// If [`ClientError::is_session_ended`], the place is lost for good, and another client may
-    /// already hold the lock. That is also the error if somebody has deleted the key. After any
-    /// other failure, the place exists until [`Lock::alive_until`], unless its key is deleted, and
-    /// you can call this again.
+    /// If [`ClientError::is_session_ended`], the waiter is permanently lost, and another client may
+    /// already hold the lock. A deleted key causes the same error. After any other error, the
+    /// waiter exists until [`Lock::alive_until`] unless its key is deleted, and you can retry.
     pub fn renew(&mut self) -> Result<(), ClientError> {
         let sent_at = Instant::now();
         let remaining = self.alive_until.saturating_duration_since(sent_at);
-        // A client that waits for an answer until the lock is lost has no time left to stop its
+        // A client that waits for the response until the lock expires has no time left to stop its
         // work.
         let timeout = if remaining.is_zero() {
             Duration::MAX
@@ -230,23 +230,22 @@ impl Lock {
         Ok(())
     }
 
-    /// The place in the queue, for a thread that waits until the place is lost.
+    /// Returns a handle with which another thread can detect that this waiter is lost.
     #[must_use]
     pub fn waiter(&self) -> LockWaiter {
         let setup = self.client.setup();
         LockWaiter { setup, key: self.key.clone(), token: self.token, watch: None }
     }
 
-    /// Whether it is time to call [`Lock::renew`]: a third of the time until the place expires has
-    /// passed.
+    /// Whether it is time to call [`Lock::renew`], which is after a third of the time until expiry.
     #[must_use]
     pub fn needs_renewal(&self) -> bool {
         self.alive_until.saturating_duration_since(Instant::now())
             < with_drift_margin(self.ttl) * 2 / 3
     }
 
-    /// Until when the place certainly exists, by this machine's clock, unless that clock stops. On
-    /// Linux it does while the machine is suspended.
+    /// The time until which the waiter is guaranteed to exist, by this host's clock, unless that
+    /// clock stops. On Linux it stops while the host is suspended.
     #[must_use]
     pub const fn alive_until(&self) -> Instant {
         self.alive_until
@@ -258,7 +257,7 @@ impl Lock {
         self.token.0
     }
 
-    /// The key of this place in the queue.
+    /// This waiter's key in the queue.
     #[must_use]
     pub fn key(&self) -> &[u8] {
         &self.key
@@ -269,7 +268,7 @@ impl Lock {
         self.client.close_session()
     }
 
-    /// The key of the place before this one, and the index at which it was read.
+    /// Returns the key of the preceding waiter, and the index at which it was read.
     fn find_predecessor(&mut self) -> Result<Option<(Vec<u8>, Index)>, ClientError> {
         let (token, mut is_queued) = (self.token, false);
         let (predecessor, read_index) =
@@ -285,7 +284,7 @@ impl Lock {
     }
 }
 
-/// The place of a [`Lock`] in the queue, watched over a connection of its own. See [`Lock::waiter`].
+/// Monitors the queue entry of a [`Lock`] over a separate connection. See [`Lock::waiter`].
 ///
 /// ```
 /// # use raft_test_cluster::lone_node;
@@ -298,14 +297,15 @@ impl Lock {
 /// let endpoint = Endpoint::parse("127.0.0.1:3111")?;
 /// # let endpoint = Endpoint::parse(&lone_node::start().0.to_string())?;
 /// let options = Options::new(vec![endpoint]);
-/// let mut lock = Lock::enqueue(options.clone(), b"printer", b"", Duration::from_secs(60))?;
+/// let ttl = Duration::from_secs(60);
+/// let mut lock = Lock::enqueue(options.clone(), b"printer", b"", ttl)?;
 /// assert!(lock.acquire(Duration::from_secs(5))?);
 ///
-/// let (mut place, is_lost) = (lock.waiter(), Arc::new(AtomicBool::new(false)));
-/// let told = Arc::clone(&is_lost);
+/// let (mut waiter, is_lost) = (lock.waiter(), Arc::new(AtomicBool::new(false)));
+/// let flag = Arc::clone(&is_lost);
 /// thread::spawn(move || {
-///     while !place.is_gone_within(Duration::from_secs(60)) {}
-///     told.store(true, Ordering::Relaxed);
+///     while !waiter.is_gone_within(Duration::from_secs(60)) {}
+///     flag.store(true, Ordering::Relaxed);
 /// });
 /// # Client::new(options).delete(lock.key())?;
 /// while !is_lost.load(Ordering::Relaxed) {
@@ -325,10 +325,10 @@ pub struct LockWaiter {
 }
 
 impl LockWaiter {
-    /// Waits until the place is gone, for at most `max_wait`. Returns whether it is gone. A place
-    /// is gone when its session has ended, also by [`Lock::release`], or when somebody has deleted
-    /// or overwritten its key. While no node can be reached, nobody can tell, and this may take
-    /// longer, by twice [`Options::timeout`].
+    /// Waits up to `max_wait` for the waiter to disappear, and returns whether it has. A waiter is
+    /// gone when its session has ended, including by [`Lock::release`], or when its key was deleted
+    /// or overwritten. While no node is reachable its state is unknown, and this call may overrun
+    /// by twice [`Options::timeout`].
     pub fn is_gone_within(&mut self, max_wait: Duration) -> bool {
         let deadline = Instant::now().checked_add(max_wait);
         loop {
@@ -352,7 +352,7 @@ impl LockWaiter {
         }
     }
 
-    /// Returns whether the place is gone. If it isn't, its key is watched from now on.
+    /// Returns whether the waiter is gone. If it isn't, starts watching its key.
     fn check_and_watch(&mut self) -> Result<bool, WatchError> {
         let response = Client::from_setup(self.setup.clone()).get(&[&self.key])?;
         if response.answer[0].as_ref().is_none_or(|value| value.mod_index != self.token) {
@@ -364,16 +364,16 @@ impl LockWaiter {
     }
 }
 
-/// Reads who holds the lock of this name: the key, with the value given to [`Lock::enqueue`]. The
+/// Reads the holder of the lock `name`: its key, with the value passed to [`Lock::enqueue`]. The
 /// fencing token is the key's [`mod_index`](Record::mod_index).
 pub fn holder(client: &mut Client, name: &[u8]) -> Result<Option<Record>, ClientError> {
     let queue_prefix = [name, WAITER_INFIX].concat();
     Ok(find_nearest_waiter(client, &queue_prefix, |index| Some(index.0))?.0)
 }
 
-/// Finds the place in the queue with the least `distance` above 0, and the index at which it was
-/// read. `distance` gets the index of the entry that wrote a place, and returns `None` for places
-/// that are to be ignored.
+/// Finds the waiter with the smallest positive `distance`, and the index at which it was read.
+/// `distance` receives the index of the entry that wrote a waiter's key, and returns `None` to
+/// ignore that waiter.
 fn find_nearest_waiter(
     client: &mut Client,
     queue_prefix: &[u8],
@@ -382,8 +382,8 @@ fn find_nearest_waiter(
     let mut skipped_distance = 0;
     client.with_shared_deadline(|client| {
         loop {
-            // The records by distance. No two places have the same distance, because each was
-            // written by an entry of its own.
+            // Keyed by distance. Distances are unique, because each waiter's key was written by a
+            // different entry.
             let mut candidates = BTreeMap::new();
             let read_index = for_each_waiter(client, queue_prefix, |record| {
                 let distance =
@@ -402,16 +402,16 @@ fn find_nearest_waiter(
                 if client.session_state(session)?.answer.is_some_and(|state| !state.is_closed()) {
                     return Ok((Some(record), read_index));
                 }
-                // This key only looks like a place, for example because it was imported, or its
-                // place has gone meanwhile.
+                // The key only looks like a waiter, for example because it was imported, or the
+                // waiter has left in the meantime.
                 skipped_distance = distance;
             }
         }
     })
 }
 
-/// The session of a place in the queue, if this key has the form of a place: both have the same
-/// number.
+/// Returns the name of the waiter's session, which has the same id as its key. Returns `None` if
+/// `key` isn't a well-formed waiter key.
 fn waiter_session_name<'a>(queue_prefix: &[u8], key: &'a [u8]) -> Option<&'a [u8]> {
     let waiter_id = key.strip_prefix(queue_prefix)?;
     let is_digit = |byte: &u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
@@ -420,9 +420,9 @@ fn waiter_session_name<'a>(queue_prefix: &[u8], key: &'a [u8]) -> Option<&'a [u8
     is_well_formed.then(|| &key[slash_index + 1..])
 }
 
-/// Calls `visit` with every key that has the form of a place. Returns the index at which the first
-/// page was read. Places may come and go between two pages, but a new one always comes after all
-/// that existed.
+/// Calls `visit` with every well-formed waiter key. Returns the index at which the first page was
+/// read. Waiters may come and go between pages, but a new one is always ordered after all existing
+/// ones.
 fn for_each_waiter(
     client: &mut Client,
     queue_prefix: &[u8],
@@ -445,7 +445,7 @@ fn for_each_waiter(
     })
 }
 
-/// The failure for a place that no longer exists.
+/// The error for a waiter that no longer exists.
 fn lock_lost_error() -> ClientError {
     ClientError::rejected(RejectionReason::Store(CommandRejection::SessionForgotten), Vec::new())
 }
@@ -454,7 +454,7 @@ fn time_until(deadline: Option<Instant>) -> Duration {
     deadline.map_or(Duration::MAX, |deadline| deadline.saturating_duration_since(Instant::now()))
 }
 
-/// A tenth less than this time, because clocks may run at different speeds.
+/// Returns 90% of `ttl`, to allow for clock drift.
 fn with_drift_margin(ttl: Duration) -> Duration {
     ttl * 9 / 10
 }

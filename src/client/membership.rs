@@ -1,4 +1,4 @@
-//! Adds and removes one member, in one call.
+//! Membership changes that add or remove one member and wait for completion.
 
 use std::thread;
 use std::time::Duration;
@@ -10,21 +10,23 @@ use raft_wire::{RejectionCode, StatusReply, StatusRole};
 
 use super::{Client, ClientError, Endpoint, Options, RejectionReason, UnknownOutcomeReason};
 
-/// The pause between two questions for the leader's status.
+/// The interval at which the leader's status is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Client {
-    /// Makes the node at this endpoint a voter, and waits until it has caught up and votes. The node must
-    /// run, and wait to join. A node that votes already is no error.
+    /// Adds the node at `endpoint` as a voter, and waits until it has caught up and been promoted.
+    /// The node must be running and waiting to join. Succeeds if the node is already a voter.
     ///
     /// # Errors
     ///
-    /// [`ClientError::Unknown`] if the change isn't complete within [`Options::timeout`]. The cluster goes on with
-    /// it. Call this again to keep waiting, or [`Client::remove_member`] to undo it.
+    /// [`ClientError::Unknown`] if the change isn't complete within [`Options::timeout`]. The
+    /// cluster continues the change. Call this again to keep waiting, or [`Client::remove_member`]
+    /// to undo it.
     pub fn add_member(&mut self, endpoint: &Endpoint) -> Result<(), ClientError> {
         self.with_shared_deadline(|client| {
             let leader = client.leader_status()?;
-            // A node that was added may not know the client's token yet, so it isn't asked again.
+            // A node that was already added may not know the client's token yet, so don't query it
+            // again.
             if is_joining_at(endpoint, &leader) {
                 return client
                     .change_members_and_wait(&leader, leader.configuration.target_members());
@@ -34,12 +36,13 @@ impl Client {
         })
     }
 
-    /// Removes a member, which may be the leader, and waits until that is complete. A node that isn't a member is
-    /// no error.
+    /// Removes a member, which may be the leader, and waits for the change to complete. Succeeds if
+    /// the node isn't a member.
     ///
     /// # Errors
     ///
-    /// The leader refuses a change that leaves no running majority. After [`ClientError::Unknown`], call this again.
+    /// The leader rejects a change that would leave no live majority. After
+    /// [`ClientError::Unknown`], call this again.
     pub fn remove_member(&mut self, node: NodeId) -> Result<(), ClientError> {
         self.with_shared_deadline(|client| {
             let leader = client.leader_status()?;
@@ -49,7 +52,8 @@ impl Client {
         })
     }
 
-    /// The status of a new node, which must support this feature level.
+    /// Fetches the status of a new node, and checks that it supports feature level
+    /// `required_level`.
     fn fetch_new_node_status(
         &self,
         endpoint: &Endpoint,
@@ -65,7 +69,8 @@ impl Client {
         Ok(status)
     }
 
-    /// Begins the change to these members, unless it is under way, and waits for its end.
+    /// Starts a membership change to `target` unless it is already in progress, and waits for it to
+    /// complete.
     fn change_members_and_wait(
         &mut self,
         leader: &StatusReply,
@@ -86,7 +91,7 @@ impl Client {
         target: &[MemberInfo],
     ) -> Result<(), UnknownOutcomeReason> {
         while let Ok(leader) = self.leader_status() {
-            // A deposed leader may show an earlier configuration.
+            // A deposed leader may report an earlier configuration.
             if (start_index..=leader.commit).contains(&leader.configuration_index) {
                 if is_same_membership(leader.configuration.members(), target) {
                     return Ok(());
@@ -102,7 +107,8 @@ impl Client {
         Err(UnknownOutcomeReason::TimedOut(self.options().timeout))
     }
 
-    /// Asks the nodes until one says that it leads. It must be part of [one call](Client::with_shared_deadline).
+    /// Polls the nodes until one reports that it is the leader. Must run under a [shared
+    /// deadline](Client::with_shared_deadline).
     fn leader_status(&mut self) -> Result<Box<StatusReply>, ClientError> {
         while !self.time_remaining().is_zero() {
             let status = self.status()?;
@@ -137,7 +143,7 @@ fn is_joining_at(endpoint: &Endpoint, leader: &StatusReply) -> bool {
     members.any(|member| member.standing == MemberRole::Joining && member.address == address)
 }
 
-/// The future members of the leader's cluster, with the newcomer as a voter.
+/// Returns the cluster's target membership, with `new_node` added as a voter.
 fn members_with_voter(
     leader: &StatusReply,
     new_node: &StatusReply,
@@ -170,7 +176,8 @@ fn members_with_voter(
     Ok(target)
 }
 
-/// Addresses don't count, since the cluster records it when a node moves.
+/// Compares two member lists. Addresses are ignored, because the cluster updates them when a node
+/// moves.
 fn is_same_membership(left: &[MemberInfo], right: &[MemberInfo]) -> bool {
     let without_address = |member: &MemberInfo| (member.id, member.incarnation, member.standing);
     left.iter().map(without_address).eq(right.iter().map(without_address))

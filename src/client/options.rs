@@ -1,4 +1,4 @@
-//! The options of a client.
+//! Client options: endpoints, timeout, retries and read consistency.
 
 use std::time::Duration;
 
@@ -9,30 +9,31 @@ use raft_wire::Consistency;
 
 use super::Endpoint;
 
-/// After this time, a call that has no answer yet logs which nodes it tries.
+/// A call that has had no response for this long logs the nodes that it is trying.
 pub(super) const SLOW_CALL_THRESHOLD: Duration = Duration::from_secs(1);
 
 /// Which nodes a client uses, how long it tries, and how fresh its reads are.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Options {
-    /// The nodes to connect to, at least one. The leader may be another node: the client finds it
-    /// through these.
+    /// The nodes to connect to; at least one is required. They needn't include the leader, which
+    /// the client discovers through them.
     pub endpoints: Vec<Endpoint>,
-    /// Use only these nodes, even if they name another one as the leader.
+    /// Whether to use only `endpoints`, even if they redirect to another node as the leader.
     pub fixed: bool,
-    /// The expected name of the cluster, or `None` for any. If the cluster has another name, the
-    /// client changes it all the same and logs a warning (crate `log`).
+    /// The expected cluster name, or `None` for any. If the name differs, the client still writes
+    /// to the cluster, but logs a warning (`log` crate).
     pub cluster: Option<String>,
-    /// The longest time that a call may take, including connecting and all retries.
+    /// The maximum duration of a call, including connecting and all retries.
     pub timeout: Duration,
-    /// Whether to keep trying until the timeout if no node can do it at the moment.
+    /// Whether to retry until the timeout when no node can currently serve a request.
+    #[doc(alias = "retry")]
     pub patient: bool,
-    /// How fresh reads must be.
+    /// The consistency level of reads.
     pub consistency: Consistency,
 }
 
 impl Options {
-    /// Options for these endpoints, with 5 seconds for each call and linearizable reads.
+    /// Creates options for `endpoints`, with a 5-second timeout and linearizable reads.
     #[must_use]
     pub fn new(endpoints: Vec<Endpoint>) -> Options {
         Options {
@@ -45,8 +46,8 @@ impl Options {
         }
     }
 
-    /// Options for the nodes of a raft.ini. They have no place for its `ClusterId`: give that to
-    /// [`ClientAuth::cluster_id`](super::ClientAuth::cluster_id).
+    /// Creates options for the nodes in a raft.ini. The options don't carry its `ClusterId`; pass
+    /// that to [`ClientAuth::cluster_id`](super::ClientAuth::cluster_id).
     #[must_use]
     pub fn from_config(config: &Config) -> Options {
         let endpoints = config
@@ -61,7 +62,7 @@ impl Options {
         Options { cluster: Some(config.cluster.name.clone()), ..Options::new(endpoints) }
     }
 
-    /// Logs a warning if the cluster that is being changed has this name, but another is expected.
+    /// Logs a warning if `name`, the name of the cluster being written to, isn't the expected one.
     pub fn check_name(&self, name: &str) {
         if let Some(expected) =
             self.cluster.as_ref().filter(|configured| !name.is_empty() && *configured != name)
@@ -76,9 +77,10 @@ impl Options {
         self.endpoints.iter().find(|endpoint| endpoint.node == Some(node))
     }
 
-    /// Logs which nodes a call without an answer is trying.
+    /// Logs the nodes that a slow call is trying.
     pub(super) fn log_slow_call(&self) {
-        // Such a call gets this late only if its process was paused, and it ends now.
+        // With such a short timeout, a call only gets here if the process was paused, and it is
+        // about to fail.
         if self.timeout <= SLOW_CALL_THRESHOLD {
             return;
         }

@@ -1,4 +1,5 @@
-//! The outcomes of a request: done, refused or unknown.
+//! The outcomes of a request: a response, a rejection that is known to have had no effect, or an
+//! unknown outcome.
 
 use std::fmt;
 use std::io;
@@ -10,42 +11,45 @@ use raft_wire::{HelloRejection, RejectionCause, RejectionCode, ReplyBody};
 
 use super::Endpoint;
 
-/// The answer belongs to another kind of request.
+/// The decode error for a response that belongs to a different kind of request.
 pub(super) const UNEXPECTED_RESPONSE: DecodeError =
     DecodeError::Invalid { field: "answer", offset: 0, found: 0 };
 
-/// How the text of a failure begins if [`ClientError::may_have_crashed_node`]. Only the text can carry that:
-/// a new variant or field in these released types would break the programs that match on them.
+/// The message prefix that [`ClientError::may_have_crashed_node`] looks for. Only the message can
+/// carry this flag, because a new variant or field in these released types would break applications
+/// that match on them.
 pub(super) const SUSPECTED_CRASH_PREFIX: &str =
     "the request may have ended a node, and isn't sent to another: ";
 
-/// A change that was applied.
+/// The response to a write that was applied.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct WriteResponse<T> {
-    /// The log entry that applied it.
+    /// The log entry that applied the write.
     pub id: LogId,
-    /// The result of the change.
+    /// The result of the write.
     pub answer: T,
 }
 
-/// The answer to a read.
+/// The response to a read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReadResponse<T> {
-    /// The answer shows the state after this entry: every change up to it, and no later one.
+    /// The response reflects every write up to and including this entry, and no later one.
     pub read_index: Index,
-    /// The log time of the answer. Unless the read was stale, the answer shows no key that had
-    /// expired by then.
+    /// The log time (the leader-assigned clock) of the response. Unless the read was stale, the
+    /// response contains no key that had expired by then.
     pub log_time: LogTime,
-    /// How long ago the answering node had last heard from a leader: zero on the leader itself,
-    /// `None` if it has heard from none since it started. A stale read may lack every change since
-    /// then, and changes that the node hadn't applied yet.
+    /// The time since the responding node's last contact with a leader: zero on the leader itself,
+    /// and `None` if there was no contact since the node started. A stale read may miss every write
+    /// since then, as well as writes that the node hadn't applied yet.
+    #[doc(alias = "last_leader_contact")]
     pub heard_ago: Option<Duration>,
-    /// What was read.
+    /// The result of the read.
     pub answer: T,
 }
 
 impl<T> WriteResponse<T> {
-    /// Decodes the reply to a change. The change was applied, so a failure is never a refusal.
+    /// Decodes the reply to a write. The write was applied, so a decode error is never reported as
+    /// a rejection.
     pub(super) fn decode(
         reply: ReplyBody,
         decode: impl FnOnce(&[u8]) -> Result<T, DecodeError>,
@@ -79,25 +83,27 @@ impl<T> ReadResponse<T> {
     }
 }
 
-/// Reads the answer in a reply.
+/// Decodes the payload of a reply.
 pub(super) type ResponseDecoder<T> = fn(&[u8]) -> Result<T, DecodeError>;
 
-/// A decoder for an [`Response`]. `extract` returns `None` if it belongs to another kind of request.
+/// Builds a decoder for a store [`Response`]. `extract` returns `None` if the response belongs to a
+/// different kind of request.
 pub(super) fn response_decoder<T>(
     extract: impl FnOnce(&Response<'_>) -> Option<T>,
 ) -> impl FnOnce(&[u8]) -> Result<T, DecodeError> {
     |bytes| extract(&Response::decode(bytes)?).ok_or(UNEXPECTED_RESPONSE)
 }
 
-/// A request that had no effect, or whose outcome is unknown.
+/// The error of a request that either had no effect or has an unknown outcome.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
-    /// The request certainly had no effect and never will. It is safe to send it again.
+    /// Rejected: the request had no effect and never will. It is safe to retry.
     #[error("{0}")]
+    #[doc(alias = "Rejected")]
     Refused(Box<RejectedError>),
-    /// The request was sent, but its answer was lost: it may have taken effect, or may still do so.
-    /// A second call is another change, also in a session, so the change could be applied twice. To
-    /// retry safely, give both calls the same number with
+    /// The request was sent, but its response was lost: it may have taken effect, or may still do
+    /// so. A second call is a separate write, even in a session, so the write could be applied
+    /// twice. To retry safely, give both calls the same sequence number with
     /// [`Client::set_next_seq`](super::Client::set_next_seq).
     #[error("{0}")]
     Unknown(Box<UnknownOutcomeError>),
@@ -108,7 +114,7 @@ impl ClientError {
         ClientError::Refused(Box::new(RejectedError { reason, tried: attempts }))
     }
 
-    /// The refusal of a request that no node would accept.
+    /// Rejects a request locally, because no node would accept it.
     pub(super) fn invalid_request(mut text: String) -> ClientError {
         text.push_str("; nothing was sent");
         ClientError::rejected(
@@ -121,7 +127,7 @@ impl ClientError {
         ClientError::Unknown(Box::new(UnknownOutcomeError { doubt: reason, tried: attempts }))
     }
 
-    /// Whether a node answered something that doesn't belong to the request. Nothing else on that
+    /// Whether a node sent a response that doesn't match the request. Nothing else on that
     /// connection can be trusted.
     #[must_use]
     pub fn is_unreadable(&self) -> bool {
@@ -133,7 +139,7 @@ impl ClientError {
         }
     }
 
-    /// Why a node has refused the request, if the code of the refusal doesn't tell that.
+    /// The specific cause of a node's rejection, if the rejection code alone doesn't identify it.
     #[must_use]
     pub fn cause(&self) -> Option<RejectionCause> {
         let ClientError::Refused(rejected) = self else { return None };
@@ -147,7 +153,8 @@ impl ClientError {
         self.cause() == Some(RejectionCause::MemoryFull)
     }
 
-    /// Whether a node vanished while it had been executing the request for long. Nobody should repeat it blindly.
+    /// Whether a node disappeared during a long-running execution of the request. Such a request
+    /// shouldn't be retried blindly.
     #[doc(hidden)]
     #[must_use]
     pub fn may_have_crashed_node(&self) -> bool {
@@ -161,7 +168,7 @@ impl ClientError {
         }
     }
 
-    /// Whether the session of the request has ended. The keys that lived with it are gone too.
+    /// Whether the request's session has ended. The keys attached to the session are gone too.
     #[must_use]
     pub fn is_session_ended(&self) -> bool {
         let is_session_gone = |rejection| rejection == CommandRejection::SessionForgotten;
@@ -185,10 +192,10 @@ impl ClientError {
     }
 }
 
-/// A request that certainly had no effect.
+/// The details of a request that is known to have had no effect.
 #[derive(Debug)]
 pub struct RejectedError {
-    /// Why it was refused.
+    /// Why the request was rejected.
     pub reason: RejectionReason,
     /// The last attempt at each node, in order.
     pub tried: Vec<Attempt>,
@@ -200,7 +207,7 @@ impl fmt::Display for RejectedError {
     }
 }
 
-/// Why a request was refused.
+/// Why a request was rejected.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RejectionReason {
     /// No node could be reached before the deadline.
@@ -209,47 +216,50 @@ pub enum RejectionReason {
     /// Nodes could be reached, but none of them was the leader before the deadline.
     #[error("no leader was found; nothing was changed")]
     NoLeader,
-    /// There was no answer before the deadline. The request was a read, or was never sent
+    /// There was no response before the deadline. The request was a read, or was never sent
     /// completely.
     #[error("no answer within {}; nothing was changed", format_duration(.0))]
     TimedOut(Duration),
-    /// A node refused the request.
+    /// A node rejected the request.
     #[error("{text}")]
     Node {
-        /// The code of the refusal.
+        /// The rejection code.
         code: RejectionCode,
         /// The node's explanation.
         text: String,
     },
-    /// The node refused the connection.
+    /// Handshake rejected: the node didn't accept the connection.
     #[error("{text}")]
+    #[doc(alias = "HandshakeRejected")]
     Door {
-        /// The code of the refusal.
+        /// The rejection code.
         code: HelloRejection,
         /// The node's explanation.
         text: String,
     },
-    /// The state machine refused the command when it was applied.
+    /// The state machine rejected the command when it was applied.
     #[error("{0}")]
     Store(CommandRejection),
-    /// The request is longer than any node accepts.
+    /// The request exceeds the maximum request size.
     #[error("the request has {bytes} bytes, {MAX_COMMAND_BYTES} are allowed; nothing was sent")]
     TooLarge {
         /// The length of the request.
         bytes: usize,
     },
-    /// The name of a session is empty or too long.
+    /// The session name is empty or too long.
     #[error("a session's name has 1 to {MAX_SESSION_NAME_BYTES} bytes; nothing was sent")]
     SessionName,
-    /// The node's answer doesn't belong to this request.
+    /// Invalid response: the node's response doesn't match the request.
     #[error("the answer can't be read: {0}")]
+    #[doc(alias = "InvalidResponse")]
     Answer(DecodeError),
 }
 
-/// A request whose outcome is unknown: it may have taken effect, or may still do so.
+/// The details of a request whose outcome is unknown: it may have taken effect, or may still do so.
 #[derive(Debug)]
 pub struct UnknownOutcomeError {
-    /// Why the outcome is unknown.
+    /// The reason why the outcome is unknown.
+    #[doc(alias = "reason")]
     pub doubt: UnknownOutcomeReason,
     /// The last attempt at each node, in order.
     pub tried: Vec<Attempt>,
@@ -258,7 +268,7 @@ pub struct UnknownOutcomeError {
 impl fmt::Display for UnknownOutcomeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.doubt {
-            // These texts say so themselves.
+            // These messages already state that the outcome is unknown.
             UnknownOutcomeReason::Node(_) | UnknownOutcomeReason::Forgotten(_) => self.doubt.fmt(f),
             _ => write!(f, "{}; it may have taken effect, or may still do so", self.doubt),
         }
@@ -268,22 +278,25 @@ impl fmt::Display for UnknownOutcomeError {
 /// Why the outcome of a request is unknown.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum UnknownOutcomeReason {
-    /// The connection ended before the answer.
+    /// Disconnected: the connection was lost before the response arrived.
     #[error("the connection to {0} ended before the answer")]
+    #[doc(alias = "Disconnected")]
     Cut(Endpoint),
-    /// The node closed the connection before the answer, for this reason.
+    /// The node closed the connection before responding, for the given reason.
     #[error("{0} closed the connection: {1}")]
     Closed(Endpoint, String),
-    /// The deadline passed before the answer.
+    /// The deadline passed before the response arrived.
     #[error("no answer within {}", format_duration(.0))]
     TimedOut(Duration),
-    /// The node doesn't know either, for example because it lost its leadership meanwhile.
+    /// The node itself doesn't know the outcome, for example because it lost leadership in the
+    /// meantime.
     #[error("{0}")]
     Node(String),
-    /// The answer can't be read.
+    /// Invalid response: the response can't be decoded.
     #[error("the answer can't be read: {0}")]
+    #[doc(alias = "InvalidResponse")]
     Answer(DecodeError),
-    /// The state machine no longer remembers the outcome.
+    /// The state machine no longer has the outcome in its session cache.
     #[error("{0}")]
     Forgotten(CommandRejection),
 }
@@ -297,10 +310,10 @@ fn format_duration(duration: &Duration) -> String {
     }
 }
 
-/// One attempt to carry out a request, and how it ended.
+/// One attempt to execute a request, with its result.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Attempt {
-    /// The node that was asked.
+    /// The node that was tried.
     pub endpoint: Endpoint,
     /// How the attempt ended.
     pub result: AttemptResult,
@@ -312,27 +325,31 @@ pub enum AttemptResult {
     /// The node can't be reached.
     #[error("{}", format_unreachable(*.kind, .text))]
     Unreachable {
-        /// The kind of the system's error.
+        /// The kind of the I/O error.
         kind: io::ErrorKind,
-        /// The text of the system's error.
+        /// The message of the I/O error.
         text: String,
     },
-    /// The address doesn't belong to a node of this cluster, or the node refuses this client.
+    /// Connection rejected: the address doesn't belong to a node of this cluster, or the node
+    /// doesn't accept this client.
     #[error("{0}")]
+    #[doc(alias = "ConnectionRejected")]
     Unwelcome(String),
-    /// The node refused the request.
+    /// The node rejected the request.
     #[error("{code}: {text}")]
     Refused {
-        /// The code of the refusal.
+        /// The rejection code.
         code: &'static str,
         /// The node's explanation.
         text: String,
     },
-    /// The connection ended before the answer.
+    /// Disconnected: the connection was lost before the response arrived.
     #[error("the connection ended before the answer")]
+    #[doc(alias = "Disconnected")]
     Cut,
-    /// There was no answer in time.
+    /// Timed out: the node didn't respond in time.
     #[error("no answer in time")]
+    #[doc(alias = "TimedOut")]
     Silent,
     /// The node doesn't know whether the request took effect.
     #[error("{0}")]

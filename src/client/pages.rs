@@ -1,4 +1,4 @@
-//! All pages of a scan or an inspection, one after the other.
+//! Iterators over the streamed pages of a scan or an inspection.
 
 use bytes::Bytes;
 use raft_model::DecodeError;
@@ -11,48 +11,49 @@ use super::outcome::{UNEXPECTED_RESPONSE, response_decoder};
 use super::request::ClientRequest;
 use super::{AttemptResult, Client, ClientError, InspectedKey, Page, ReadResponse};
 
-/// The pages of a scan as they arrive: see [`Client::pages`].
+/// An iterator over the pages of a scan. See [`Client::pages`].
 #[derive(Debug)]
 pub struct Pages<'a> {
     replies: ReplyStream<'a>,
     cursor: Vec<u8>,
 }
 
-/// What the cluster holds about the keys of a range, a page at a time: see
-/// [`Client::inspected_pages`].
+/// An iterator over the pages of an inspected key range. See [`Client::inspected_pages`].
 #[derive(Debug)]
 pub struct InspectedPages<'a> {
     replies: ReplyStream<'a>,
     cursor: Vec<u8>,
 }
 
-/// The replies to a request that has several.
+/// The replies to a streaming request.
 #[derive(Debug)]
 struct ReplyStream<'a> {
     client: &'a mut Client,
-    /// The reply that came when the request was sent, until it is returned.
+    /// The reply that was received when the stream was opened, until it is consumed.
     first_reply: Option<ReplyBody>,
     is_finished: bool,
 }
 
-/// A scan that ended before its last page.
+/// The error of a scan that ended before its last page.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("the scan ended before its last page: {why}")]
 pub struct ScanInterruptedError {
-    /// The cursor of the last page that arrived. Another scan can continue there, but sees a later
+    /// The cursor of the last page received. A new scan can resume there, but will see a later
     /// state.
+    #[doc(alias = "cursor")]
     pub next: Vec<u8>,
-    /// Why the scan ended.
+    /// The reason for the interruption.
+    #[doc(alias = "reason")]
     pub why: AttemptResult,
 }
 
 impl Client {
-    /// Reads all pages of a scan. They show the state at one index, whatever is written meanwhile.
-    /// The limit of the scan counts for all pages together.
+    /// Reads all pages of a scan. The pages reflect the state at a single index, regardless of
+    /// concurrent writes. The scan's limit applies to all pages together.
     ///
-    /// The node keeps that state while the scan runs, but not forever: a client that reads too
-    /// slowly gets [`ScanInterruptedError`], which says where to continue. Each page arrives within
-    /// [`Options::timeout`](super::Options).
+    /// The node retains that state while the scan runs, but not forever: a client that reads too
+    /// slowly gets a [`ScanInterruptedError`] with the position at which to resume. Each page
+    /// arrives within [`Options::timeout`](super::Options).
     ///
     /// ```
     /// # use raft_test_cluster::lone_node;
@@ -76,9 +77,9 @@ impl Client {
         Ok(Pages { replies: ReplyStream::open(request, self)?, cursor: scan.cursor().to_vec() })
     }
 
-    /// Reads what the cluster holds about the keys of a range like [`Client::inspect`], however many
-    /// there are, and keeps only one page at a time. All pages show the state at one index, within
-    /// the same bounds as [`Client::pages`]. This needs nodes that support feature level 5.
+    /// Inspects a key range of any size like [`Client::inspect`], but holds only one page in memory
+    /// at a time. All pages reflect the state at a single index, with the same limits as
+    /// [`Client::pages`]. Requires nodes that support feature level 5.
     ///
     /// ```
     /// # use raft_test_cluster::lone_node;
@@ -109,7 +110,7 @@ impl Client {
         })
     }
 
-    /// Reads all pages of the answer to an encoded query, each with `decode`.
+    /// Reads all result pages of an encoded query, and decodes each with `decode`.
     #[doc(hidden)]
     pub fn encoded_pages<T>(
         &mut self,
@@ -161,12 +162,12 @@ impl Iterator for InspectedPages<'_> {
     }
 }
 
-/// The lowest key that can come after this one.
+/// The smallest valid key that is greater than `key`.
 fn next_key_after(key: &[u8]) -> Vec<u8> {
     if key.len() < MAX_KEY_BYTES as usize {
         [key, &[0]].concat()
     } else {
-        // No key is longer, so the next one doesn't begin with this one.
+        // The key has the maximum length, so it can't be a prefix of the next key.
         KeyRange::prefix(key).end().unwrap_or(key).to_vec()
     }
 }
@@ -180,7 +181,7 @@ impl<'a> ReplyStream<'a> {
         Ok(ReplyStream { client, first_reply, is_finished: false })
     }
 
-    /// Waits for the next answer and reads it. `None` after the last one, or a failure.
+    /// Waits for the next reply and decodes it. Returns `None` after the last page or an error.
     fn next_page<T>(
         &mut self,
         decode: impl FnOnce(&Bytes) -> Result<T, DecodeError>,
@@ -224,7 +225,8 @@ impl<'a> ReplyStream<'a> {
     }
 }
 
-/// The node sends the remaining replies in any case, so an unfinished scan closes the connection.
+/// The node would keep sending the remaining replies, so dropping an unfinished scan closes the
+/// connection.
 impl Drop for ReplyStream<'_> {
     fn drop(&mut self) {
         if !self.is_finished {

@@ -10,7 +10,7 @@ use super::request::ClientRequest;
 use super::{Client, ClientError, ReadResponse, RejectionReason, WriteResponse};
 
 impl Client {
-    /// Reads the users and roles. This needs a user with `admin`, if permissions are in force.
+    /// Reads the users and roles. If permissions are enabled, this requires a user with `admin`.
     pub fn permissions(&mut self) -> Result<ReadResponse<Permissions>, ClientError> {
         self.read(
             ClientRequest::permissions(self.options().consistency),
@@ -18,8 +18,8 @@ impl Client {
         )
     }
 
-    /// Asks which user the client is, and to whom these tokens belong. A program that serves others
-    /// can so check what they say of themselves.
+    /// Looks up the client's user and the owners of `tokens`. A service can use this to
+    /// authenticate its own clients.
     ///
     /// ```
     /// # use raft_test_cluster::lone_node;
@@ -31,7 +31,7 @@ impl Client {
     /// let mut client = Client::new(Options::new(vec![endpoint]));
     /// let known = client.known_users(&[TokenHash::from_token(b"a guess")])?.answer;
     /// assert_eq!(known.owners, [None]);
-    /// // The client has shown neither a token nor a certificate.
+    /// The client has presented neither a token nor a certificate.
     /// assert_eq!(known.client, None);
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
@@ -47,11 +47,12 @@ impl Client {
         })
     }
 
-    /// Fails as the first request with these intents would for lack of a permission, but does nothing and
-    /// causes no event. While permissions are on, that needs a node of version 0.8.
+    /// A dry run of the permission checks for `intents`. Fails as the first denied request would,
+    /// but has no effect and logs no event. If permissions are enabled, this requires a node of
+    /// version 0.8.
     #[doc(hidden)]
     pub fn check_permissions(&mut self, intents: Vec<IntendedAction>) -> Result<(), ClientError> {
-        // After this read, the node has applied all changes of users and roles.
+        // After this read, the node has applied all user and role changes.
         if !self.known_users(&[])?.answer.is_enabled {
             return Ok(());
         }
@@ -70,8 +71,8 @@ impl Client {
         Err(ClientError::rejected(RejectionReason::Node { code, text }, Vec::new()))
     }
 
-    /// Changes the users and roles. The answer says whether the cluster has refused that. After an
-    /// unknown outcome, the change can be repeated without harm.
+    /// Modifies the users and roles. The response reports whether the cluster rejected the change.
+    /// It is safe to retry after an unknown outcome.
     ///
     /// ```
     /// # use raft_test_cluster::lone_node;
@@ -100,14 +101,14 @@ impl Client {
 }
 
 impl ClientError {
-    /// Whether the client lacks a permission. The text says which one.
+    /// Whether the client lacks a permission. The error message names it.
     #[must_use]
     pub fn is_permission_denied(&self) -> bool {
         self.cause().is_some_and(RejectionCause::is_permission_denied)
     }
 
-    /// Whether it lacks the permission because it isn't a user: it has shown neither a token nor a
-    /// certificate of one, or the cluster no longer has that token or user.
+    /// Whether permission was denied because the client isn't a known user: it presented neither a
+    /// user's token nor a user's certificate, or the token or user was removed.
     #[must_use]
     pub fn is_unknown_user(&self) -> bool {
         self.cause() == Some(RejectionCause::UnknownUser)

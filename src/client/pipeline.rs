@@ -1,4 +1,4 @@
-//! Many changes in flight at a time, each applied exactly once.
+//! Pipelined writes: many writes are in flight at a time, and each is applied exactly once.
 
 use std::mem::take;
 use std::thread;
@@ -20,16 +20,16 @@ use super::session::Session;
 use super::session_reopen::SessionDependency;
 use super::{Client, ClientError, ClientRequest, ClientSetup, Options, WriteResponse, WriteResult};
 
-/// The most bytes of changes in flight; the last change may exceed this. A node stops reading while
-/// its replies aren't read, so everything in flight must fit into the buffers between client and
-/// node.
+/// The limit on the total size of in-flight writes; the last write may exceed it. A node stops
+/// reading while its replies are unread, so everything in flight must fit into the buffers between
+/// client and node.
 const MAX_IN_FLIGHT_BYTES: usize = 1 << 20;
 
-/// Sends many changes over one connection without waiting for the answer to each.
+/// Sends many writes over one connection without waiting for each response.
 ///
-/// A pipeline has a session of its own: when a leader fails, it sends all unanswered changes again
-/// to the next one, and yet each is applied exactly once. Changes that are in flight at the same
-/// time may take effect in any order. An expired session is replaced as [`Client::open_session`] says.
+/// A pipeline has its own session. When the leader fails, the pipeline resends all unacknowledged
+/// writes to the next leader, and each is still applied exactly once. Concurrent writes may take
+/// effect in any order. An expired session is replaced as described for [`Client::open_session`].
 ///
 /// ```
 /// # use raft_test_cluster::lone_node;
@@ -60,28 +60,29 @@ pub struct Pipeline {
     session: Session,
 }
 
-/// The number of a submitted change. Numbers rise in the order of submission.
+/// The sequence number of a submitted write. Tickets increase in submission order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Ticket(pub u64);
 
-/// A change and its outcome.
+/// The ticket of a write, with its outcome.
 pub type PipelineResponse<T = WriteResult> = (Ticket, Result<WriteResponse<T>, ClientError>);
 
 impl Pipeline {
-    /// Connects to the leader and opens a session of this name. It replaces an open session of the
-    /// same name, so two pipelines need two names.
+    /// Connects to the leader and opens the session `name`. This replaces any open session with the
+    /// same name, so each pipeline needs its own name.
     pub fn open(options: Options, name: &[u8]) -> Result<Pipeline, ClientError> {
         Pipeline::open_with(options.into(), name)
     }
 
-    /// Like [`Pipeline::open`], with an [`ClientAuth`](super::ClientAuth).
+    /// Like [`Pipeline::open`], with a [`ClientAuth`](super::ClientAuth).
     pub fn open_with(setup: ClientSetup, name: &[u8]) -> Result<Pipeline, ClientError> {
         let mut client = Client::from_setup(setup);
         let session = client.open_new_session(name, None)?;
         Ok(Pipeline { client, session })
     }
 
-    /// Makes the end of its session final. To an import, that end may mean that its earlier changes are gone.
+    /// Disables the automatic reopening of the session. For an import, an ended session may mean
+    /// that its earlier writes are gone.
     #[doc(hidden)]
     #[must_use]
     pub const fn without_reopening(mut self) -> Pipeline {
@@ -89,14 +90,14 @@ impl Pipeline {
         self
     }
 
-    /// How many changes are in flight.
+    /// The number of writes in flight.
     #[must_use]
     pub fn in_flight(&self) -> usize {
         self.client.dispatcher.pending_tags().len() + self.client.dispatcher.orphaned_writes.len()
     }
 
-    /// Submits a change, which is sent by the next [`Pipeline::receive`] or [`Pipeline::flush`].
-    /// Returns `None` if no more changes may be in flight: call [`Pipeline::receive`] first.
+    /// Submits a write, which is sent by the next [`Pipeline::receive`] or [`Pipeline::flush`].
+    /// Returns `None` if the pipeline is full; call [`Pipeline::receive`] first.
     pub fn submit(&mut self, operation: &Operation<'_>) -> Option<Ticket> {
         self.submit_with(SessionDependency::from_operation(operation), |session| {
             ClientRequest::command(&Command::Change { session, operation: *operation })
@@ -112,8 +113,8 @@ impl Pipeline {
         })
     }
 
-    /// Like `propose`, for a machine with encodings of its own. [`Pipeline::receive_bytes`] returns the
-    /// outcome.
+    /// Like `propose`, for a state machine with its own encoding. [`Pipeline::receive_bytes`]
+    /// returns the outcome.
     pub fn propose_bytes(&mut self, machine: &str, command: &[u8]) -> Option<Ticket> {
         self.submit_with(SessionDependency::Opaque, |session| {
             ClientRequest::propose(session, machine, command)
@@ -157,12 +158,12 @@ impl Pipeline {
         Some(Ticket(seq))
     }
 
-    /// The lowest number whose outcome the session must still remember.
+    /// The lowest sequence number whose outcome the session must still cache.
     fn lowest_pending_seq(&self) -> u64 {
         self.client.dispatcher.pending_tags().next().copied().unwrap_or(self.session.next_seq())
     }
 
-    /// Whether another change can be submitted before one is received.
+    /// Whether another write can be submitted without first receiving an outcome.
     #[must_use]
     pub fn has_capacity(&self) -> bool {
         let dispatcher = &self.client.dispatcher;
@@ -171,22 +172,22 @@ impl Pipeline {
             && self.session.has_capacity(self.lowest_pending_seq())
     }
 
-    /// Sends the submitted changes with one write. If the node doesn't read them, this ends after
-    /// [`Options::timeout`].
+    /// Sends the submitted writes with one system call. If the node doesn't read them, this returns
+    /// after [`Options::timeout`].
     pub fn flush(&mut self) {
         let deadline = self.client.clock.now() + self.client.options().timeout;
         self.client.advance(deadline);
         self.client.flush(deadline);
     }
 
-    /// Sends the submitted changes and waits for the next outcome. Outcomes are returned in the
-    /// order in which they arrive. Returns `None` if nothing is in flight.
+    /// Sends the submitted writes and waits for the next outcome. Outcomes are returned in arrival
+    /// order. Returns `None` if nothing is in flight.
     ///
     /// # Errors
     ///
-    /// If there was no outcome within [`Options::timeout`]. [`ClientError::Refused`] means that none of
-    /// the changes in flight was applied so far, [`ClientError::Unknown`] that some may have been. All
-    /// of them stay in flight: call this again to keep trying.
+    /// If no outcome arrived within [`Options::timeout`]. [`ClientError::Refused`] means that none
+    /// of the in-flight writes has been applied so far, and [`ClientError::Unknown`] that some may
+    /// have been. All of them stay in flight, so call this again to keep trying.
     pub fn receive(&mut self) -> Result<Option<PipelineResponse>, ClientError> {
         self.receive_with(decode_write_result)
     }
@@ -199,12 +200,13 @@ impl Pipeline {
         self.receive_with(from_cbor)
     }
 
-    /// Like [`Pipeline::receive`], with the reply of a machine that has encodings of its own.
+    /// Like [`Pipeline::receive`], with the reply of a state machine that has its own encoding.
     pub fn receive_bytes(&mut self) -> Result<Option<PipelineResponse<Vec<u8>>>, ClientError> {
         self.receive_with(decode_reply_bytes)
     }
 
-    /// Like [`Pipeline::receive`] with all outcomes that have arrived, and their answers as they are encoded.
+    /// Like [`Pipeline::receive`], but returns all outcomes that have arrived, without decoding the
+    /// responses.
     #[doc(hidden)]
     pub fn receive_encoded(&mut self) -> Result<Vec<PipelineResponse<Vec<u8>>>, ClientError> {
         let copy: ResponseDecoder<Vec<u8>> = |response| Ok(response.to_vec());
@@ -222,12 +224,12 @@ impl Pipeline {
         let clock = self.client.clock;
         let timeout = self.client.options().timeout;
         let deadline = clock.now() + timeout;
-        // A flush may have read the last refusals already.
+        // A flush may already have read the last rejections.
         self.resend_orphaned_writes(timeout);
         if let Some(response) = self.try_receive_with(decode) {
             return Ok(Some(response));
         }
-        // When to log, once, that the search for a node takes long.
+        // When to log, once, that finding a node is slow.
         let mut log_slow_at = Some(clock.now() + SLOW_CALL_THRESHOLD);
         while self.in_flight() > 0 && clock.now() < deadline {
             let is_searching = self.client.dispatcher.connection.is_none();
@@ -236,7 +238,7 @@ impl Pipeline {
                 self.client.options().log_slow_call();
             }
             let remaining = deadline.since(clock.now());
-            // Shortly before the deadline nothing is sent again: if the refusal came too late, the
+            // Resend nothing shortly before the deadline: if the rejection arrived too late, the
             // outcome would be unknown.
             let resend_cutoff = timeout / 20;
             if remaining > resend_cutoff {
@@ -256,8 +258,9 @@ impl Pipeline {
         }
     }
 
-    /// Once all changes of an ended session are answered, sends those that were left out in its
-    /// successor. If it gets none within `timeout`, their refusals become their outcomes.
+    /// Resends the writes that were rejected because their session ended, once no other write is
+    /// pending. If no successor session can be opened within `timeout`, the rejections become the
+    /// final outcomes.
     fn resend_orphaned_writes(&mut self, timeout: Duration) {
         let dispatcher = &mut self.client.dispatcher;
         if dispatcher.orphaned_writes.is_empty() || dispatcher.pending_tags().len() > 0 {
@@ -268,7 +271,7 @@ impl Pipeline {
         for write in &writes {
             self.client.reopen_state.remove_dependency(write.dependency);
         }
-        // The client would mistake these for the outcomes of its own requests.
+        // Move the outcomes aside, or the client would mistake them for those of its own requests.
         let outcomes = take(&mut dispatcher.completed);
         let successor =
             self.client.with_time_limit(timeout, |client| Ok(client.reopen_session(&self.session)));
@@ -297,16 +300,16 @@ impl Pipeline {
         Some((Ticket(seq), result.and_then(|reply| WriteResponse::decode(reply, decode))))
     }
 
-    /// Waits until all changes in flight are answered, then closes the session.
+    /// Waits for all in-flight writes to complete, then closes the session.
     ///
     /// # Errors
     ///
-    /// The failure of the first change in flight that was refused or has an unknown outcome. To
-    /// know which one it is, receive all outcomes before. If [`Pipeline::receive`] fails, its error
-    /// is returned at once, and the session stays open until it expires.
+    /// The error of the first in-flight write that was rejected or has an unknown outcome. To
+    /// identify that write, receive all outcomes first. If [`Pipeline::receive`] fails, its error
+    /// is returned immediately, and the session stays open until it expires.
     pub fn close(mut self) -> Result<(), ClientError> {
         let mut overall_result = Ok(());
-        // The answer may be that of a program's own machine, or that of the store.
+        // The response may come from a custom state machine or from the key-value store.
         let check_response: ResponseDecoder<()> = |response| {
             if decode_reply_bytes(response).is_err() {
                 decode_write_result(response)?;

@@ -1,4 +1,5 @@
-//! Requests. This file alone decides which of them may be sent again.
+//! Encoded client requests and their properties. Only this module decides which requests are safe
+//! to retry.
 
 use std::time::Duration;
 
@@ -19,26 +20,26 @@ use raft_wire::{
 use super::channel::to_timeout_ms;
 use super::{Channel, ClientError, RejectionReason};
 
-/// A request: a command, a query, or a question about the node itself.
+/// An encoded request: a command, a query, or an admin request about the node itself.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ClientRequest(RequestKind);
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum RequestKind {
-    /// An encoded command. `once`: it takes effect once, however often it is sent.
+    /// An encoded command. If `is_idempotent`, it takes effect once no matter how often it is sent.
     Write { command: Vec<u8>, is_idempotent: bool },
     /// An encoded query.
     Read { query: Vec<u8>, consistency: Consistency },
-    /// Every other request, as it is sent.
+    /// Any other request, in its wire representation.
     Other(Box<RequestBody>),
 }
 
 impl ClientRequest {
-    /// A request to carry out a command.
+    /// Creates a request that executes a command.
     ///
     /// # Errors
     ///
-    /// If the command is longer than any node accepts.
+    /// If the command exceeds the maximum request size.
     pub fn command(command: &Command<'_>) -> Result<ClientRequest, ClientError> {
         let encoded = encode(|out| command.encode(out))?;
         let is_idempotent = !matches!(
@@ -48,11 +49,11 @@ impl ClientRequest {
         Ok(ClientRequest(RequestKind::Write { command: encoded, is_idempotent }))
     }
 
-    /// A request to answer a query.
+    /// Creates a request that runs a query.
     ///
     /// # Errors
     ///
-    /// If the query is longer than any node accepts.
+    /// If the query exceeds the maximum request size.
     pub fn query(
         query: &Query<'_>,
         consistency: Consistency,
@@ -63,12 +64,12 @@ impl ClientRequest {
         }))
     }
 
-    /// A request to carry out a command of the state machine of this name. It is answered with
-    /// [`ReplyBody::Done`], which `machine::own::decode_reply` reads.
+    /// Creates a request that executes a command on the custom state machine named `machine`. The
+    /// reply is a [`ReplyBody::Done`]; decode it with `machine::own::decode_reply`.
     ///
     /// # Errors
     ///
-    /// If no machine can have this name, or the command is longer than any node accepts.
+    /// If `machine` isn't a valid name, or the command exceeds the maximum request size.
     pub fn propose(
         session: Option<SessionHeader<'_>>,
         machine: &str,
@@ -80,7 +81,7 @@ impl ClientRequest {
         Ok(ClientRequest(RequestKind::Write { command, is_idempotent: session.is_some() }))
     }
 
-    /// Like [`ClientRequest::propose`], but only the leader of this term takes it.
+    /// Like [`ClientRequest::propose`], but only the leader of `term` accepts the command.
     pub(super) fn propose_in_term(
         term: Term,
         session: Option<SessionHeader<'_>>,
@@ -95,12 +96,12 @@ impl ClientRequest {
         Ok(ClientRequest(RequestKind::Write { command, is_idempotent: session.is_some() }))
     }
 
-    /// A request to answer a query of the state machine of this name. It is answered with
-    /// [`ReplyBody::Answer`], which `machine::own::decode_reply` reads.
+    /// Creates a request that queries the custom state machine named `machine`. The reply is a
+    /// [`ReplyBody::Answer`]; decode it with `machine::own::decode_reply`.
     ///
     /// # Errors
     ///
-    /// If no machine can have this name, or the query is longer than any node accepts.
+    /// If `machine` isn't a valid name, or the query exceeds the maximum request size.
     pub fn query_bytes(
         machine: &str,
         query: &[u8],
@@ -111,7 +112,7 @@ impl ClientRequest {
         Ok(ClientRequest(RequestKind::Read { query, consistency }))
     }
 
-    /// A request that the leader executes an encoded batch of Redis commands.
+    /// Creates a request that executes an encoded batch of Redis commands on the leader.
     #[doc(hidden)]
     pub fn execute(
         session: Option<SessionHeader<'_>>,
@@ -125,7 +126,7 @@ impl ClientRequest {
         Ok(ClientRequest(RequestKind::Write { command, is_idempotent: session.is_some() }))
     }
 
-    /// The same for a batch that changes nothing.
+    /// Like `execute`, for a read-only batch.
     #[doc(hidden)]
     pub fn execute_read(
         batch: &[u8],
@@ -138,7 +139,7 @@ impl ClientRequest {
         Ok(ClientRequest(RequestKind::Read { query, consistency }))
     }
 
-    /// A request that the leader executes a call of etcd's API.
+    /// Creates a request that executes an etcd API call on the leader.
     #[cfg(feature = "etcd")]
     #[doc(hidden)]
     pub fn etcd_write(
@@ -153,7 +154,7 @@ impl ClientRequest {
         Ok(ClientRequest(RequestKind::Write { command, is_idempotent: session.is_some() }))
     }
 
-    /// The same for a call that changes nothing.
+    /// Like `etcd_write`, for a read-only call.
     #[cfg(feature = "etcd")]
     #[doc(hidden)]
     pub fn etcd_read(
@@ -167,8 +168,9 @@ impl ClientRequest {
         Ok(ClientRequest(RequestKind::Read { query, consistency }))
     }
 
-    /// A request for changes, which one [`ReplyBody::Answer`] with an encoded `Changes` answers. It goes to
-    /// the leader, which has them first, and whose journal no installed snapshot has just emptied.
+    /// Creates a request that polls for changes. The reply is a single [`ReplyBody::Answer`] with
+    /// an encoded `Changes`. The request goes to the leader, which sees changes first, and whose
+    /// change journal can't just have been cleared by a snapshot installation.
     #[cfg(feature = "etcd")]
     #[doc(hidden)]
     #[must_use]
@@ -178,7 +180,8 @@ impl ClientRequest {
         ClientRequest::encoded_pages(query, Consistency::Lease)
     }
 
-    /// A request that makes the connection a gate's link to the leader, with the encoded update for that.
+    /// Creates a request that turns the connection into a gate's link to the leader. `update` is
+    /// the encoded link update.
     #[doc(hidden)]
     #[must_use]
     pub fn link(update: Vec<u8>) -> ClientRequest {
@@ -188,13 +191,14 @@ impl ClientRequest {
         })
     }
 
-    /// The same numbered change, with another session part.
+    /// Returns a copy of this sequenced write with its session part replaced.
     pub(super) fn with_session(&self, session: &SessionHeader<'_>) -> ClientRequest {
         const ENCODED_LOCALLY: &str = "this client has encoded the change";
         let RequestKind::Write { command, .. } = &self.0 else {
             unreachable!("only changes have numbers")
         };
-        // The session part follows the machine's name, or else the byte with the kind of the command.
+        // The session part follows the state machine name if there is one, and the command's tag
+        // byte otherwise.
         let (_, after_term) = custom::split_term_fence(command);
         let part_start = match custom::split_name(after_term).expect(ENCODED_LOCALLY) {
             (Some(_), after_name) => command.len() - after_name.len(),
@@ -207,13 +211,15 @@ impl ClientRequest {
         ClientRequest(RequestKind::Write { command: rewritten, is_idempotent: true })
     }
 
-    /// Whether a node executes it. Then a long answer comes in parts, which belong together.
+    /// Whether this is a Redis or etcd request for the node's executor. Large responses to these
+    /// arrive in parts that must be joined.
     pub(super) fn is_executed(&self) -> bool {
         matches!(self.first_byte(), Some(&(EXECUTE | EXECUTE_ETCD)))
     }
 
-    /// Whether a node that works on it may have nothing to say for long: it is large, has a script,
-    /// waits for changes, or is for a program's own machine.
+    /// Whether a healthy node may send nothing for a long time while it processes the request. That
+    /// can happen if the request is large, runs a script, waits for changes, or targets a custom
+    /// state machine.
     pub(super) fn may_run_long(&self) -> bool {
         self.is_executed()
             || matches!(self.first_byte(), Some(&(custom::CUSTOM_TAG | custom::TERM_FENCE_TAG)))
@@ -230,12 +236,12 @@ impl ClientRequest {
         }
     }
 
-    /// A request to look up keys. It is answered with [`ReplyBody::Answer`], which
-    /// [`KeyState::decode_all`](raft_state::kv::KeyState::decode_all) reads.
+    /// Creates a request that looks up keys. The reply is a [`ReplyBody::Answer`]; decode it with
+    /// [`KeyState::decode_all`](raft_state::kv::KeyState::decode_all).
     ///
     /// # Errors
     ///
-    /// If the query is longer than any node accepts.
+    /// If the query exceeds the maximum request size.
     pub fn lookup(
         lookup: &Lookup<'_>,
         consistency: Consistency,
@@ -246,8 +252,8 @@ impl ClientRequest {
         }))
     }
 
-    /// A request to change the users and roles. It is answered with [`ReplyBody::Done`], which
-    /// [`PermissionChange::decode_response`] reads.
+    /// Creates a request that modifies users and roles. The reply is a [`ReplyBody::Done`]; decode
+    /// it with [`PermissionChange::decode_response`].
     #[must_use]
     pub fn permission_change(change: &PermissionChange<'_>) -> ClientRequest {
         let mut command = Vec::new();
@@ -255,15 +261,16 @@ impl ClientRequest {
         ClientRequest(RequestKind::Write { command, is_idempotent: false })
     }
 
-    /// A request for the users and roles. It is answered with [`ReplyBody::Answer`], which
-    /// [`Permissions::decode_response`] reads.
+    /// Creates a request that reads the users and roles. The reply is a [`ReplyBody::Answer`];
+    /// decode it with [`Permissions::decode_response`].
     #[must_use]
     pub fn permissions(consistency: Consistency) -> ClientRequest {
         ClientRequest(RequestKind::Read { query: Permissions::query(), consistency })
     }
 
-    /// A request to tell who is who. It is answered with [`ReplyBody::Answer`], which
-    /// [`UserQueryResponse::decode`](raft_state::kv::UserQueryResponse::decode) reads.
+    /// Creates a request that identifies the client and the owners of some tokens. The reply is a
+    /// [`ReplyBody::Answer`]; decode it with
+    /// [`UserQueryResponse::decode`](raft_state::kv::UserQueryResponse::decode).
     #[must_use]
     pub fn known_users(query: &UserQuery, consistency: Consistency) -> ClientRequest {
         let mut encoded = Vec::new();
@@ -271,7 +278,8 @@ impl ClientRequest {
         ClientRequest(RequestKind::Read { query: encoded, consistency })
     }
 
-    /// A question about the node that answers. It is answered with [`ReplyBody::Answer`].
+    /// Creates an admin request about the node that receives it. The reply is a
+    /// [`ReplyBody::Answer`].
     #[must_use]
     pub fn admin(request: &AdminRequest) -> ClientRequest {
         let mut encoded = Vec::new();
@@ -279,72 +287,73 @@ impl ClientRequest {
         ClientRequest(RequestKind::Read { query: encoded, consistency: Consistency::Stale })
     }
 
-    /// A request for the status of the node.
+    /// Creates a request for the node's status.
     #[must_use]
     pub fn status() -> ClientRequest {
         ClientRequest::from_body(RequestBody::Status)
     }
 
-    /// A request that does nothing. Its answer shows that the node is up.
+    /// Creates a no-op request, whose reply shows that the node is up.
     #[must_use]
     pub fn ping() -> ClientRequest {
         ClientRequest::from_body(RequestBody::Ping)
     }
 
-    /// A request to transfer leadership to this node, or to any.
+    /// Creates a request that transfers leadership to `to`, or to any node if `None`.
     #[must_use]
     pub fn transfer(to: Option<NodeId>) -> ClientRequest {
         ClientRequest::from_body(RequestBody::Transfer(to))
     }
 
-    /// A request that every node takes a snapshot.
+    /// Creates a request that makes every node take a snapshot.
     #[must_use]
     pub fn take_snapshot() -> ClientRequest {
         ClientRequest::from_body(RequestBody::TakeSnapshot)
     }
 
-    /// A request for the list of snapshots that the node keeps.
+    /// Creates a request that lists the node's retained snapshots.
     #[must_use]
     pub fn snapshots() -> ClientRequest {
         ClientRequest::from_body(RequestBody::Snapshots)
     }
 
-    /// A request for the bytes of a snapshot file, beginning at `offset`.
+    /// Creates a request for the chunk of a snapshot file that starts at `offset`.
     #[must_use]
     pub fn snapshot_chunk(snapshot: SnapshotId, offset: u64) -> ClientRequest {
         ClientRequest::from_body(RequestBody::SnapshotPiece { snapshot, offset })
     }
 
-    /// A request to change the members to these. The leader refuses it unless the configuration at
-    /// index `expected` is still in force.
+    /// Creates a membership change request. The leader rejects it unless the configuration at index
+    /// `expected` is still current.
     #[must_use]
     pub fn change_members(expected: Index, members: Configuration) -> ClientRequest {
         ClientRequest::from_body(RequestBody::ChangeMembers { expected, members })
     }
 
-    /// A request for entries of the node's log.
+    /// Creates a request for entries of the node's log.
     #[must_use]
     pub fn log(request: LogRequest) -> ClientRequest {
         ClientRequest::from_body(RequestBody::Log(request))
     }
 
-    /// A request for all pages of a scan, as of one index. Each page is a reply of its own: a
-    /// [`ReplyBody::Part`], except for the last.
+    /// Creates a request for all pages of a scan, read at a single index. Each page is a separate
+    /// reply, and all but the last are a [`ReplyBody::Part`].
     ///
     /// # Errors
     ///
-    /// If the scan is longer than any node accepts.
+    /// If the scan exceeds the maximum request size.
     pub fn pages(scan: &Scan<'_>, consistency: Consistency) -> Result<ClientRequest, ClientError> {
         let query = encode(|out| Query::Scan(*scan).encode(out))?.into();
         Ok(ClientRequest::from_body(RequestBody::Scan { consistency, query }))
     }
 
-    /// A request to inspect keys and sessions. Its pages are replies like those of [`ClientRequest::pages`],
-    /// which [`InspectedPage::decode`](raft_state::kv::InspectedPage::decode) reads.
+    /// Creates a request that inspects keys and sessions. The pages arrive as for
+    /// [`ClientRequest::pages`]; decode them with
+    /// [`InspectedPage::decode`](raft_state::kv::InspectedPage::decode).
     ///
     /// # Errors
     ///
-    /// If the inspection is longer than any node accepts.
+    /// If the inspection exceeds the maximum request size.
     pub fn inspection(
         inspection: &Inspection<'_>,
         consistency: Consistency,
@@ -353,19 +362,19 @@ impl ClientRequest {
         Ok(ClientRequest::from_body(RequestBody::Scan { consistency, query }))
     }
 
-    /// A request for all pages of the answer to an encoded query.
+    /// Creates a request for all result pages of an encoded query.
     pub(super) fn encoded_pages(query: Vec<u8>, consistency: Consistency) -> ClientRequest {
         ClientRequest::from_body(RequestBody::Scan { consistency, query: query.into() })
     }
 
-    /// A request for every change of these keys by the entry `from` and later ones, or from now on
-    /// if it is `None`. Further replies follow the first one.
+    /// Creates a request that streams every change to `keys`, starting at entry `from`, or now if
+    /// `from` is `None`. More replies follow the first one.
     #[must_use]
     pub fn watch(from: Option<Index>, keys: KeyRange) -> ClientRequest {
         ClientRequest::watch_query(from, WatchQuery { keys, is_detailed: false })
     }
 
-    /// Like [`ClientRequest::watch`], with the form of the changes.
+    /// Like [`ClientRequest::watch`], but `query` also selects the level of detail.
     #[must_use]
     pub fn watch_query(from: Option<Index>, query: WatchQuery) -> ClientRequest {
         let mut keys = Vec::new();
@@ -377,17 +386,17 @@ impl ClientRequest {
         ClientRequest(RequestKind::Other(Box::new(body)))
     }
 
-    /// The request, unless it is a command or a query with one answer.
+    /// The wire body, or `None` for a command or a single-reply query.
     fn body(&self) -> Option<&RequestBody> {
         let RequestKind::Other(body) = &self.0 else { return None };
         Some(body)
     }
 
-    /// Whether any node can answer, not only the leader.
+    /// Whether any node can serve the request, not only the leader.
     #[must_use]
     pub fn can_use_any_node(&self) -> bool {
         match (&self.0, self.body()) {
-            // A follower asks the leader for the read index, but only the leader has a lease.
+            // A follower can get a read index from the leader, but only the leader holds a lease.
             (RequestKind::Read { consistency, .. }, _)
             | (_, Some(RequestBody::Scan { consistency, .. })) => {
                 *consistency != Consistency::Lease
@@ -397,7 +406,8 @@ impl ClientRequest {
         }
     }
 
-    /// Whether it is about the node that answers, so that another node would answer something else.
+    /// Whether the request is about the receiving node, so that another node would respond
+    /// differently.
     pub(super) fn is_node_specific(&self) -> bool {
         use RequestBody::{Log, Ping, SnapshotPiece, Snapshots, Status};
         match &self.0 {
@@ -409,37 +419,38 @@ impl ClientRequest {
         }
     }
 
-    /// Whether the request may be sent again after an attempt with unknown outcome.
+    /// Whether the request is safe to retry after an attempt with an unknown outcome.
     #[must_use]
     pub fn is_repeatable(&self) -> bool {
         match (&self.0, self.body()) {
             (RequestKind::Write { is_idempotent, .. }, _) => *is_idempotent,
-            // The second attempt finds the change done, or is refused because `expected` is no
-            // longer in force.
+            // A retry either finds the change complete, or is rejected because `expected` is no
+            // longer current.
             (_, Some(RequestBody::ChangeMembers { .. })) => true,
             _ => !self.has_effect(),
         }
     }
 
-    /// Whether the answer may take long although all is well. Then no other node is asked
-    /// meanwhile.
+    /// Whether the request takes a snapshot. That can be slow on a healthy node, so the client
+    /// doesn't fail over while it waits.
     pub(super) fn is_take_snapshot(&self) -> bool {
         matches!(self.body(), Some(RequestBody::TakeSnapshot))
     }
 
-    /// Whether an attempt with unknown outcome may have changed something.
+    /// Whether the request has side effects, so that an attempt with an unknown outcome may have
+    /// changed state.
     #[must_use]
     pub fn has_effect(&self) -> bool {
         match self.body() {
-            // One more snapshot changes nothing but the time when the log is removed.
+            // An extra snapshot only changes when the log is compacted.
             Some(RequestBody::TakeSnapshot) => false,
             Some(RequestBody::Transfer(_) | RequestBody::ChangeMembers { .. }) => true,
             _ => matches!(self.0, RequestKind::Write { .. }),
         }
     }
 
-    /// Whether this version's own nodes can read the command or query. If a node calls it malformed
-    /// all the same, the node runs an earlier version.
+    /// Whether nodes of this version can decode the command or query. A node that still reports it
+    /// as malformed must run an earlier version.
     pub(super) fn is_well_formed(&self) -> bool {
         match &self.0 {
             _ if self.is_executed() => true,
@@ -463,7 +474,7 @@ impl ClientRequest {
         }
     }
 
-    /// The length of its command or query.
+    /// The length of the encoded command or query.
     pub(super) fn payload_len(&self) -> usize {
         match &self.0 {
             RequestKind::Write { command, .. } => command.len(),
@@ -472,12 +483,11 @@ impl ClientRequest {
         }
     }
 
-    /// Whether it watches keys.
     pub(super) fn is_watch(&self) -> bool {
         matches!(self.body(), Some(RequestBody::Watch { .. }))
     }
 
-    /// Whether a reply of this kind can be the answer.
+    /// Whether `reply` is of a kind that this request can receive.
     pub(super) fn matches_reply(&self, reply: &ReplyBody) -> bool {
         let body = match &self.0 {
             RequestKind::Write { .. } => return matches!(reply, ReplyBody::Done { .. }),
@@ -498,7 +508,7 @@ impl ClientRequest {
         )
     }
 
-    /// Adds the request to the output of the channel, with the number `id`.
+    /// Appends the request to the channel's output buffer, with request id `id`.
     pub(super) fn write_request(&self, channel: &mut Channel, id: u64, timeout: Duration) {
         let (timeout_ms, out) = (to_timeout_ms(timeout), &mut channel.output);
         match &self.0 {
@@ -523,7 +533,7 @@ fn validate_machine_name(name: &str) -> Result<(), ClientError> {
     is_valid_name(name).then_some(()).ok_or_else(invalid_name)
 }
 
-/// Encodes a command or query, and refuses one that is longer than any node accepts.
+/// Encodes a command or query. Fails if it exceeds the maximum request size.
 fn encode(encode: impl FnOnce(&mut Vec<u8>)) -> Result<Vec<u8>, ClientError> {
     encode_with_limit(MAX_COMMAND_BYTES, encode)
 }

@@ -1,5 +1,6 @@
-//! The rules for one request: which node it goes to next, how long that node may take, what the end
-//! of an attempt means, and whether the request as a whole is done, refused or unknown.
+//! The retry logic for one request: which node to try next, how long an attempt may take, how to
+//! interpret its result, and whether the request as a whole succeeded, was rejected, or has an
+//! unknown outcome.
 
 use std::io::ErrorKind;
 use std::mem::take;
@@ -20,72 +21,76 @@ use super::{
     UnknownOutcomeReason,
 };
 
-/// The longest time for connecting to a node while there are others to try.
+/// The connect timeout that applies while there are other nodes to try.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The least time that a node gets to answer if another node could be asked instead.
+/// The minimum time that a node gets to respond when failover is possible.
 const MIN_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long after its deadline a call of Redis or etcd may still be executed and answered.
+/// How long after its deadline a Redis or etcd request may still be executed and get a response.
 const EXECUTION_GRACE_PERIOD: Duration = Duration::from_secs(60);
 
-/// A request, and what its attempts have shown so far.
+/// A request, with the results of its attempts so far.
 #[derive(Debug)]
 pub(super) struct RequestTracker {
     pub(super) request: ClientRequest,
     pub(super) deadline: Time,
-    /// How long the client's calls may take.
+    /// The client's call timeout.
     timeout: Duration,
     retry_until_deadline: bool,
     fixed_endpoints: bool,
-    /// Only one node is asked, and only once, so it gets all of the time.
+    /// Whether there is only one attempt at one node, which then gets the full timeout.
     is_single_attempt: bool,
     is_pipelined: bool,
-    /// Whether the client has numbered this change itself, so that no other request has its number.
+    /// Whether the client assigned the write's sequence number itself, so that no other request
+    /// shares it.
     pub(super) owns_seq: bool,
-    /// Set for a change that its pipeline wants back if it is left out at the end of the session.
+    /// Set for a write that must be handed back to its pipeline if it is rejected because the
+    /// session ended.
     pub(super) session_dependency: Option<SessionDependency>,
     /// The last attempt at each node.
     attempts: Vec<Attempt>,
     /// Why the request may have taken effect, if the outcome of an attempt is unknown.
     pub(super) unknown_reason: Option<UnknownOutcomeReason>,
-    /// Whether the node of the present attempt has been executing the request for long, and hasn't finished.
+    /// Whether the node has reported that it is still executing the current attempt after a long
+    /// time.
     pub(super) is_long_running: bool,
-    /// Once more of its answer has arrived in parts, the request ends, and takes the connection along for the rest.
+    /// The buffering limit for a multi-part response. Beyond it, the request completes and takes
+    /// over the connection to read the rest.
     pub(super) max_joined_bytes: usize,
-    /// The last refusal of the request by a node.
+    /// The last rejection of the request by a node.
     last_rejection: Option<(RejectionCode, String)>,
-    /// The leader that a node has named last.
+    /// The target of the most recent leader hint.
     hinted_leader: Option<Endpoint>,
-    /// The last node that had no time for the request, with its refusal. It is dropped if that node
+    /// The last node that was too busy for the request, with its rejection. Cleared if that node
     /// fails in another way.
     last_overload: Option<(Endpoint, RejectionReason)>,
-    /// The last refusal of a connection by a node.
     last_handshake_rejection: Option<RejectionReason>,
     /// Whether any node accepted a connection.
     has_connected: bool,
-    /// The first entry whose changes one of the nodes asked so far still has, if a watch begins
-    /// before that.
+    /// For a watch that starts at a compacted entry: the earliest entry whose changes any of the
+    /// nodes tried so far retains.
     first_retained_index: Option<Index>,
 }
 
-/// What follows an attempt.
+/// What to do after an attempt.
 pub(super) enum AttemptDecision {
     Complete(Result<ReplyBody, ClientError>),
     Retry(RetryTarget),
 }
 
-/// Where a request is sent again.
+/// Where to retry a request.
 #[derive(Debug)]
 pub(super) enum RetryTarget {
-    /// To the leader that the node has named, or else to the next node.
+    /// At the hinted leader if there is one, and otherwise at the next node.
     OtherNode(Option<(Term, Endpoint)>),
-    /// To the same node, after a pause.
+    /// At the same node, after a backoff.
     SameNode(Endpoint),
 }
 
 impl RequestTracker {
-    /// Begins a request that ends by `deadline`. Failures name `timeout` as the time that it had.
+    /// Tracks a request that must complete by `deadline`. Errors report `timeout` as its time
+    /// limit.
     pub(super) fn new(
         request: ClientRequest,
         options: &Options,
@@ -115,7 +120,7 @@ impl RequestTracker {
         }
     }
 
-    /// Begins a change of a pipeline, which is retried until the cluster has decided it.
+    /// Tracks a pipelined write, which is retried until the cluster has decided its outcome.
     pub(super) fn pipelined(request: ClientRequest, options: &Options) -> RequestTracker {
         let tracker =
             RequestTracker::new(request, options, Time::from_nanos(u64::MAX), options.timeout);
@@ -128,12 +133,13 @@ impl RequestTracker {
         }
     }
 
-    /// Extends the deadline, because the client itself has given up a working connection.
+    /// Extends the deadline, because the client itself gave up a working connection.
     pub(super) fn extend_for_reconnect(&mut self) {
         self.deadline = self.deadline + CONNECT_TIMEOUT;
     }
 
-    /// Whether to connect or to pause before the next attempt. `None`: give up.
+    /// Decides whether to connect or to back off before the next attempt. Returns `None` to give
+    /// up.
     pub(super) fn next_action(
         &self,
         retry: Option<RetryTarget>,
@@ -148,7 +154,8 @@ impl RequestTracker {
         match retry {
             Some(RetryTarget::SameNode(endpoint)) => return backoff(finder.on_busy(&endpoint)),
             Some(RetryTarget::OtherNode(leader)) => {
-                // The node may have answered a stale read meanwhile, which made it the first choice.
+                // The node may have served a stale read in the meantime, which made it the first
+                // choice.
                 finder.on_failure();
                 finder.on_redirect(leader);
             }
@@ -163,13 +170,13 @@ impl RequestTracker {
                     if self.is_single_attempt { remaining } else { remaining.min(CONNECT_TIMEOUT) };
                 Some(CallAction::Connect { endpoint, until: now + connect_timeout })
             }
-            // All nodes were asked, and none gets back the changes that it has discarded.
+            // All nodes were tried, and waiting won't bring back compacted changes.
             FinderStep::Backoff(_) if self.first_retained_index.is_some() => None,
             FinderStep::Backoff(delay) => backoff(delay),
         }
     }
 
-    /// A connection couldn't be opened by `until`, so nothing was sent.
+    /// Records that connecting failed, so nothing was sent. `until` was the deadline of the dial.
     pub(super) fn on_connect_failed(
         &mut self,
         endpoint: &Endpoint,
@@ -179,7 +186,8 @@ impl RequestTracker {
         let (code, text) = match connect_error {
             ConnectError::Unreachable(error) => {
                 let (kind, text) = (error.kind(), error.to_string());
-                // The last dial may have had next to no time, so the attempt before it says more.
+                // The last dial may have had almost no time, so the previous attempt is more
+                // informative.
                 let is_cut_short = kind == ErrorKind::TimedOut && until >= self.deadline;
                 if is_cut_short && self.has_informative_result(endpoint) {
                     return;
@@ -194,7 +202,8 @@ impl RequestTracker {
         self.record_attempt(endpoint, AttemptResult::Unwelcome(text));
     }
 
-    /// After silence, a dial that times out is believed: the node is probably frozen.
+    /// Whether the last attempt at `endpoint` ended in anything but a response timeout. After such
+    /// a timeout, a dial timeout is credible, because the node is probably frozen.
     fn has_informative_result(&self, endpoint: &Endpoint) -> bool {
         self.last_result_at(endpoint).is_some_and(|result| *result != AttemptResult::Silent)
     }
@@ -205,7 +214,7 @@ impl RequestTracker {
         last.map(|attempt| &attempt.result)
     }
 
-    /// A node has accepted the connection. Returns how long it may take to answer, or `None` if the
+    /// Records that a node accepted the connection. Returns the attempt timeout, or `None` if the
     /// deadline has passed.
     pub(super) fn on_connected(&mut self, now: Time) -> Option<Duration> {
         self.has_connected = true;
@@ -218,13 +227,14 @@ impl RequestTracker {
         })
     }
 
-    /// Whether another node could answer, so that an attempt needn't wait until the deadline.
+    /// Whether the request can be retried at another node, so that an attempt needn't wait until
+    /// the deadline.
     pub(super) fn can_fail_over(&self) -> bool {
         self.request.is_repeatable() && !self.request.is_take_snapshot() && !self.is_single_attempt
     }
 
-    /// When an attempt ends although its node isn't silent. A node refuses in time what has to wait, so
-    /// a call that takes longer does so for its size or its script.
+    /// The time at which an attempt fails even if its node is responsive. A node rejects queued
+    /// requests in time, so a request only overruns its deadline because of its size or its script.
     pub(super) fn hard_deadline(&self) -> Time {
         if self.request.is_executed() {
             self.deadline + EXECUTION_GRACE_PERIOD
@@ -233,9 +243,9 @@ impl RequestTracker {
         }
     }
 
-    /// Adds the request to the output of the channel.
+    /// Appends the request to the channel's output buffer.
     pub(super) fn write_request(&self, channel: &mut Channel, id: u64, timeout: Duration) {
-        // A change in a long queue may wait for longer than the node may be silent.
+        // A write in a long pipeline may be queued for longer than the attempt timeout.
         self.request.write_request(
             channel,
             id,
@@ -269,7 +279,7 @@ impl RequestTracker {
                 self.prefer_node(finder, from);
                 AttemptDecision::Complete(self.check_command_rejection(reply))
             }
-            // The answer is of the wrong kind, so nobody knows what the node did.
+            // The reply is of the wrong kind, so there is no way to know what the node did.
             _ => {
                 if self.request.has_effect() {
                     self.unknown_reason = Some(UnknownOutcomeReason::Answer(UNEXPECTED_RESPONSE));
@@ -281,7 +291,7 @@ impl RequestTracker {
         }
     }
 
-    /// The node has decided the request, so the next one goes there without a search.
+    /// Sends the next request straight to `node`, which has decided this one.
     fn prefer_node(&self, finder: &mut LeaderFinder, node: &Endpoint) {
         if self.request.can_use_any_node() {
             finder.on_any_node_success(node)
@@ -290,7 +300,7 @@ impl RequestTracker {
         }
     }
 
-    /// The connection was lost after the request, or part of it, was sent.
+    /// Handles a connection loss after the request, or part of it, was sent.
     pub(super) fn on_connection_lost(
         &mut self,
         endpoint: &Endpoint,
@@ -310,8 +320,8 @@ impl RequestTracker {
         self.on_unknown_outcome(endpoint, error.to_attempt_result(), unknown_reason)
     }
 
-    /// The node has vanished in the middle of this request. It might take the next node, too, and with it the
-    /// majority.
+    /// Fails a request whose node disappeared while executing it. A retry might crash the next node
+    /// too, and with it the majority.
     fn fail_as_suspected_crash(&mut self, endpoint: &Endpoint) -> ClientError {
         self.record_attempt(endpoint, AttemptResult::Cut);
         let cause = format!(
@@ -325,7 +335,7 @@ impl RequestTracker {
         self.fail(RejectionReason::Node { code: RejectionCode::BadRequest, text })
     }
 
-    /// The node hasn't answered in time.
+    /// Handles an attempt that got no response in time.
     pub(super) fn on_timeout(&mut self, endpoint: &Endpoint) -> AttemptDecision {
         self.on_unknown_outcome(
             endpoint,
@@ -334,7 +344,7 @@ impl RequestTracker {
         )
     }
 
-    /// The outcome when there are no more attempts.
+    /// Returns the final outcome when no attempts remain.
     pub(super) fn give_up(&mut self) -> Result<ReplyBody, ClientError> {
         let unknown_reason = self.unknown_reason.take();
         self.first_retained_index
@@ -342,7 +352,7 @@ impl RequestTracker {
             .ok_or_else(|| self.take_error(unknown_reason))
     }
 
-    /// Why the attempts since the last report have failed.
+    /// Summarizes the attempts since the last call as an error, and clears them.
     pub(super) fn take_error(
         &mut self,
         unknown_reason: Option<UnknownOutcomeReason>,
@@ -362,8 +372,8 @@ impl RequestTracker {
         build_error(reason, unknown_reason, take(&mut self.attempts))
     }
 
-    /// The reason if the last refusal came from a node that doesn't lead. A request that the leader has
-    /// no time for ends like that, too, since it goes round the other nodes.
+    /// Chooses the reason to report when the last rejection came from a non-leader. A request that
+    /// the leader is too busy for also ends that way, because it is then tried at the other nodes.
     fn no_leader_reason(&mut self) -> RejectionReason {
         let is_redirect = |attempt: &Attempt| {
             matches!(attempt.result, AttemptResult::Refused { code, .. }
@@ -378,13 +388,13 @@ impl RequestTracker {
         }
         match self.last_result_at(&leader) {
             Some(AttemptResult::Silent) => RejectionReason::TimedOut(self.timeout),
-            // The time was over before the leader could be asked.
+            // The deadline passed before the leader could be tried.
             None if !self.fixed_endpoints => RejectionReason::TimedOut(self.timeout),
             _ => RejectionReason::NoLeader,
         }
     }
 
-    /// The node refused the request, so this attempt had no effect.
+    /// Handles a rejection, which means that this attempt had no effect.
     fn on_rejected(
         &mut self,
         finder: &mut LeaderFinder,
@@ -415,7 +425,8 @@ impl RequestTracker {
         let cannot_redirect = self.fixed_endpoints
             && code == RejectionCode::NotLeader
             && !self.request.can_use_any_node();
-        // Each attempt makes all nodes write their whole state.
+        // Don't retry such a snapshot, because each attempt makes all nodes write their whole
+        // state.
         let is_snapshot_too_large =
             code == RejectionCode::DiskFull && self.request.is_take_snapshot();
         let is_final = is_final_rejection(code, &text) || is_snapshot_too_large;
@@ -425,7 +436,7 @@ impl RequestTracker {
         if is_final || cannot_redirect {
             return AttemptDecision::Complete(Err(self.fail(RejectionReason::Node { code, text })));
         }
-        // If any node can answer, the next one is asked instead.
+        // If any node can serve the request, try the next node instead of waiting.
         AttemptDecision::Retry(
             if should_retry_same_node(code) && !self.request.can_use_any_node() {
                 RetryTarget::SameNode(endpoint.clone())
@@ -435,7 +446,7 @@ impl RequestTracker {
         )
     }
 
-    /// The outcome of an attempt is unknown.
+    /// Handles an attempt whose outcome is unknown.
     fn on_unknown_outcome(
         &mut self,
         endpoint: &Endpoint,
@@ -453,25 +464,25 @@ impl RequestTracker {
         }
     }
 
-    /// Checks whether the state machine refused the command. The caller checks the rest of the
-    /// answer.
+    /// Checks whether the state machine rejected the command. The caller validates the rest of the
+    /// response.
     fn check_command_rejection(&mut self, body: ReplyBody) -> Result<ReplyBody, ClientError> {
         let ReplyBody::Done { answer, .. } = &body else { return Ok(body) };
         let Ok(Response::Refused(rejection)) = Response::decode(answer) else { return Ok(body) };
         match rejection {
-            // This is the answer to the command, whichever attempt was applied first.
+            // This is the command's result, whichever attempt was applied first.
             CommandRejection::NotANumber
             | CommandRejection::Overflow
             | CommandRejection::TooManyKeys => self.unknown_reason = None,
-            // No other process uses the numbers of a pipeline, so there was no earlier attempt.
+            // No other process uses a pipeline's sequence numbers, so there was no earlier attempt.
             _ if self.is_pipelined && self.unknown_reason.is_none() => {}
             CommandRejection::SessionForgotten
                 if self.owns_seq && self.unknown_reason.is_none() => {}
-            // The outcome of an earlier attempt is unknown, also if another process made it.
+            // The outcome of any earlier attempt is unknown, including one made by another process.
             CommandRejection::SessionForgotten | CommandRejection::NumberForgotten { .. } => {
                 self.unknown_reason = Some(UnknownOutcomeReason::Forgotten(rejection));
             }
-            // This attempt certainly had no effect. An earlier one may have had.
+            // This attempt had no effect, but an earlier one may have.
             CommandRejection::AboveWindow { .. }
             | CommandRejection::SessionInUse { .. }
             | CommandRejection::OpeningAhead { .. } => {}
@@ -480,7 +491,7 @@ impl RequestTracker {
     }
 
     fn record_attempt(&mut self, endpoint: &Endpoint, result: AttemptResult) {
-        // The deadline cuts the last attempt short, so its silence says nothing new.
+        // The deadline cuts the last attempt short, so its timeout carries no new information.
         let is_timeout = matches!(
             result,
             AttemptResult::Silent | AttemptResult::Unreachable { kind: ErrorKind::TimedOut, .. }
@@ -495,7 +506,8 @@ impl RequestTracker {
     }
 }
 
-/// The failure for this reason. It is unknown if the outcome of an earlier attempt is.
+/// Builds a rejection for `reason`, or an unknown-outcome error if an earlier attempt may have
+/// taken effect.
 fn build_error(
     reason: RejectionReason,
     unknown_reason: Option<UnknownOutcomeReason>,
@@ -507,24 +519,24 @@ fn build_error(
     }
 }
 
-/// How long a node may be silent before another one is asked.
+/// How long a node may be unresponsive before another one is tried.
 pub(super) fn attempt_timeout(timeout: Duration) -> Duration {
     (timeout / 3).max(MIN_ATTEMPT_TIMEOUT)
 }
 
-/// Whether a request that was refused with this code and text isn't sent again.
+/// Whether this rejection rules out a retry.
 fn is_final_rejection(code: RejectionCode, text: &str) -> bool {
     let needs_operator = matches!(
         code,
         RejectionCode::TransferFailed | RejectionCode::ChangeUnderWay | RejectionCode::NoLiveQuorum
     );
-    // Deletions make room, and they may have to wait until this request has ended.
+    // Deletions free up space, but they may have to wait until this request has completed.
     let is_out_of_space =
         RejectionCause::from_rejection(code, text).is_some_and(RejectionCause::is_out_of_space);
     !code.retry_safe() || needs_operator || is_out_of_space
 }
 
-/// Whether the node that refuses is the right one and only needs time.
+/// Whether the rejecting node is the right one and only needs more time.
 fn should_retry_same_node(code: RejectionCode) -> bool {
     matches!(
         code,
@@ -536,7 +548,6 @@ fn should_retry_same_node(code: RejectionCode) -> bool {
     )
 }
 
-/// The endpoint of the leader that a node names.
 fn parse_leader_hint(hint: &LeaderHint) -> Option<(Term, Endpoint)> {
     let mut endpoint = Endpoint::parse(&hint.address).ok()?;
     endpoint.node = Some(hint.id);

@@ -1,7 +1,9 @@
-//! The two ways to a node that has a host name: the name, and the IP address at which other nodes see it.
+//! Chooses between the two routes to a node: its host name, and the IP address at which other nodes
+//! observe it.
 //!
-//! The name may be stale, and the IP address may be unreachable for this client, so each is the other's
-//! fallback. The name comes first, until it fails or the node restarts at another IP address.
+//! The DNS record may be stale, and the IP address may be unreachable from this client, so each
+//! route is the other's fallback. The name is preferred until it fails or the node restarts at a
+//! different IP address.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -14,10 +16,10 @@ use raft_wire::{ObservedAddress, Recipient};
 
 use super::Endpoint;
 
-/// The most names that are remembered. Those of former members are dropped only at this bound.
+/// The capacity of the table. Entries of former members are only dropped when it is reached.
 const MAX_ENTRIES: usize = 2 * MAX_MEMBERS as usize;
 
-/// What the nodes have reported, by the members' addresses. Clones share it.
+/// The IP addresses that nodes have reported, keyed by member address. Clones share the table.
 #[derive(Clone, Debug, Default)]
 pub(super) struct RouteTable(Arc<Mutex<BTreeMap<Address, RouteEntry>>>);
 
@@ -28,21 +30,22 @@ struct RouteEntry {
     prefer_ip: bool,
 }
 
-/// One way to an endpoint.
+/// One route to an endpoint.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Route {
     pub(super) address: Address,
-    /// The receiver of the hello. At a reported IP address it includes the incarnation, so that any other
-    /// node refuses the connection, also before the client knows its cluster.
+    /// The node that the handshake is addressed to. For an observed IP address this includes the
+    /// incarnation (the id of its data directory), so that any other node rejects the connection,
+    /// even before the client knows its cluster.
     pub(super) recipient: Recipient,
-    /// The IP address to which it has led, once a socket is open.
+    /// The IP address that the socket connected to, once it is open.
     pub(super) peer_ip: Option<IpAddr>,
-    /// Whether no other way is left to try after this one.
+    /// Whether no fallback remains after this route.
     is_last: bool,
 }
 
 impl Route {
-    /// The way by the endpoint's own address.
+    /// The route via the endpoint's configured address.
     pub(super) fn direct(endpoint: &Endpoint) -> Route {
         let recipient = Recipient { id: endpoint.node, incarnation: None };
         Route { address: endpoint.address.clone(), recipient, peer_ip: None, is_last: false }
@@ -81,7 +84,7 @@ impl RouteTable {
         }
     }
 
-    /// The way to try first.
+    /// The route to try first.
     pub(super) fn preferred_route(&self, endpoint: &Endpoint) -> Route {
         match self.lock().get(&endpoint.address) {
             Some(entry) if entry.prefer_ip => Route::via_observed_ip(endpoint, &entry.observed),
@@ -89,17 +92,17 @@ impl RouteTable {
         }
     }
 
-    /// Notes that a route has failed. The other way comes first from now on. Returns it, unless it has just
-    /// failed too.
+    /// Records that `route` has failed, and prefers the other route from now on. Returns the other
+    /// route, unless it has just failed too.
     pub(super) fn on_failure(&self, endpoint: &Endpoint, route: &Route) -> Option<Route> {
         let mut entries = self.lock();
         let entry = entries.get_mut(&endpoint.address)?;
-        // The name isn't to blame if it has led to where the node is.
+        // The name isn't at fault if it resolved to the node's observed address.
         if route.is_direct() && route.peer_ip == Some(entry.observed.ip) {
             return None;
         }
         let ip_route = Route::via_observed_ip(endpoint, &entry.observed);
-        // A report that has arrived meanwhile is a new way, too.
+        // An address that was reported in the meantime also counts as an untried route.
         entry.prefer_ip = route.address != ip_route.address;
         let fallback = if entry.prefer_ip { ip_route } else { Route::direct(endpoint) };
         (!route.is_last).then_some(Route { is_last: true, ..fallback })
@@ -110,7 +113,8 @@ impl RouteTable {
     }
 }
 
-/// Another IP address alone shows no move: behind NAT, each node may see a different one.
+/// Whether the node has restarted at a new IP address. A different address alone proves nothing,
+/// because behind NAT each node may observe a different one.
 fn has_moved(previous: &ObservedAddress, current: &ObservedAddress) -> bool {
     let has_restarted = previous.member != current.member || previous.boot != current.boot;
     has_restarted && previous.ip != current.ip

@@ -1,13 +1,14 @@
-//! The client's rules without socket, clock or randomness, for programs with an event loop of their
-//! own.
+//! The sans-I/O client: the protocol logic without sockets, clocks or randomness, for applications
+//! with their own event loop.
 //!
-//! - [`Call`] is one request from its start to its end. It says what to do [next](CallAction): connect to
-//!   a node, send, wait. The program does that and reports the [`CallEvent`]. [`ClientRequest`] is what is
-//!   requested, and [`LeaderFinder`] remembers the leader between calls.
-//! - [`Channel`] is one connection without its socket: bytes in, replies out. [`Connection`] adds a
-//!   socket to it, and TLS.
-//! - [`Sequencer`] numbers the changes of a session, so that a repeated one takes effect once.
-//! - [`WatchCall`] follows the changes of some keys over several connections.
+//! - [`Call`] drives one request to completion. It returns the next [action](CallAction): connect,
+//!   send or wait. The application performs it and reports the [`CallEvent`]. [`ClientRequest`] is
+//!   the request, and [`LeaderFinder`] remembers the leader between calls.
+//! - [`Channel`] is a connection without its socket: bytes in, replies out. [`Connection`] adds the
+//!   socket and TLS.
+//! - [`Sequencer`] assigns sequence numbers to the writes of a session, so that a retried write
+//!   takes effect once.
+//! - [`WatchCall`] follows the changes to a key range across reconnects.
 
 pub use super::call::{Call, CallAction, CallEvent};
 pub use super::channel::{Channel, ChannelEvent, HandshakeOptions};

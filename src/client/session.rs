@@ -1,4 +1,5 @@
-//! Sessions: a change with a session and a number takes effect once, however often it is sent.
+//! Client sessions and sequence numbers. A write that carries both takes effect once, no matter how
+//! often it is sent.
 
 use std::time::Duration;
 
@@ -12,9 +13,9 @@ use raft_wire::Consistency;
 use super::request::ClientRequest;
 use super::{ClientError, ReadResponse, RejectionReason, UnknownOutcomeReason};
 
-/// Numbers the changes of a client, so that each takes effect once, however often it is sent. The
-/// number of a change comes from the open session, or from [`Sequencer::set_next_seq`]. Without
-/// either, changes have no number.
+/// Assigns sequence numbers to a client's writes, so that each takes effect once no matter how
+/// often it is sent. The sequence number comes from the open session, or from
+/// [`Sequencer::set_next_seq`]. Without either, writes are unsequenced.
 ///
 /// ```
 /// use raft_node::client::{Sequencer, Session};
@@ -22,10 +23,10 @@ use super::{ClientError, ReadResponse, RejectionReason, UnknownOutcomeReason};
 /// use raft_node::model::LogTime;
 ///
 /// let put = Operation::Put { key: b"k", value: b"v" };
-/// let mut numbering = Sequencer::default();
-/// assert!(!numbering.write_request(put)?.is_repeatable());
-/// numbering.set_session(Session::new(b"me", LogTime(77)));
-/// assert!(numbering.write_request(put)?.is_repeatable());
+/// let mut sequencer = Sequencer::default();
+/// assert!(!sequencer.write_request(put)?.is_repeatable());
+/// sequencer.set_session(Session::new(b"worker-1", LogTime(77)));
+/// assert!(sequencer.write_request(put)?.is_repeatable());
 /// # Ok::<(), raft_node::client::ClientError>(())
 /// ```
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -35,23 +36,23 @@ pub struct Sequencer {
 }
 
 impl Sequencer {
-    /// Continues with a session that is open.
+    /// Starts sequencing writes in `session`, which must already be open.
     pub fn set_session(&mut self, session: Session) {
         self.session = Some(session);
     }
 
-    /// Stops numbering changes. Returns the session that was open.
+    /// Stops sequencing writes, and returns the session that was open.
     pub fn take_session(&mut self) -> Option<Session> {
         self.session.take()
     }
 
-    /// Gives the next change this number in the session of this name. `response` is what the cluster
-    /// remembers of that session. If it remembers nothing, number 1 opens the session.
+    /// Assigns `seq` in the session `name` to the next write. `response` holds the cluster's state
+    /// for that session. If the session doesn't exist, sequence number 1 opens it.
     ///
     /// # Errors
     ///
-    /// [`ClientError::Unknown`] if the cluster no longer remembers the session: then nobody can tell
-    /// whether the number was used.
+    /// [`ClientError::Unknown`] if the cluster no longer has the session, so there is no way to
+    /// know whether `seq` was used.
     pub fn set_next_seq(
         &mut self,
         name: &[u8],
@@ -73,11 +74,11 @@ impl Sequencer {
         Ok(())
     }
 
-    /// Makes a request from a change, with the next number.
+    /// Builds a request for a write operation, with the next sequence number.
     ///
     /// # Errors
     ///
-    /// If the change is longer than any node accepts.
+    /// If the write exceeds the maximum request size.
     pub fn write_request(
         &mut self,
         operation: Operation<'_>,
@@ -87,11 +88,11 @@ impl Sequencer {
         })
     }
 
-    /// Makes a request from a transaction, with the next number.
+    /// Builds a request for a transaction, with the next sequence number.
     ///
     /// # Errors
     ///
-    /// If the transaction is longer than any node accepts.
+    /// If the transaction exceeds the maximum request size.
     pub fn transact(
         &mut self,
         transaction: &Transaction<'_>,
@@ -101,22 +102,23 @@ impl Sequencer {
         })
     }
 
-    /// Makes a request from a command of the state machine of this name, with the next number.
+    /// Builds a request for a command of the custom state machine `machine`, with the next sequence
+    /// number.
     ///
     /// # Errors
     ///
-    /// Those of [`ClientRequest::propose`].
+    /// The same as for [`ClientRequest::propose`].
     pub fn propose(&mut self, machine: &str, command: &[u8]) -> Result<ClientRequest, ClientError> {
         self.build_request(|session| ClientRequest::propose(session, machine, command))
     }
 
-    /// Makes a request from an encoded batch of Redis commands, with the next number.
+    /// Builds a request for an encoded batch of Redis commands, with the next sequence number.
     #[doc(hidden)]
     pub fn execute(&mut self, batch: &[u8]) -> Result<ClientRequest, ClientError> {
         self.build_request(|session| ClientRequest::execute(session, batch))
     }
 
-    /// Makes any request, with the next number.
+    /// Builds an arbitrary request with the next sequence number.
     #[doc(hidden)]
     pub fn build_request(
         &mut self,
@@ -128,24 +130,25 @@ impl Sequencer {
         let Some(session) = &mut self.session else {
             return make_request(None);
         };
-        // The client only waits for this number: it knows the outcomes of earlier ones, or has
-        // given them up.
+        // This is also the lowest pending sequence number: the client knows the outcomes of all
+        // earlier writes, or has given up on them.
         let seq = session.take_seq();
         make_request(Some(session.session_part(seq, seq)))
     }
 
-    /// Whether the next change gets its number from the open session, and not from the caller.
+    /// Whether the next write gets its sequence number from the open session rather than from the
+    /// caller.
     pub(super) const fn owns_next_seq(&self) -> bool {
         self.session.is_some() && self.next_override.is_none()
     }
 
-    /// The session that is open.
+    /// The open session, if any.
     pub(super) fn session(&self) -> Option<&Session> {
         self.session.as_ref()
     }
 }
 
-/// Makes a request for what the cluster remembers of the session of this name.
+/// Builds a request that reads the state of the session `name`.
 pub(super) fn session_state_request(
     name: &[u8],
     consistency: Consistency,
@@ -156,61 +159,61 @@ pub(super) fn session_state_request(
     ClientRequest::query(&Query::Session { name }, consistency)
 }
 
-/// A session: its name, and when it was opened.
+/// A client session, identified by its name and the log time at which it was opened.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Session {
     name: Vec<u8>,
     opened_at: LogTime,
     timeout: Option<Duration>,
-    /// The number of the next change.
+    /// The sequence number of the next write.
     next_seq: u64,
 }
 
 impl Session {
-    /// Creates a session that begins at this log time, which must come from the cluster: see
-    /// [`Session::state_request`].
+    /// Creates a session that starts at the log time `opened_at`, which must come from the cluster.
+    /// See [`Session::state_request`].
     #[must_use]
     pub fn new(name: &[u8], opened_at: LogTime) -> Session {
         Session { name: name.to_vec(), opened_at, timeout: None, next_seq: 1 }
     }
 
-    /// The same session, but it expires after this much log time without a change, from 1 second to
-    /// 366 days. If the cluster's session timeout is shorter, that one counts.
+    /// Sets how much log time may pass without a write before the session expires, from 1 second to
+    /// 366 days. The cluster's session timeout applies if it is shorter.
     #[must_use]
     pub fn with_timeout(self, timeout: Option<Duration>) -> Session {
         Session { timeout, ..self }
     }
 
-    /// Makes a request for what the cluster remembers of the session of this name. The log time of
-    /// the answer is the one with which a new session may begin.
+    /// Builds a request that reads the state of the session `name`. The log time of the response
+    /// can be used to open a new session.
     ///
     /// # Errors
     ///
     /// If the name is empty or too long.
     pub fn state_request(name: &[u8]) -> Result<ClientRequest, ClientError> {
-        // Numbers that are based on an older state would be wrong.
+        // Sequence numbers derived from a stale state would be wrong.
         session_state_request(name, Consistency::Linearizable)
     }
 
-    /// Makes a request that opens the session. It replaces an earlier one of the same name.
+    /// Builds a request that opens the session, replacing any earlier session with the same name.
     ///
     /// # Errors
     ///
-    /// If the request is longer than any node accepts.
+    /// If the request exceeds the maximum request size.
     pub fn open(&self) -> Result<ClientRequest, ClientError> {
         ClientRequest::command(&Command::OpenSession { id: self.id(), timeout: self.timeout })
     }
 
-    /// Makes a request that closes the session.
+    /// Builds a request that closes the session.
     ///
     /// # Errors
     ///
-    /// If the request is longer than any node accepts.
+    /// If the request exceeds the maximum request size.
     pub fn close(&self) -> Result<ClientRequest, ClientError> {
         ClientRequest::command(&Command::CloseSession(self.id()))
     }
 
-    /// A later session of the same name, whose first change has the number `next_seq`.
+    /// Returns a later session with the same name, whose first write gets `next_seq`.
     pub(super) fn successor(&self, opened_at: LogTime, next_seq: u64) -> Session {
         Session { opened_at, next_seq, ..self.clone() }
     }
@@ -231,30 +234,29 @@ impl Session {
         SessionId { name: &self.name, opened_at: self.opened_at }
     }
 
-    /// The number of the next change.
     pub(super) fn next_seq(&self) -> u64 {
         self.next_seq
     }
 
-    /// Takes the next number.
+    /// Allocates the next sequence number.
     pub(super) fn take_seq(&mut self) -> u64 {
         let seq = self.next_seq;
         self.next_seq += 1;
         seq
     }
 
-    /// Whether the next number fits into the window above `lowest_seq`.
+    /// Whether the next sequence number fits into the window that starts at `lowest_seq`.
     pub(super) fn has_capacity(&self, lowest_seq: u64) -> bool {
         self.next_seq < lowest_seq.saturating_add(SESSION_WINDOW)
     }
 
-    /// What is sent with the change of this number while the client still waits for `lowest_seq`.
+    /// The session data to send with write `seq`, while `lowest_seq` is the oldest pending write.
     pub(super) fn session_part(&self, seq: u64, lowest_seq: u64) -> SessionHeader<'_> {
         SessionHeader { id: self.id(), number: seq, lowest: lowest_seq.min(seq) }
     }
 }
 
-/// A number that the caller chose, in a session that other processes may use too.
+/// A sequence number chosen by the caller, in a session that other processes may use too.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct SeqOverride {
     session: Session,
@@ -262,8 +264,8 @@ struct SeqOverride {
     lowest_seq: u64,
 }
 
-/// The lowest number that the session must remember, so that the client can ask for the outcomes of
-/// as many numbers as possible.
+/// The lowest sequence number that the session must keep cached, chosen so that as many outcomes as
+/// possible can still be looked up.
 fn lowest_seq_to_cache(lowest_cached: u64, seq: u64) -> u64 {
     lowest_cached.max(seq.saturating_sub(SESSION_WINDOW - 1)).clamp(1, seq)
 }
@@ -306,7 +308,7 @@ mod tests {
         assert_eq!(lowest_seq_to_cache(1, SESSION_WINDOW), 1);
         assert_eq!(lowest_seq_to_cache(1, SESSION_WINDOW + 5), 6);
         assert_eq!(lowest_seq_to_cache(90, 100), 90);
-        // Number 100 is no longer remembered: the node says so.
+        // Sequence number 100 is no longer cached, which the node will report.
         assert_eq!(lowest_seq_to_cache(200, 100), 100);
     }
 }

@@ -1,4 +1,5 @@
-//! Requests about sessions.
+//! The blocking client's session operations. A session deduplicates retried writes, and can own
+//! keys that expire with it.
 
 use std::time::Duration;
 
@@ -11,11 +12,11 @@ use super::session::{Session, session_state_request};
 use super::session_reopen::ReopenState;
 use super::{Client, ClientError, ReadResponse, SequenceOutcome, WriteResponse};
 
-/// Sessions by name, with what the cluster remembers of each.
+/// A list of session names with their states.
 pub type NamedSessions = Vec<(Vec<u8>, SessionState)>;
 
 impl Client {
-    /// Reads what the cluster remembers of a session.
+    /// Reads the state of a session.
     pub fn session_state(
         &mut self,
         name: &[u8],
@@ -24,8 +25,8 @@ impl Client {
         self.read(request, response_decoder(extract_session_state))
     }
 
-    /// Reads what the cluster remembers of the sessions whose names come after this one, in the
-    /// order of their names: [`MAX_KEYS`](raft_state::kv::MAX_KEYS) sessions, or all that are left.
+    /// Lists the sessions whose names sort after `after`, in name order. Returns
+    /// [`MAX_KEYS`](raft_state::kv::MAX_KEYS) sessions, or all remaining ones if there are fewer.
     pub fn sessions(&mut self, after: &[u8]) -> Result<ReadResponse<NamedSessions>, ClientError> {
         self.query_store(&Query::Sessions { behind: after }, |response| match response {
             Response::Sessions(sessions) => {
@@ -35,8 +36,8 @@ impl Client {
         })
     }
 
-    /// Reads the outcome of a number in a session, whichever client used that number. For a program's
-    /// own state machine, see [`Client::cached_response_bytes`].
+    /// Reads the outcome of a sequence number in a session, whichever client used it. For a custom
+    /// state machine, see [`Client::cached_response_bytes`].
     pub fn outcome(
         &mut self,
         name: &[u8],
@@ -49,7 +50,7 @@ impl Client {
         })
     }
 
-    /// Reads the answer that a session remembers for a number, as it is encoded.
+    /// Reads the response that a session has cached for a sequence number, without decoding it.
     #[doc(hidden)]
     pub fn encoded_outcome(
         &mut self,
@@ -65,26 +66,28 @@ impl Client {
         })
     }
 
-    /// Opens a session, which makes changes safe to retry. From now on the client numbers its
-    /// changes, and the cluster applies each number only once. So the client can send a change
-    /// again after a lost answer, and does so until the change is done or refused, or the time is
-    /// over. A session of the same name is replaced.
+    /// Opens a session, which makes writes safe to retry. From now on the client assigns a sequence
+    /// number to each write, and the cluster applies each number only once. After a lost response,
+    /// the client therefore resends the write until it succeeds, is rejected, or times out. Any
+    /// session with the same name is replaced.
     ///
-    /// The retries are those within one call. If you call again yourself after
-    /// [`ClientError::Unknown`], that is a new change with a new number: see [`Client::set_next_seq`].
+    /// This covers only the retries within one call. If you call again after
+    /// [`ClientError::Unknown`], that is a new write with a new sequence number; see
+    /// [`Client::set_next_seq`].
     ///
-    /// If the session expires or is evicted, the next change opens a new one. But a session that the
-    /// program relies on ends for good, and changes [fail](ClientError::is_session_ended) until you open
-    /// another: one with keys, with a timeout of its own, or that you have [kept](Client::keep_session_alive).
-    /// So does one that another client has closed or replaced. After [`Client::propose_bytes`], the
-    /// machine may have tied something to the session, so one change is refused to report the end.
+    /// If the session expires or is evicted, the next write opens a new one. The exception is a
+    /// session that the application relies on: one that has keys, has an explicit timeout, or was
+    /// [kept alive](Client::keep_session_alive). Such a session ends permanently, and writes
+    /// [fail](ClientError::is_session_ended) until you open another. The same applies to a session
+    /// that another client has closed or replaced. After [`Client::propose_bytes`], the state
+    /// machine may have tied state to the session, so one write is rejected to report its end.
     pub fn open_session(&mut self, name: &[u8]) -> Result<(), ClientError> {
         self.open_session_for(name, None)
     }
 
-    /// Like [`Client::open_session`], but the session expires after this much log time without a
-    /// change or a call of [`Client::keep_session_alive`], from 1 second to 366 days. If the cluster's
-    /// session timeout is shorter, that one counts.
+    /// Like [`Client::open_session`], but the session expires after `timeout` of log time without a
+    /// write or a call to [`Client::keep_session_alive`]. The timeout ranges from 1 second to 366
+    /// days. The cluster's session timeout applies if it is shorter.
     pub fn open_session_for(
         &mut self,
         name: &[u8],
@@ -96,12 +99,12 @@ impl Client {
         Ok(())
     }
 
-    /// Keeps the open session alive when there is nothing to change.
+    /// Keeps the open session alive when there is nothing to write.
     ///
     /// # Errors
     ///
-    /// If [`ClientError::is_session_ended`], the session has ended, and the keys that lived with it
-    /// are gone. After any other failure you can call this again.
+    /// If [`ClientError::is_session_ended`], the session has ended, and the keys attached to it are
+    /// gone. After any other error you can retry.
     ///
     /// # Panics
     ///
@@ -113,12 +116,12 @@ impl Client {
         self.write(request, response_decoder(extract_opened)).map(|_| ())
     }
 
-    /// Opens a session of this name, or keeps the existing one alive, whoever opened it. It is
-    /// meant for programs that number their changes themselves, with [`Client::set_next_seq`]. From
-    /// now on the session has this timeout.
+    /// Opens the session `name`, or renews it if it exists, whoever opened it. The session's
+    /// timeout becomes `timeout`. This is meant for applications that assign their own sequence
+    /// numbers with [`Client::set_next_seq`].
     ///
-    /// Returns whether the session existed. If it didn't, the cluster doesn't remember the outcomes
-    /// of earlier numbers: a change that is sent again with such a number is applied again.
+    /// Returns whether the session existed. If it didn't, the cluster has no outcomes for earlier
+    /// sequence numbers, so a write that is resent with such a number is applied again.
     pub fn ensure_session(
         &mut self,
         name: &[u8],
@@ -134,14 +137,14 @@ impl Client {
         })
     }
 
-    /// Opens a session that isn't for the changes of this client, but for keys: see
+    /// Opens a session that acts as a lease for keys, and isn't used for this client's writes. See
     /// [`PutWithSession`](raft_state::kv::Action::PutWithSession). Any client can
     /// [renew](Client::renew_session) it, and [`Client::end_session`] closes it.
     ///
-    /// Returns after which time without a renewal the session expires: `timeout`, or that of the
-    /// cluster if it is shorter. Returns `None`, and changes nothing, if a session of this name is
-    /// open. If two clients create the same name at the same time, both may succeed, and the later
-    /// session replaces the earlier one.
+    /// Returns the granted TTL: the lesser of `timeout` and the cluster's session timeout. Returns
+    /// `None`, and changes nothing, if a session with this name is already open. If two clients
+    /// create the same name concurrently, both may succeed, and the later session replaces the
+    /// earlier one.
     ///
     /// ```
     /// # use raft_test_cluster::lone_node;
@@ -184,9 +187,8 @@ impl Client {
         })
     }
 
-    /// Keeps the session of this name alive, whoever opened it. Returns after which time without
-    /// another renewal it expires, or `None` if no session of this name is open. This never opens a
-    /// session again that has ended.
+    /// Renews the session `name`, whoever opened it. Returns its new TTL, or `None` if no such
+    /// session is open. This never reopens a session that has ended.
     pub fn renew_session(
         &mut self,
         name: &[u8],
@@ -202,16 +204,16 @@ impl Client {
         })
     }
 
-    /// Opens a session or keeps it alive. Returns after which time it expires: `timeout`, or that
-    /// of the cluster if it is shorter.
+    /// Opens or renews a session. Returns its TTL: the lesser of `timeout` and the cluster's
+    /// session timeout.
     fn open_or_renew_session(
         &mut self,
         name: &[u8],
         opened_at: LogTime,
         timeout: Option<Duration>,
     ) -> Result<WriteResponse<Duration>, ClientError> {
-        // This tells the cluster's timeout. To inspect the session itself, the client would have to
-        // be permitted to read its keys.
+        // An empty inspection returns the cluster's timeout. Inspecting the session itself would
+        // require permission to read its keys.
         let settings = self.inspect_with(&Inspection::default(), Consistency::Linearizable)?;
         let max_timeout = settings.answer.session_timeout;
         let timeout = timeout.map_or(max_timeout, |requested| requested.min(max_timeout));
@@ -221,8 +223,8 @@ impl Client {
         Ok(WriteResponse { id, answer: timeout })
     }
 
-    /// Closes the session that this client has opened. Nothing takes effect in it any more, and the
-    /// keys that live with it are removed. Without an open session, this does nothing.
+    /// Closes the session that this client opened. No further write takes effect in it, and the
+    /// keys attached to it are removed. Does nothing if no session is open.
     ///
     /// # Errors
     ///
@@ -235,7 +237,7 @@ impl Client {
         Ok(())
     }
 
-    /// Closes the session of this name, whoever opened it. Returns whether one was open.
+    /// Closes the session `name`, whoever opened it. Returns whether it was open.
     pub fn end_session(&mut self, name: &[u8]) -> Result<bool, ClientError> {
         self.with_shared_deadline(|client| {
             let Some(open_state) = client.read_open_session(name)?.answer else { return Ok(false) };
@@ -247,7 +249,7 @@ impl Client {
         })
     }
 
-    /// Reads what the cluster remembers of the session of this name, if it is open.
+    /// Reads the state of the session `name`, treating a closed session as absent.
     fn read_open_session(
         &mut self,
         name: &[u8],
@@ -270,8 +272,8 @@ impl Client {
         })
     }
 
-    /// Opens the successor of a session that has ended, if it may have one. After a failure, the next
-    /// change tries again.
+    /// Opens the successor of an ended session, if that is allowed. After a failure, the next write
+    /// tries again.
     pub(super) fn reopen_session(&mut self, old_session: &Session) -> Option<Session> {
         if !self.reopen_state.try_start() {
             return None;
@@ -300,29 +302,29 @@ impl Client {
         Ok(session)
     }
 
-    /// Gives the next change this number in the session of this name. You can use the same name and
-    /// number again, also in another process: the change is applied only once, as long as the
-    /// session remembers the number. A session remembers its last 1,024 numbers, until it is closed
-    /// or has had no change for its timeout.
+    /// Assigns the sequence number `seq` in the session `name` to the next write. You can reuse the
+    /// same name and number, even from another process: the write is applied only once, as long as
+    /// the session has the number cached. A session caches its last 1,024 sequence numbers, until
+    /// it is closed or times out for lack of writes.
     ///
-    /// Number 1 opens the session if the cluster doesn't remember one. So if you use number 1 again
-    /// after the session has expired, the change is applied again. A program that may come back so
-    /// late opens the session with [`Client::ensure_session`] and uses numbers from 2 on. A closed
-    /// session is remembered too: it refuses every number until it is opened again in that way.
+    /// Sequence number 1 opens the session if it doesn't exist, so reusing number 1 after the
+    /// session has expired applies the write again. An application that may retry that late should
+    /// open the session with [`Client::ensure_session`] and start at 2. The cluster also remembers
+    /// closed sessions, which reject every sequence number until they are reopened in that way.
     ///
     /// # Errors
     ///
-    /// This first asks the cluster what it remembers of the session. [`ClientError::Unknown`] means
-    /// that it no longer remembers the session, so nobody can tell whether the number was used.
+    /// This call first reads the session's state. [`ClientError::Unknown`] means that the cluster
+    /// no longer has the session, so there is no way to know whether `seq` was used.
     pub fn set_next_seq(&mut self, name: &[u8], seq: u64) -> Result<(), ClientError> {
         let response =
             self.read(Session::state_request(name)?, response_decoder(extract_session_state))?;
-        // A successor wouldn't recognise the caller's numbers.
+        // A successor session wouldn't recognise the caller's sequence numbers.
         self.disable_reopening(name);
         self.sequencer.set_next_seq(name, seq, &response)
     }
 
-    /// If this is the name of the client's own session, its end becomes final.
+    /// Disables automatic reopening if `name` is the client's own session.
     fn disable_reopening(&mut self, name: &[u8]) {
         if self.sequencer.session().is_some_and(|session| session.name() == name) {
             self.reopen_state.disable();

@@ -1,21 +1,24 @@
-//! When a client may replace its expired session by itself, with a *successor* of the same name.
+//! Decides when a client may automatically replace its expired session with a *successor*, a new
+//! session with the same name.
 //!
-//! A change is sent again in the successor only if it [was left out](is_orphaned_write). The successor
-//! continues the numbers, so a number never stands for two changes. docs/embedding.md has the rules.
+//! A write is resent in the successor only if it is [orphaned](is_orphaned_write): rejected because
+//! its session ended, and known to have had no effect. The successor continues the sequence
+//! numbers, so one number never identifies two writes. See docs/embedding.md for the rules.
 
 use raft_model::LogTime;
 use raft_state::kv::{Action, ExpiryPolicy, Operation, SessionState, Transaction};
 
 use super::{ClientError, ReadResponse, Session};
 
-/// What a change makes depend on the life of its session.
+/// The state that a write ties to the lifetime of its session.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum SessionDependency {
-    /// Nothing. That includes each command of a `SerdeMachine`, which never learns of a session's end.
+    /// No state. This includes every command of a `SerdeMachine`, which is never notified when a
+    /// session ends.
     None,
-    /// Only the state machine knows.
+    /// Unknown state: only the custom state machine knows.
     Opaque,
-    /// A key.
+    /// A key that expires with the session.
     Key,
 }
 
@@ -30,7 +33,7 @@ impl SessionDependency {
 
     pub(super) fn from_transaction(transaction: &Transaction<'_>) -> SessionDependency {
         let attaches_key = |action: Action<'_>| match action {
-            // The session that it names may be the client's own.
+            // The named session may be the client's own.
             Action::PutWithSession { .. } => true,
             Action::Nested(nested) => {
                 SessionDependency::from_transaction(&nested) == SessionDependency::Key
@@ -42,28 +45,33 @@ impl SessionDependency {
     }
 }
 
-/// Whether a change has met the end of its session, and none of its attempts can have taken effect.
+/// Whether a write failed because its session ended, and none of its attempts can have taken
+/// effect.
 pub(super) fn is_orphaned_write(error: &ClientError) -> bool {
     matches!(error, ClientError::Refused(_)) && error.is_session_ended()
 }
 
-/// What a client knows about its open session, to decide whether that gets a successor.
+/// Tracks what depends on the open session, to decide whether it may be reopened.
 #[derive(Default, Debug)]
 pub(super) struct ReopenState {
-    /// The end of the session is final: the program relies on it, or another client has caused it.
+    /// Whether the end of the session is final, because the application relies on it or another
+    /// client caused it.
     is_disabled: bool,
-    /// How many changes with [`SessionDependency::Key`] may have taken effect.
+    /// The number of writes with [`SessionDependency::Key`] that may have taken effect.
     key_dependencies: u64,
-    /// The same for [`SessionDependency::Opaque`].
+    /// The number of writes with [`SessionDependency::Opaque`] that may have taken effect.
     opaque_dependencies: u64,
-    /// Whether a call has failed to tell the program that the opaque bonds are gone.
+    /// Whether a call has already returned an error to notify the application that the opaque state
+    /// is gone.
     is_end_reported: bool,
-    /// The opening time of the last successor that was tried. Its answer may have been lost.
+    /// The opening time of the last successor that the client tried to open. The response may have
+    /// been lost.
     attempted_successor: Option<LogTime>,
 }
 
 impl ReopenState {
-    /// For a session that the program has opened. One with a timeout of its own is meant to expire.
+    /// Creates the state for a session that the application opened. A session with an explicit
+    /// timeout is meant to expire, so it isn't reopened.
     pub(super) fn for_session(session: &Session) -> ReopenState {
         ReopenState { is_disabled: session.has_timeout(), ..ReopenState::default() }
     }
@@ -72,7 +80,7 @@ impl ReopenState {
         self.is_disabled = true;
     }
 
-    /// Counts a change before it is sent, since its outcome may never be known.
+    /// Counts a write. Call this before sending it, since its outcome may never be known.
     pub(super) const fn add_dependency(&mut self, dependency: SessionDependency) {
         match dependency {
             SessionDependency::None => {}
@@ -81,7 +89,7 @@ impl ReopenState {
         }
     }
 
-    /// Undoes [`ReopenState::add_dependency`] for a change that was left out.
+    /// Undoes [`ReopenState::add_dependency`] for an orphaned write.
     pub(super) const fn remove_dependency(&mut self, dependency: SessionDependency) {
         match dependency {
             SessionDependency::None => {}
@@ -90,7 +98,8 @@ impl ReopenState {
         }
     }
 
-    /// Whether the client may look for a successor now. If not, it must report the end of the session.
+    /// Returns whether the client may try to open a successor now. If not, the client must report
+    /// the end of the session.
     pub(super) const fn try_start(&mut self) -> bool {
         if self.opaque_dependencies > 0 && !self.is_end_reported {
             self.is_end_reported = true;
@@ -99,8 +108,8 @@ impl ReopenState {
         !self.is_disabled && self.key_dependencies == 0
     }
 
-    /// The opening time of the successor, given what the cluster remembers under the session's name.
-    /// `None` unless the session has expired or was evicted.
+    /// Returns the opening time for the successor, given the cluster's current state for the
+    /// session's name. Returns `None` unless the session has expired or was evicted.
     pub(super) fn successor_opened_at(
         &mut self,
         old_session: &Session,
@@ -110,11 +119,12 @@ impl ReopenState {
             None => self.attempted_successor = Some(response.log_time),
             Some(state)
                 if !state.is_closed() && Some(state.opened_at) == self.attempted_successor => {}
-            // The change has named another session, and only that has ended.
+            // The write referred to another session, and only that one has ended.
             Some(state) if !state.is_closed() && state.opened_at == old_session.opened_at() => {
                 return None;
             }
-            // A client that closes or replaces a session relies on that to stop its changes.
+            // A client that closes or replaces a session relies on that to fence the session's
+            // writes.
             Some(_) => {
                 self.disable();
                 return None;

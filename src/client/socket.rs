@@ -1,8 +1,8 @@
 //! A connection over a blocking socket, where every wait has a deadline.
 //!
-//! A socket's timeout applies to each system call, but a deadline applies to all of them together.
-//! So [`DeadlineSocket`] allows one call at a time, and the loops here set the time that is left before
-//! each.
+//! A socket timeout applies to each system call, whereas a deadline applies to all of them
+//! together. [`DeadlineSocket`] therefore allows one call at a time, and the loops here set the
+//! timeout to the remaining time before each call.
 
 use std::io::{self, IoSlice, Read, Write};
 use std::net::{IpAddr, TcpStream};
@@ -16,8 +16,8 @@ use super::connection::{Connection, ConnectionError, ConnectionLostError, READ_B
 use super::dial::{dial, time_until};
 
 impl Connection<DeadlineSocket> {
-    /// Sends the output, with one write if the socket takes it all. At the deadline the rest stays in
-    /// the output.
+    /// Sends the output, with a single write if the socket accepts it all. Whatever is unsent at
+    /// the deadline stays buffered.
     pub(super) fn flush(&mut self, deadline: Instant) -> io::Result<()> {
         let mut is_sent = !self.channel.has_output();
         while !is_sent {
@@ -33,9 +33,9 @@ impl Connection<DeadlineSocket> {
         Ok(())
     }
 
-    /// Reads until `poll` finds something, or returns `None` at the deadline. What has already arrived
-    /// counts even after the deadline: otherwise a client that looks late would take the node for
-    /// silent.
+    /// Reads until `poll` yields an item, or returns `None` at the deadline. Data that has already
+    /// arrived is processed even after the deadline; otherwise a client that reads late would
+    /// consider the node unresponsive.
     pub(super) fn receive<T>(
         &mut self,
         deadline: Instant,
@@ -53,24 +53,25 @@ impl Connection<DeadlineSocket> {
             if fill_end == FillStopReason::Closed {
                 return Err(ConnectionError::Lost(ConnectionLostError::Cut));
             }
-            // The wait is over only when a read after the deadline has drained the socket. `poll` then gets
-            // one last look at what has arrived.
+            // Time out only once a read after the deadline has drained the socket. `poll` then runs
+            // one last time on the received data.
             has_timed_out = fill_end == FillStopReason::Blocked && timeout.is_zero();
         }
     }
 }
 
-/// A blocking socket that makes only the system calls that its owner has allowed. Any further one
-/// fails with `WouldBlock`, so that the owner looks at the clock again: an interrupted or partial
-/// call doesn't get the whole time once more.
+/// A blocking socket that makes only as many system calls as its owner has allowed. Any further
+/// call fails with `WouldBlock`, which makes the owner check the clock again. So an interrupted or
+/// partial call doesn't restart the full timeout.
 ///
 /// The fields are atomic only because the connection lends its socket as `&self`.
 #[derive(Debug)]
 pub(super) struct DeadlineSocket {
     stream: TcpStream,
-    /// The socket's present mode, so that it is only switched when it differs.
+    /// The socket's current mode, cached to avoid redundant switches.
     is_nonblocking: AtomicBool,
-    /// How many more reads and writes may reach the socket. `allow` sets both, and each call uses one up.
+    /// How many more reads and writes may reach the socket. `set_allowance` sets both counters, and
+    /// each system call decrements one.
     allowed_reads: AtomicUsize,
     allowed_writes: AtomicUsize,
 }
@@ -82,7 +83,7 @@ enum BlockingMode {
 }
 
 impl DeadlineSocket {
-    /// Connects, and returns the socket with the address that it leads to.
+    /// Connects, and returns the socket with its peer address.
     pub(super) fn dial(
         address: &Address,
         deadline: Instant,
@@ -98,14 +99,14 @@ impl DeadlineSocket {
         Ok((socket, address))
     }
 
-    /// Allows one write that may take this time.
+    /// Allows one write, which may block for `timeout`.
     fn allow_write(&self, timeout: Duration) -> io::Result<()> {
         self.stream.set_write_timeout(Some(timeout))?;
         let reads = 0;
         self.set_allowance(reads, BlockingMode::Blocking)
     }
 
-    /// Allows one write and one read, each of which may take this time.
+    /// Allows one write and one read, each of which may block for `timeout`.
     fn allow_write_and_read(&self, timeout: Duration) -> io::Result<()> {
         self.stream.set_write_timeout(Some(timeout))?;
         self.stream.set_read_timeout(Some(timeout))?;
@@ -113,8 +114,8 @@ impl DeadlineSocket {
         self.set_allowance(reads, BlockingMode::Blocking)
     }
 
-    /// Allows one read that may take this time. If no time is left, the socket stops blocking, and
-    /// may be read as often as necessary.
+    /// Allows one read, which may block for `timeout`. If `timeout` is zero, the socket becomes
+    /// non-blocking and may be read any number of times.
     pub(super) fn allow_read(&self, timeout: Duration) -> io::Result<()> {
         if timeout.is_zero() {
             return self.set_allowance(usize::MAX, BlockingMode::Nonblocking);
@@ -124,7 +125,8 @@ impl DeadlineSocket {
         self.set_allowance(reads, BlockingMode::Blocking)
     }
 
-    /// Allows so many reads, and always one write: even a read may have to answer the TLS handshake.
+    /// Allows `reads` reads, and always one write, because even a read may have to continue the TLS
+    /// handshake.
     fn set_allowance(&self, reads: usize, mode: BlockingMode) -> io::Result<()> {
         self.allowed_reads.store(reads, Ordering::Relaxed);
         self.allowed_writes.store(1, Ordering::Relaxed);
@@ -137,7 +139,7 @@ impl DeadlineSocket {
     }
 }
 
-/// Uses one of the calls that are allowed.
+/// Uses up one allowed call, or fails with `WouldBlock` if none remains.
 fn consume_allowance(calls: &mut AtomicUsize) -> io::Result<()> {
     let calls = calls.get_mut();
     *calls = calls.checked_sub(1).ok_or(io::ErrorKind::WouldBlock)?;

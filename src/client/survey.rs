@@ -1,4 +1,4 @@
-//! Asks all nodes at the same time.
+//! Queries all nodes concurrently.
 
 use std::thread;
 
@@ -6,13 +6,13 @@ use raft_wire::StatusReply;
 
 use super::{Client, ClientAuth, ClientError, Endpoint, Options};
 
-/// Reads the status of each endpoint, in their order. All are asked at the same time, each only
-/// once, and each may take the whole [`Options::timeout`].
+/// Reads the status of all endpoints concurrently, and returns the results in endpoint order. Each
+/// node is tried once, and may take the whole [`Options::timeout`].
 pub fn survey(options: &Options) -> Vec<(Endpoint, Result<Box<StatusReply>, ClientError>)> {
     survey_with(options, &ClientAuth::default())
 }
 
-/// Like [`survey`], with an access.
+/// Like [`survey`], with credentials.
 pub fn survey_with(
     options: &Options,
     auth: &ClientAuth,
@@ -20,8 +20,8 @@ pub fn survey_with(
     query_each_node(options, auth, Client::status)
 }
 
-/// Calls `query` for each endpoint with a client that uses only this one, all at the same time. The
-/// results are in the order of the endpoints.
+/// Calls `query` concurrently for each endpoint, with a client that is pinned to that endpoint. The
+/// results are in endpoint order.
 pub fn query_each_node<T: Send>(
     options: &Options,
     auth: &ClientAuth,

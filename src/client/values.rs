@@ -1,4 +1,4 @@
-//! The results of calls: answers of the state machine that own their bytes.
+//! The result types of client calls: owned versions of the state machine's borrowed responses.
 
 use std::fmt;
 
@@ -7,14 +7,14 @@ use raft_state::kv::{self, CommandRejection, EventKind, Expiry, PreviousState, R
 
 use super::WriteResponse;
 
-/// The value of a key, and when it was written.
+/// The value of a key, with its version metadata.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Value {
     /// The value itself.
     pub value: Vec<u8>,
-    /// How often the key was written since it was created.
+    /// The number of writes to the key since it was created.
     pub version: u64,
-    /// The entry that wrote the key last.
+    /// The entry that last modified the key.
     pub mod_index: Index,
 }
 
@@ -27,22 +27,23 @@ impl From<kv::Item<'_>> for Value {
 /// The result of a compare-and-swap.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum SwapResult {
-    /// The key was as expected and has the new value.
+    /// The comparison succeeded, and the key has the new value.
     Swapped {
         /// The key's new version.
         version: u64,
     },
     /// The key doesn't exist; nothing was changed.
     Absent,
-    /// The key has this value; nothing was changed.
+    /// Mismatch: the key has this value instead; nothing was changed.
+    #[doc(alias = "Mismatch")]
     Other(Value),
-    /// The key has a value that is too long to be returned; nothing was changed.
+    /// Mismatch: the key has a value that is too large to return; nothing was changed.
     Longer {
         /// The length of the value.
         length: u32,
         /// The key's version.
         version: u64,
-        /// The entry that wrote the key last.
+        /// The entry that last modified the key.
         mod_index: Index,
     },
 }
@@ -59,20 +60,20 @@ impl From<PreviousState<'_>> for SwapResult {
     }
 }
 
-/// What a step of a transaction found at a key.
+/// The state of a key as read by a transaction step.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum StepResult {
     /// The key doesn't exist.
     Absent,
     /// The key has this value.
     Value(Value),
-    /// The key has a value that is too long to be returned.
+    /// The key has a value that is too large to return.
     Longer {
         /// The length of the value.
         length: u32,
         /// The key's version.
         version: u64,
-        /// The entry that wrote the key last.
+        /// The entry that last modified the key.
         mod_index: Index,
     },
 }
@@ -89,15 +90,15 @@ impl From<PreviousState<'_>> for StepResult {
     }
 }
 
-/// How long a key lives.
+/// When a key expires.
 #[derive(Clone, PartialEq, Eq)]
 pub enum KeyExpiry {
     /// The key doesn't expire.
     Permanent,
-    /// The key expires at this log time. [`ReadResponse::log_time`](super::ReadResponse::log_time) is the present
-    /// one.
+    /// The key expires at this log time. [`ReadResponse::log_time`](super::ReadResponse::log_time)
+    /// is the current log time.
     Until(LogTime),
-    /// The key lives as long as the session of this name.
+    /// The key expires with the named session.
     WithSession(Vec<u8>),
 }
 
@@ -114,16 +115,15 @@ impl From<Expiry<'_>> for KeyExpiry {
 /// The result of a transaction.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TransactionResult {
-    /// Whether all comparisons held. If so, the first list of steps was carried out, otherwise the
-    /// second.
+    /// Whether all conditions held. If so, the first branch was executed, and otherwise the second.
     pub matched: bool,
-    /// The result of each step of that list. Those of nested transactions are left out, see
-    /// [`Client::transact_and`](super::Client::transact_and).
+    /// The result of each step in the executed branch. Results of nested transactions are omitted;
+    /// see [`Client::transact_and`](super::Client::transact_and).
     pub answers: Vec<WriteResult>,
 }
 
 impl TransactionResult {
-    /// Reads the answer to a transaction; `None` if it is the answer to something else.
+    /// Converts the response to a transaction. Returns `None` for any other response.
     pub(super) fn from_response(response: &Response<'_>) -> Option<TransactionResult> {
         let Response::Transacted { matched, answers } = response else { return None };
         let is_nested = |response: &&Response<'_>| {
@@ -135,32 +135,32 @@ impl TransactionResult {
     }
 }
 
-/// The outcome of a number in a session.
+/// The outcome of a sequence number in a session.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum SequenceOutcome {
-    /// Nobody can tell: the cluster doesn't remember the session, or the client has said that it no
-    /// longer waits for this number.
+    /// The outcome is no longer known: the cluster doesn't have the session, or the client has
+    /// declared that it no longer waits for this sequence number.
     Forgotten,
-    /// No change with this number was applied. One may still be on its way. To be certain, send the
-    /// same command again with the same number.
+    /// No write with this sequence number was applied, but one may still be in flight. To be
+    /// certain, resend the same command with the same number.
     NotDone,
-    /// The state machine refused the command, for good.
+    /// The state machine rejected the command permanently.
     Refused(CommandRejection),
     /// The command was applied.
     Done(WriteResponse<CommandResult>),
 }
 
-/// The result of a command that has a number.
+/// The result of a sequenced command.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CommandResult {
-    /// A change of one key.
+    /// A write to a single key.
     Changed(WriteResult),
     /// A transaction.
     Transacted(TransactionResult),
 }
 
 impl SequenceOutcome {
-    /// Returns `None` if it contains an answer that doesn't belong to a change.
+    /// Converts a cached outcome. Returns `None` if its response doesn't belong to a write.
     pub(super) fn from_response(outcome: &kv::SequenceOutcome<'_>) -> Option<SequenceOutcome> {
         let kv::SequenceOutcome::Done { id, answer } = outcome else {
             return Some(match outcome {
@@ -169,7 +169,7 @@ impl SequenceOutcome {
             });
         };
         let answer = match Response::decode(answer).ok()? {
-            // The command was applied, but its reply was too long to be remembered.
+            // The command was applied, but its reply was too large to cache.
             Response::Refused(CommandRejection::NumberForgotten { .. }) => {
                 return Some(SequenceOutcome::Forgotten);
             }
@@ -186,7 +186,7 @@ impl SequenceOutcome {
 /// The result of an increment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct IncrementResult {
-    /// The new number.
+    /// The value after the increment.
     pub value: i64,
     /// The key's new version.
     pub version: u64,
@@ -197,12 +197,12 @@ pub struct IncrementResult {
 pub struct Page {
     /// The keys, in order.
     pub records: Vec<Record>,
-    /// Where the next page begins; `None` after the last one.
+    /// The start of the next page, or `None` if this is the last page.
     pub cursor: Option<Vec<u8>>,
 }
 
 impl Page {
-    /// Reads the answer to a scan; `None` if it is the answer to something else.
+    /// Converts the response to a scan. Returns `None` for any other response.
     pub(super) fn from_response(response: &Response<'_>) -> Option<Page> {
         let Response::Page { items, cursor } = response else { return None };
         let records = items.iter().copied().map(Into::into).collect();
@@ -210,16 +210,16 @@ impl Page {
     }
 }
 
-/// A key of a page.
+/// A key-value pair in a scan page.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Record {
     /// The key.
     pub key: Vec<u8>,
-    /// Its value; `None` if only keys were asked for.
+    /// The value, or `None` for a keys-only scan.
     pub value: Option<Vec<u8>>,
-    /// How often the key was written since it was created.
+    /// The number of writes to the key since it was created.
     pub version: u64,
-    /// The entry that wrote the key last.
+    /// The entry that last modified the key.
     pub mod_index: Index,
 }
 
@@ -234,40 +234,40 @@ impl From<kv::PageItem<'_>> for Record {
     }
 }
 
-/// Changes that a watch reports together.
+/// A batch of changes reported by a watch.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct WatchBatch {
-    /// The changes, in the order of the log.
+    /// The changes, in log order.
     pub events: Vec<KeyEvent>,
-    /// All changes up to this entry were reported. If the next entry has too many changes for one
-    /// reply, `events` ends with the first of them.
+    /// All changes up to and including this entry have been reported. If the next entry has too
+    /// many changes for one reply, `events` ends with a prefix of them.
     pub through: Index,
 }
 
-/// A change of a watched key.
+/// A change to a watched key.
 #[derive(Clone, PartialEq, Eq)]
 pub struct KeyEvent {
-    /// The entry that made it.
+    /// The entry that made the change.
     pub index: Index,
     /// The key.
     pub key: Vec<u8>,
-    /// What happened to a key.
+    /// The kind of change.
     pub kind: KeyEventKind,
 }
 
-/// What has happened to a key.
+/// The kind of change to a watched key.
 #[derive(Clone, PartialEq, Eq)]
 pub enum KeyEventKind {
-    /// It was written.
+    /// The key was written.
     Put {
-        /// The key's version: how often it was written since it was created.
+        /// The key's version: the number of writes since it was created.
         version: u64,
-        /// Its value.
+        /// The new value.
         value: Vec<u8>,
     },
-    /// It was deleted.
+    /// The key was deleted.
     Deleted,
-    /// It expired, or the session that it lived with ended.
+    /// The key expired, or the session that it was attached to ended.
     Expired,
 }
 
@@ -284,17 +284,19 @@ impl From<kv::Event<'_>> for KeyEvent {
     }
 }
 
-/// What a detailed [`Watch`](super::Watch) tells of a key that was written.
+/// The extra metadata that a detailed [`Watch`](super::Watch) reports for a written key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct KeyDetails {
     /// The entry that created the key, or [`UNKNOWN_CREATION`](raft_state::kv::UNKNOWN_CREATION).
     pub created: Index,
-    /// How long the key lives. `None` if the write has left that as it was: an increment or a
-    /// [`Replace`](raft_state::kv::Action::Replace) of a key that existed.
+    /// The key's expiry. `None` if the write left it unchanged, as an increment or a
+    /// [`Replace`](raft_state::kv::Action::Replace) of an existing key does.
+    #[doc(alias = "expiry")]
     pub life: Option<KeyExpiry>,
 }
 
-/// The details of several changes, one for each. They are `None` for a key that wasn't written.
+/// The details of a batch, with one element per event. An element is `None` if the event isn't a
+/// put.
 pub type EventDetails = Vec<Option<KeyDetails>>;
 
 impl From<kv::WriteDetails<'_>> for KeyDetails {
@@ -303,7 +305,7 @@ impl From<kv::WriteDetails<'_>> for KeyDetails {
     }
 }
 
-/// The result of a change of any kind.
+/// The result of a write of any kind.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum WriteResult {
     /// The key was written.
@@ -318,19 +320,19 @@ pub enum WriteResult {
     },
     /// The result of a compare-and-swap.
     Swap(SwapResult),
-    /// The number in the key was incremented.
+    /// The key's value was incremented.
     Incremented(IncrementResult),
-    /// The lifetime of the key was set.
+    /// The key's expiry was set.
     LifetimeSet {
         /// Whether the key exists.
         existed: bool,
     },
-    /// What a step of a transaction found.
+    /// The state of a key as read by a transaction step.
     Found(StepResult),
 }
 
 impl WriteResult {
-    /// Reads the answer to a change; `None` if it is the answer to something else.
+    /// Converts the response to a write. Returns `None` for any other response.
     pub(super) fn from_response(response: &Response<'_>) -> Option<WriteResult> {
         Some(match response {
             Response::Put { version } => WriteResult::Put { version: *version },
@@ -349,7 +351,7 @@ impl WriteResult {
     }
 }
 
-/// Shows keys and values as text, with escapes for bytes that aren't printable.
+/// Formats a key or value as text, escaping unprintable bytes.
 struct EscapedBytes<'a>(&'a [u8]);
 
 impl fmt::Debug for EscapedBytes<'_> {

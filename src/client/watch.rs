@@ -1,4 +1,4 @@
-//! A watch over blocking sockets.
+//! The blocking watch, which drives a sans-I/O `WatchCall` over real sockets.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -17,11 +17,11 @@ use super::{
     EventDetails, HandshakeOptions, Options, WatchAction, WatchBatch, WatchCall, WatchError,
 };
 
-/// Reports every change of some keys, in the order of the log.
+/// Reports every change to a key range, in log order.
 ///
-/// Any node can serve a watch. When the connection is lost, the watch continues at another node by
-/// itself, without a gap and without reporting anything twice. To follow a state, read it first,
-/// then watch from the entry after the read index.
+/// Any node can serve a watch. When the connection is lost, the watch automatically resumes at
+/// another node, without gaps or duplicates. To mirror some state, read it first, then watch from
+/// the entry after the read index.
 ///
 /// ```
 /// # use raft_test_cluster::lone_node;
@@ -39,36 +39,38 @@ use super::{
 /// let from = Some(users.read_index.next());
 /// let mut watch = Watch::open(options, KeyRange::prefix(b"user:"), from)?;
 /// client.put(b"user:1", b"ben")?;
-/// let told = watch.next(Duration::from_secs(10))?.expect("something has changed");
-/// assert_eq!(told.events[0].kind, KeyEventKind::Put { version: 2, value: b"ben".to_vec() });
+/// let batch = watch.next(Duration::from_secs(10))?.expect("something has changed");
+/// let put = KeyEventKind::Put { version: 2, value: b"ben".to_vec() };
+/// assert_eq!(batch.events[0].kind, put);
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[derive(Debug)]
 pub struct Watch {
     options: Options,
     call: WatchCall,
-    /// When the search for a node is logged as slow; `None` without a search, or after that.
+    /// When to log that the search for a node is slow. `None` if no search is running or it was
+    /// already logged.
     log_slow_at: Option<Time>,
     handshake: HandshakeOptions,
     finder: LeaderFinder,
     connection: Option<Connection<DeadlineSocket>>,
-    /// What to do next; `None` at the beginning and after an end.
+    /// `None` initially and after an error.
     next_action: Option<WatchAction>,
-    /// Changes that have arrived and weren't returned yet.
+    /// Changes that were received but not yet returned.
     pending_batch: Option<WatchBatch>,
     ahead_of: Option<Index>,
-    /// The number of the last request for changes.
+    /// The id of the latest watch request, as opposed to pings.
     watch_request_id: u64,
     last_id: u64,
     clock: Clock,
 }
 
 impl Watch {
-    /// Watches these keys, from the changes of the entry `from` on, or from now on if it is `None`.
+    /// Watches `keys`, starting with the changes of entry `from`, or now if `from` is `None`.
     /// Returns as soon as a node serves the watch, or fails after [`Options::timeout`].
     ///
-    /// If `from` isn't in the log yet, the watch waits for it and doesn't report the changes before
-    /// it: see [`Watch::ahead_of`].
+    /// If `from` isn't in the log yet, the watch waits for that entry and skips earlier changes.
+    /// See [`Watch::ahead_of`].
     ///
     /// # Panics
     ///
@@ -81,7 +83,7 @@ impl Watch {
         Watch::open_with(options.into(), keys, from)
     }
 
-    /// Like [`Watch::open`], with an [`ClientAuth`](super::ClientAuth).
+    /// Like [`Watch::open`], with a [`ClientAuth`](super::ClientAuth).
     ///
     /// # Panics
     ///
@@ -94,8 +96,8 @@ impl Watch {
         Watch::open_with_seed(setup, WatchQuery { keys, is_detailed: false }, from, rand::random())
     }
 
-    /// Like [`Watch::open_with`], but the watch knows more about each key that is written: see
-    /// [`Watch::next_with_details`]. This needs nodes that support feature level 5.
+    /// Like [`Watch::open_with`], but also receives metadata for each written key; see
+    /// [`Watch::next_with_details`]. Requires nodes that support feature level 5.
     ///
     /// ```
     /// # use raft_test_cluster::lone_node;
@@ -110,9 +112,9 @@ impl Watch {
     /// let created = client.put(b"user:1", b"ann")?.id.index;
     /// let users = KeyRange::prefix(b"user:");
     /// let mut watch = Watch::open_detailed(options.into(), users, Some(created))?;
-    /// let (told, details) =
+    /// let (batch, details) =
     ///     watch.next_with_details(Duration::from_secs(10))?.expect("something has changed");
-    /// assert_eq!((told.events.len(), details.len()), (1, 1));
+    /// assert_eq!((batch.events.len(), details.len()), (1, 1));
     /// let details = details[0].as_ref().expect("the key was written");
     /// assert_eq!((details.created, &details.life), (created, &Some(KeyExpiry::Permanent)));
     /// # Ok::<(), Box<dyn std::error::Error>>(())
@@ -125,8 +127,8 @@ impl Watch {
         Watch::open_with_seed(setup, WatchQuery { keys, is_detailed: true }, from, rand::random())
     }
 
-    /// Begins now, at the first endpoint that answers instead of a random one. A benchmark needs that
-    /// for repeatable results.
+    /// Starts a watch now, at the first responsive endpoint instead of a random one. Benchmarks
+    /// need this for repeatable results.
     #[doc(hidden)]
     pub fn open_in_order(setup: ClientSetup, keys: KeyRange) -> Result<Watch, WatchError> {
         let seed = 0;
@@ -158,7 +160,7 @@ impl Watch {
             clock,
         };
         while !watch.call.is_listening() {
-            // The search for a node has a deadline of its own.
+            // The search for a node has its own deadline.
             watch.step(Time::from_nanos(u64::MAX))?;
         }
         let node = watch.connection.as_ref().and_then(|connection| connection.node.as_ref());
@@ -168,12 +170,12 @@ impl Watch {
         Ok(watch)
     }
 
-    /// The last entry of the node's log, if the watch was asked to begin further ahead than the next
-    /// one.
+    /// The node's last log index, if the watch was opened at an index beyond the next entry.
     ///
-    /// Either the node lags, which does no harm, or the entry isn't there yet. That happens if its
-    /// index is from another cluster, or from before a restore by a version before 0.9, and then the watch
-    /// misses changes. The [`read_index`](super::ReadResponse::read_index) of a linearizable read tells which.
+    /// Either the node is lagging, which is harmless, or the entry doesn't exist yet. The latter
+    /// happens if the index comes from another cluster, or predates a restore by a version before
+    /// 0.9, and then the watch misses changes. The [`read_index`](super::ReadResponse::read_index)
+    /// of a linearizable read distinguishes the two cases.
     #[must_use]
     pub const fn ahead_of(&self) -> Option<Index> {
         self.ahead_of
@@ -184,8 +186,8 @@ impl Watch {
     ///
     /// # Errors
     ///
-    /// After [`WatchError::Failed`] you can call this again, and miss nothing. After the others, read
-    /// the state again and open a new watch.
+    /// After [`WatchError::Failed`] you can call this again without missing changes. After any
+    /// other error, read the state again and open a new watch.
     pub fn next(&mut self, max_wait: Duration) -> Result<Option<WatchBatch>, WatchError> {
         let deadline = self.clock.now() + max_wait;
         loop {
@@ -198,8 +200,8 @@ impl Watch {
         }
     }
 
-    /// Like [`Watch::next`], with the details of each change. They are `None` if the key wasn't
-    /// written but deleted, or if the watch wasn't opened with [`Watch::open_detailed`].
+    /// Like [`Watch::next`], with the details of each change. The details are `None` for a deleted
+    /// key, or if the watch wasn't opened with [`Watch::open_detailed`].
     ///
     /// # Errors
     ///
@@ -212,14 +214,15 @@ impl Watch {
         Ok(batch.map(|batch| (batch, self.call.take_details())))
     }
 
-    /// The first entry whose changes weren't all reported. Another watch can continue there, also
-    /// in another process. If some changes of that entry were reported, they are reported again.
+    /// The first entry whose changes haven't all been reported. Another watch can resume there,
+    /// even in another process. Any changes of that entry that were already reported are then
+    /// reported again.
     #[must_use]
     pub fn next_index(&self) -> Index {
         self.call.next_index().expect("a node has told where it begins")
     }
 
-    /// Does the next step, until `deadline` at most. Returns whether the step is done.
+    /// Performs the next action, until `deadline` at most. Returns whether the action completed.
     fn step(&mut self, deadline: Time) -> Result<bool, WatchError> {
         let now = self.clock.now();
         if self.log_slow_at.take_if(|log_at| now >= *log_at).is_some() {
@@ -227,7 +230,7 @@ impl Watch {
         }
         let was_listening = self.call.is_listening();
         let action = match self.next_action.take() {
-            // The node gets its full time, however briefly the caller waits.
+            // The node gets the full connect timeout, even if the caller's deadline is earlier.
             Some(WatchAction::Connect { endpoint, until }) => self.connect(&endpoint, until),
             Some(WatchAction::Send { until }) => {
                 self.send(until);
@@ -283,7 +286,7 @@ impl Watch {
                 self.call.on_connected(&mut self.finder, self.clock.now(), cluster)
             }
             Err(error) => {
-                // The next round takes the other way.
+                // The next round uses the other route.
                 self.handshake.routes().on_failure(endpoint, &route);
                 self.handle_event(CallEvent::Unopened(error))
             }
@@ -309,7 +312,7 @@ impl Watch {
         Ok(connection)
     }
 
-    /// If the connection doesn't take the request, the next wait for a reply finds that it is lost.
+    /// Sends the next request. If that fails, the next `receive` reports the connection as lost.
     fn send(&mut self, until: Time) {
         let Some(connection) = &mut self.connection else { return };
         self.last_id += 1;
@@ -322,7 +325,7 @@ impl Watch {
         }
     }
 
-    /// Waits for the next reply or the end of the connection; `None` if there was neither in time.
+    /// Waits for the next reply or a disconnect. Returns `None` on timeout.
     fn receive(&mut self, until: Time) -> Option<CallEvent> {
         let Some(connection) = &mut self.connection else {
             return Some(CallEvent::Lost(ConnectionLostError::Cut));
@@ -332,7 +335,7 @@ impl Watch {
                 .receive(self.clock.instant_at(until), Connection::next_reply)
             {
                 Ok(None) => return None,
-                // The node ends the watch when the earlier token is removed.
+                // Reconnect, because the node would end the watch once the old token is removed.
                 Ok(Some(_)) if connection.is_outdated() => ConnectionLostError::Cut,
                 Ok(Some(reply)) if [self.watch_request_id, self.last_id].contains(&reply.id) => {
                     return Some(CallEvent::Replied(reply.body));

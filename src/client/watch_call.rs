@@ -1,5 +1,5 @@
-//! The rules of a watch, without socket, clock or randomness: at which node and entry it continues,
-//! and what it has already reported.
+//! The sans-I/O state machine of a watch. It tracks which changes were delivered, and at which node
+//! and entry to resume.
 
 use raft_model::{ClusterId, DecodeError, Epoch, Index, Time};
 use raft_state::kv::{self, DetailedEvent, KeyRange, WatchQuery};
@@ -13,22 +13,22 @@ use super::{
     RejectionReason, WatchBatch,
 };
 
-/// A watch from start to end, without socket, clock or randomness.
+/// Drives a watch without using sockets, clocks or randomness.
 ///
-/// Like a [`Call`], it says what to do next and takes the event that follows. When its connection
-/// is lost, it continues at another node, after the last entry that was reported.
+/// Like a [`Call`], it returns the next action and handles the resulting event. When the connection
+/// is lost, it resumes at another node, after the last reported entry.
 #[derive(Debug)]
 pub struct WatchCall {
     options: Options,
     query: WatchQuery,
-    /// The details of the changes that were reported last.
+    /// The details of the last reported batch.
     details: EventDetails,
-    /// The first entry whose changes didn't all arrive. `None`: the watch begins now, and no node
-    /// has said yet at which entry that is.
+    /// The first entry whose changes haven't all been received. `None` if the watch starts now and
+    /// no node has reported the current index yet.
     next_index: Option<Index>,
-    /// How many changes of that entry have arrived.
+    /// The number of changes of entry `next_index` that were already received.
     delivered_in_entry: usize,
-    /// How many of these the present node will send again.
+    /// How many of those changes the current node is still going to resend.
     duplicates_to_skip: usize,
     /// The cluster that the entries belong to.
     cluster: Option<(ClusterId, Epoch)>,
@@ -39,26 +39,27 @@ pub struct WatchCall {
 enum WatchState {
     /// Looking for a node that serves the watch.
     Searching(Box<Call>),
-    /// A node serves the watch. `is_asked`: it was silent for a while and was asked whether it is
-    /// up.
+    /// A node is serving the watch. `is_ping_pending` is set once it has been idle for a while and
+    /// was pinged.
     Listening {
         is_ping_pending: bool,
     },
     Ended,
 }
 
-/// What a program has to do next for a watch.
+/// The next action that the application must perform for a watch.
 #[derive(Debug)]
 pub enum WatchAction {
-    /// Like [`CallAction::Connect`], but it must be a new connection. Then call [`WatchCall::on_connected`],
-    /// or report [`Event::Unopened`].
+    /// Like [`CallAction::Connect`], but the connection must be new. Then call
+    /// [`WatchCall::on_connected`], or report [`CallEvent::Unopened`].
     Connect {
         /// The node to connect to.
         endpoint: Endpoint,
         /// When to report [`Event::TimePassed`] instead.
         until: Time,
     },
-    /// Send what [`WatchCall::write_request`] writes, then continue as for [`WatchAction::Wait`].
+    /// Send the request encoded by [`WatchCall::write_request`], then continue as for
+    /// [`WatchAction::Wait`].
     Send {
         /// When to report [`Event::TimePassed`] instead.
         until: Time,
@@ -68,14 +69,15 @@ pub enum WatchAction {
         /// When to report [`Event::TimePassed`] instead.
         until: Time,
     },
-    /// Wait.
+    /// Back off before the next attempt.
     Pause {
         /// When to report [`Event::TimePassed`].
         until: Time,
     },
-    /// Changes have arrived: use them, then continue as for [`WatchAction::Wait`].
+    /// Deliver a batch of changes, then continue as for [`WatchAction::Wait`].
+    #[doc(alias = "Deliver")]
     Told {
-        /// The changes.
+        /// The batch of changes.
         told: WatchBatch,
         /// When to report [`Event::TimePassed`] instead.
         until: Time,
@@ -87,39 +89,40 @@ pub enum WatchAction {
 /// Why a watch has ended.
 #[derive(Debug, thiserror::Error)]
 pub enum WatchError {
-    /// No reachable node still has the changes of the next entry. Begin anew: read the state, then
-    /// watch from the entry after the read index.
+    /// Compacted: no reachable node still has the changes of the next entry. Read the state again,
+    /// then watch from the entry after the read index.
     #[error(
         "the changes of entry {next} are no longer available, only those from entry {first} on: \
          read the state, then watch from the entry after the read index"
     )]
+    #[doc(alias = "Compacted")]
     Gone {
         /// The first entry whose changes weren't all reported.
         next: Index,
         /// The first entry whose changes are still available.
         first: Index,
     },
-    /// The cluster is another one, or continues from a restored state, so its entries aren't those
-    /// that were watched. Begin anew, as for [`WatchError::Gone`].
+    /// Cluster replaced: the nodes belong to a different or a restored cluster, so their entries
+    /// don't continue the watched ones. Start over, as for [`WatchError::Gone`].
     #[error(
         "the cluster is another one or was restored, so its changes don't follow those that were \
          watched: read the state, then watch from the entry after the read index"
     )]
+    #[doc(alias = "ClusterReplaced")]
     Anew,
-    /// No node served the watch for as long as a call may take. You can try again, and miss
-    /// nothing.
+    /// No node served the watch within the call timeout. You can retry without missing changes.
     #[error(transparent)]
     Failed(#[from] ClientError),
 }
 
 impl WatchCall {
-    /// Watches these keys, from the changes of the entry `from` on, or from now on if it is `None`.
+    /// Watches `keys`, starting with the changes of entry `from`, or now if `from` is `None`.
     #[must_use]
     pub const fn new(options: Options, keys: KeyRange, from: Option<Index>) -> WatchCall {
         WatchCall::with_query(options, WatchQuery { keys, is_detailed: false }, from)
     }
 
-    /// Like [`WatchCall::new`], with the form of the changes.
+    /// Like [`WatchCall::new`], but `query` also selects the level of detail.
     #[must_use]
     pub const fn with_query(options: Options, query: WatchQuery, from: Option<Index>) -> WatchCall {
         WatchCall {
@@ -134,26 +137,27 @@ impl WatchCall {
         }
     }
 
-    /// Takes the details of the changes that were reported last, one for each. They are `None` for
-    /// keys that weren't written, and in a watch that isn't detailed.
+    /// Takes the details of the last reported batch, with one element per event. An element is
+    /// `None` if the event isn't a put, or the watch isn't detailed.
     pub fn take_details(&mut self) -> EventDetails {
         std::mem::take(&mut self.details)
     }
 
-    /// The first entry whose changes weren't all reported: another watch can continue there. `None`
-    /// if the watch begins now and no node has said yet at which entry that is.
+    /// The first entry whose changes haven't all been reported; another watch can resume there.
+    /// `None` if the watch starts now and no node has reported the current index yet.
     #[must_use]
     pub const fn next_index(&self) -> Option<Index> {
         self.next_index
     }
 
-    /// Whether a node serves the watch.
+    /// Whether a node is serving the watch.
     #[must_use]
     pub const fn is_listening(&self) -> bool {
         matches!(self.state, WatchState::Listening { .. })
     }
 
-    /// Looks for a node that serves the watch, at the beginning and after an end.
+    /// Starts the search for a node to serve the watch. Call this initially, and to resume after an
+    /// error.
     pub fn begin(&mut self, finder: &mut LeaderFinder, now: Time) -> WatchAction {
         let request = ClientRequest::watch_query(self.next_index, self.query.clone());
         let (call, action) = Call::begin(request, &self.options, finder, now);
@@ -161,8 +165,8 @@ impl WatchCall {
         self.continue_search(now, action)
     }
 
-    /// The connection is open, and the node has accepted the handshake. It said that it belongs to
-    /// `cluster`.
+    /// Reports that the connection is open and the node has accepted the handshake. `cluster` is
+    /// the cluster that the node belongs to.
     pub fn on_connected(
         &mut self,
         finder: &mut LeaderFinder,
@@ -177,11 +181,11 @@ impl WatchCall {
         self.handle(finder, now, CallEvent::Connected)
     }
 
-    /// Takes an event, and returns what to do next.
+    /// Handles an event and returns the next action.
     ///
     /// # Panics
     ///
-    /// If the event can't happen now.
+    /// If the event is invalid in the current state.
     pub fn handle(
         &mut self,
         finder: &mut LeaderFinder,
@@ -214,8 +218,8 @@ impl WatchCall {
         }
     }
 
-    /// Adds the next request to the output of the channel, after [`WatchAction::Send`]. Its replies
-    /// have the number `id`, which must be unique on its connection.
+    /// Appends the next request to the channel's output buffer, after [`WatchAction::Send`]. Its
+    /// replies will carry `id`, which must be unique on the connection.
     ///
     /// # Panics
     ///
@@ -229,7 +233,7 @@ impl WatchCall {
         }
     }
 
-    /// Continues after a step of the search for a node.
+    /// Translates an action of the underlying call into a watch action.
     fn continue_search(&mut self, now: Time, action: CallAction) -> WatchAction {
         let watch_error = match action {
             CallAction::Connect { endpoint, until } => {
@@ -285,7 +289,7 @@ impl WatchCall {
         Ok(events.map(|event| DetailedEvent { event, written: None }).collect())
     }
 
-    /// Takes the changes from a reply that didn't arrive before.
+    /// Decodes the changes in a reply, skips duplicates, and advances the resume position.
     fn take_new_events(
         &mut self,
         through: Index,
@@ -312,7 +316,7 @@ impl WatchCall {
     }
 }
 
-/// Whether only nodes of another cluster have answered.
+/// Whether only nodes of another cluster have responded.
 fn is_cluster_replaced(error: &ClientError) -> bool {
     let ClientError::Refused(rejected) = error else { return false };
     matches!(rejected.reason, RejectionReason::Door { code: HelloRejection::WRONG_CLUSTER, .. })

@@ -1,11 +1,13 @@
-//! Keeps a node out of quorums that it might decide with state that it has lost.
+//! Keeps a node that may have lost durable state out of quorums.
 //!
-//! Raft assumes that a disk never forgets. An old copy of a directory does, and only other nodes can tell. The caller
-//! weighs their evidence, and has these means:
+//! Raft assumes that durable state is never lost. Restoring a stale copy of a data directory breaks
+//! that assumption, and only other nodes can detect it. The caller evaluates their evidence and has
+//! three mechanisms:
 //!
-//! - A node that *abstains* receives entries, but counts towards no election, commit, read or lease.
-//! - A log that ends before the *election floor* wins no election here.
-//! - A *fence* gives up the vote in all terms up to a given one.
+//! - A node that *abstains* receives entries, but doesn't count towards any election, commit, read
+//!   or lease.
+//! - The *election floor* is the entry that a candidate's log must reach to get this node's vote.
+//! - A *fence* forfeits this node's vote in all terms up to a given one.
 
 use std::collections::BTreeMap;
 
@@ -19,8 +21,8 @@ use super::step::MAX_TERM_JUMP;
 
 pub(super) const REASON_ABSTAINING: &str = "the node's directory may be an old copy";
 
-/// The latest request for a vote or pre-vote from each node. They are answered when the abstention ends, since a
-/// refusal would cost the candidate a whole timeout.
+/// The latest RequestVote or PreVote from each node. They are handled when this node stops
+/// abstaining, since a rejection would cost the candidate a full election timeout.
 pub(super) type DeferredVoteRequests = BTreeMap<NodeId, Message>;
 
 impl Raft {
@@ -50,7 +52,8 @@ impl Raft {
         }
     }
 
-    /// Enters `term`, unless the current term is later, and gives no other node a new vote in it.
+    /// Advances to `term`, unless the current term is later, and prevents any new vote for another
+    /// node in that term.
     pub fn fence_term(&mut self, term: Term) {
         self.adopt_term(term);
         if self.durability.voted_for().is_none() {
@@ -66,7 +69,8 @@ impl Raft {
         }
     }
 
-    /// As the leader, forgets what `peer` has acknowledged and asked, because it may have lost its state.
+    /// On the leader, discards the acknowledgements and pending reads of `peer`, which may have
+    /// lost its state.
     pub fn reset_progress(&mut self, peer: Member) {
         let Role::Leader(leader_state) = &mut self.role else { return };
         leader_state.pending_reads.retain(
@@ -80,7 +84,7 @@ impl Raft {
         self.needs_flush = true;
     }
 
-    /// As the leader, appends an empty entry, unless an entry is waiting for its commit already.
+    /// On the leader, appends a no-op entry unless the log already has an uncommitted entry.
     pub fn append_noop_if_idle(&mut self) {
         let bytes = ENTRY_HEADER_BYTES as u64;
         if self.commit_index == self.log.last_index() && self.proposal_error(bytes).is_none() {
@@ -89,7 +93,8 @@ impl Raft {
         }
     }
 
-    /// Whether a candidate whose log ends with `last_log_id` may have all committed entries.
+    /// The election restriction (paper, section 5.4.1): whether a log that ends with `last_log_id`
+    /// is at least as up-to-date as the local log and the election floor.
     pub(super) fn is_up_to_date(&self, last_log_id: LogId) -> bool {
         last_log_id >= self.log.last_log_id().max(self.election_floor)
     }
@@ -104,7 +109,7 @@ impl Raft {
     pub(super) fn stop_abstaining(&mut self) {
         let Some(deferred_requests) = self.abstention.take() else { return };
         if self.leader().is_none() {
-            // The first timeout may have passed meanwhile.
+            // The initial election timeout may have expired while the node was abstaining.
             self.set_initial_election_timer();
         }
         for request in deferred_requests.into_values() {

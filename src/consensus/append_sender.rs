@@ -1,5 +1,6 @@
-//! Sending entries to the followers. The leader pipelines them, within a window for each member,
-//! while its own disk still writes them (dissertation, section 10.2.1).
+//! Sends AppendEntries to the followers. The leader pipelines the messages, up to an inflight limit
+//! for each peer, in parallel with writing the entries to its own disk (dissertation, section
+//! 10.2.1).
 
 use raft_model::{
     AppendEntries, Index, IndexRange, LogId, Member, Message, MessageBody, Term, Time,
@@ -13,11 +14,11 @@ use super::output_queue::OutputQueue;
 use super::progress::{Progress, ProgressState};
 use super::replication::LeaderState;
 
-/// How many messages the entries of one read from disk may fill.
+/// Limits one disk read to this many messages' worth of entries.
 const MESSAGES_PER_READ: u64 = 16;
 
 impl Raft {
-    /// Sends each member the entries that it lacks, as far as its window has room.
+    /// Sends each peer the entries that it is missing, up to its inflight limit.
     pub(super) fn broadcast_append_entries(&mut self) {
         let Some((leader_state, mut replicator)) = self.split_replicator() else { return };
         for progress in &mut leader_state.peers {
@@ -25,7 +26,7 @@ impl Raft {
         }
     }
 
-    /// Entries were read from disk.
+    /// Handles the completion of a disk read for `peer`.
     pub(super) fn on_log_read(
         &mut self,
         peer: Member,
@@ -44,7 +45,7 @@ impl Raft {
         }
     }
 
-    /// The leader's state, and a [`Replicator`] with everything needed to send entries.
+    /// On the leader, splits `self` into disjoint borrows: the leader state and a [`Replicator`].
     fn split_replicator(&mut self) -> Option<(&mut LeaderState, Replicator<'_>)> {
         let Role::Leader(leader_state) = &mut self.role else { return None };
         self.durability.assert_term_durable();
@@ -62,7 +63,8 @@ impl Raft {
     }
 }
 
-/// Everything needed to send entries to the members, one after the other.
+/// The parts of the core that are needed to send entries and snapshots, borrowed separately from
+/// the peers' progress.
 pub(super) struct Replicator<'a> {
     pub(super) config: &'a Config,
     pub(super) log: &'a LogView,
@@ -76,8 +78,8 @@ pub(super) struct Replicator<'a> {
 
 impl Replicator<'_> {
     fn replicate_to(&mut self, progress: &mut Progress) {
-        // Over a connection that keeps the order of messages, this only happens if something is
-        // stalled.
+        // Fall back to probing if nothing in flight was acknowledged for an election timeout. On an
+        // ordered connection, this only happens if something is stalled.
         let election_timeout = self.config.election_timeout;
         if progress
             .inflights
@@ -124,7 +126,8 @@ impl Replicator<'_> {
             || inflights.count() == 0
     }
 
-    /// Asks whether the follower's log holds the entry before the next one.
+    /// Sends an empty AppendEntries to check whether the follower's log contains the entry before
+    /// `next_index`.
     fn send_probe(&mut self, progress: &Progress) {
         let Some(prev_log_id) = self.prev_log_id(progress) else { return };
         let body = MessageBody::Append(AppendEntries {
@@ -136,13 +139,14 @@ impl Replicator<'_> {
         self.outputs.push_back(Output::Send(Message { from, to, term, body }));
     }
 
-    /// The id of the entry before the next one, unless the log no longer holds it.
+    /// The paper's `prevLogIndex` and `prevLogTerm`: the entry before `next_index`, or `None` if it
+    /// has been compacted.
     fn prev_log_id(&self, progress: &Progress) -> Option<LogId> {
         self.log.log_id_at(progress.next_index.previous())
     }
 
-    /// Sends one message with entries, or has them read from disk. Returns whether a message was
-    /// sent.
+    /// Sends the next AppendEntries, or requests a disk read if the entries aren't in memory.
+    /// Returns whether a message was sent.
     fn maybe_send_append_entries(&mut self, progress: &mut Progress) -> bool {
         let first = progress.next_index;
         if first > self.log.last_index() {
@@ -176,7 +180,7 @@ impl Replicator<'_> {
         });
     }
 
-    /// Sends entries that were read from disk. `entry_bytes` has the length of each.
+    /// Sends entries that were read from disk, given the encoded size of each.
     fn send_loaded_entries(&mut self, progress: &mut Progress, entry_bytes: &[u32]) {
         let mut remaining = entry_bytes;
         let is_probing = matches!(progress.state, ProgressState::Probe { .. });

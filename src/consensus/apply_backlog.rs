@@ -1,14 +1,16 @@
-//! Keeps leadership away from a node with a *backlog*: one that replays its log after a start, or applies
-//! committed entries late. Such a node could lead, but its clients would wait until it has applied everything.
+//! Keeps leadership away from a node with an *apply backlog*: a node that is replaying its log
+//! after startup, or is slow to apply committed entries. Such a node could lead, but its clients
+//! would wait until it has applied everything.
 //!
-//! The caller decides whether this node has one. That changes only who stands for election and when, never
-//! who gets a vote, so safety doesn't depend on it.
+//! The caller decides whether this node has a backlog. A backlog only affects who campaigns and
+//! when, never who gets a vote, so safety doesn't depend on it.
 //!
-//! 1. A follower with a backlog *declines* leadership: it sends its leader a refused vote before each answer
-//!    to a heartbeat, and in answer to `TimeoutNow`. Leaders of earlier versions ignore that.
-//! 2. When it loses its leader, it *holds back*: it lets a random election timeout pass before it stands.
-//! 3. It may be elected all the same, for example because it has the newest log. It then transfers leadership
-//!    as soon as a voter that doesn't decline has the whole log.
+//! 1. A follower with a backlog *declines* leadership: it sends its leader a vote rejection before
+//!    each heartbeat response, and in response to `TimeoutNow`. Leaders running earlier versions
+//!    ignore the rejection.
+//! 2. When it loses its leader, it defers its campaign by a random election timeout.
+//! 3. It may still be elected, for example because it has the most up-to-date log. It then *hands
+//!    off*: it transfers leadership as soon as a voter that doesn't decline has the entire log.
 
 use raft_model::{LogId, Member, MessageBody, Term, Time};
 
@@ -18,16 +20,16 @@ use super::timers::Timer;
 
 pub(super) const REASON_APPLY_BACKLOG: &str = "the node has too much of its log left to apply";
 
-/// What a leader knows of a member's backlog.
+/// Whether a peer is ready to take over leadership, as far as the leader knows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum LeadershipReadiness {
-    /// The member has neither declined nor answered a heartbeat of this leader.
+    /// The peer has neither declined nor responded to a heartbeat from this leader.
     Unknown,
-    /// It has declined since its last answer to a heartbeat.
+    /// The peer has declined since its last heartbeat response.
     JustDeclined,
-    /// It declined before that answer.
+    /// The peer declined just before its last heartbeat response.
     Declined,
-    /// It didn't decline before that answer, so it could serve clients.
+    /// The peer didn't decline before its last heartbeat response, so it could serve clients.
     Ready,
 }
 
@@ -46,7 +48,7 @@ impl LeadershipReadiness {
     }
 }
 
-/// A request for a pre-vote that arrived while this node had a backlog and still heard its leader.
+/// A PreVote request that arrived while this node had a backlog and still had an active leader.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct EarlyPreVote {
     from: Member,
@@ -56,8 +58,8 @@ pub(super) struct EarlyPreVote {
 }
 
 impl Raft {
-    /// Says whether the state machine has so much left to apply that this node couldn't serve clients soon.
-    /// A change may move [`Raft::deadline`].
+    /// Sets whether this node has too many unapplied entries to serve clients soon. This may change
+    /// [`Raft::deadline`].
     pub fn set_apply_backlog(&mut self, has_backlog: bool) {
         self.has_apply_backlog = has_backlog;
         if !has_backlog {
@@ -65,15 +67,15 @@ impl Raft {
         }
     }
 
-    /// Tells the leader that this node can't take over, if it has a backlog or abstains.
+    /// Notifies the leader that this node can't take over, if it has a backlog or is abstaining.
     pub(super) fn maybe_decline_leadership(&mut self, leader: Member) {
         if self.has_apply_backlog || self.is_abstaining() {
             self.send(leader, MessageBody::VoteReply { granted: false });
         }
     }
 
-    /// Gives up the leader without standing. Unless another node takes over, this one stands at the next
-    /// timeout.
+    /// Stops following the leader without campaigning. Unless another node takes over, this node
+    /// campaigns at the next election timeout.
     pub(super) fn defer_campaign(&mut self) {
         let Role::Follower(follower_state) = &self.role else { return };
         let lost_leader = follower_state.leader;
@@ -82,8 +84,8 @@ impl Raft {
         if let Role::Follower(follower_state) = &mut self.role {
             follower_state.deferred_failover_from = lost_leader;
         }
-        // In a succession, this node's own request would make an earlier candidate ask again. It sends
-        // none, so it answers that candidate a second time.
+        // In a failover round, this node's own PreVote would prompt an earlier candidate to retry.
+        // Since this node sends none, it responds to that candidate a second time.
         if let Some(EarlyPreVote { from, candidate_term, last_log_id, received_at }) =
             early_pre_vote
             && self.now < received_at + self.config.election_timeout
@@ -92,8 +94,9 @@ impl Raft {
         }
     }
 
-    /// Lets a node that holds back join the succession at the next tick. In an ordinary round it would
-    /// neither wait for a better candidate nor give way to one, and the two could split the votes.
+    /// Lets a node that deferred its campaign join the failover round at the next tick. In an
+    /// ordinary round it would neither wait for a better candidate nor yield to one, and the two
+    /// could split the vote.
     fn resume_deferred_campaign(&mut self) {
         let Role::Follower(follower_state) = &mut self.role else { return };
         let Some(lost_leader) = follower_state.deferred_failover_from.take() else { return };
@@ -101,7 +104,7 @@ impl Raft {
         self.timers.set(Timer::Election, self.now);
     }
 
-    /// This node has answered a request for a pre-vote from a candidate whose log ends with `last_log_id`.
+    /// Updates the deferred campaign after this node has responded to a PreVote request.
     pub(super) fn record_pre_vote_request(
         &mut self,
         from: Member,
@@ -111,28 +114,28 @@ impl Raft {
         let is_early = self.has_apply_backlog && self.has_active_leader();
         let Role::Follower(follower_state) = &mut self.role else { return };
         if is_early {
-            // The latest request is enough, since the better of two candidates asks again.
+            // Keeping the latest request is enough, since the better of two candidates retries.
             let received_at = self.now;
             follower_state.early_pre_vote =
                 Some(EarlyPreVote { from, candidate_term, last_log_id, received_at });
         }
         if last_log_id < self.log.last_log_id() {
-            // The candidate may be unable to win, so it is no use to hold back for its sake.
+            // The candidate may be unable to win, so there is no point in waiting for it.
             self.resume_deferred_campaign();
         } else {
-            // The candidate may win. Standing before the next timeout would only disturb it.
+            // The candidate may win. Campaigning before the next timeout would only disrupt it.
             follower_state.deferred_failover_from = None;
         }
     }
 
-    /// Whether this node leads but can't serve yet, while another voter could. It then refuses requests, which
-    /// would otherwise wait here for the whole backlog.
+    /// Whether this node is the leader but can't serve yet, while another voter could. It then
+    /// rejects requests, which would otherwise wait for the entire backlog.
     pub(super) fn needs_handoff(&self) -> bool {
         self.handoff_targets().next().is_some()
     }
 
-    /// Transfers leadership if this node awaits relief, and a voter that could serve has the whole log.
-    /// Gives such a transfer up once the node no longer awaits relief.
+    /// Transfers leadership if a handoff is needed and a ready voter has the entire log. Cancels
+    /// that transfer once the handoff is no longer needed.
     pub(super) fn maybe_hand_off_leadership(&mut self) {
         if !self.needs_handoff() {
             return self.cancel_automatic_transfer();
@@ -141,7 +144,8 @@ impl Raft {
         if leader_state.transfer.is_some() {
             return;
         }
-        // The voters take turns, since one of an earlier version may fail to take over without declining.
+        // Choose targets round-robin, since a voter running an earlier version may fail to take
+        // over without declining.
         let was_tried = |member: Member| Some(member) <= leader_state.last_handoff_target;
         let last_index = self.log.last_index();
         let caught_up_peers =
@@ -156,8 +160,9 @@ impl Raft {
         self.start_automatic_transfer(target, REASON_APPLY_BACKLOG);
     }
 
-    /// The voters that could serve in place of this leader. There are none once it has applied the first
-    /// entry of its term: a backlog that arises later is due to the load, which would follow leadership.
+    /// The voters that could serve in place of this leader. Empty once the leader has applied the
+    /// first entry of its term: a later backlog is caused by load, which would move to the new
+    /// leader.
     fn handoff_targets(&self) -> impl Iterator<Item = &Progress> {
         let peers: &[Progress] = match &self.role {
             Role::Leader(leader_state)

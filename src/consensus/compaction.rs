@@ -1,4 +1,4 @@
-//! Which snapshots are kept, and how far the log may be compacted (dissertation, chapter 5).
+//! Snapshot retention and log compaction (dissertation, chapter 5).
 
 use raft_model::{Index, LogId, SnapshotId, Time};
 
@@ -6,21 +6,20 @@ use super::core::{Raft, Role};
 use super::interface::Output;
 use super::progress::ProgressState;
 
-/// How many snapshots are kept in addition to those being sent: the newest, and one in case the
-/// newest is damaged.
+/// The number of snapshots retained in addition to any being sent: the newest, and a fallback in
+/// case the newest is corrupt.
 const RETAINED_SNAPSHOTS: usize = 2;
 
-/// The undamaged snapshots on disk, and the last request to compact the log.
+/// The intact snapshots on disk, and the last compaction request.
 #[derive(Clone, Debug)]
 pub(super) struct SnapshotRetention {
-    /// The newest first.
+    /// Sorted newest first.
     retained: Vec<SnapshotId>,
     /// Whether there are other snapshot files, which may be deleted.
     has_obsolete_files: bool,
-    /// Whether there is a damaged snapshot. Its file is kept until an undamaged one is saved, since
-    /// it may be all that is left.
+    /// Whether there is a corrupt snapshot. Its file is kept until an intact snapshot is saved,
+    /// since it may be the only copy of the data.
     has_corrupt_file: bool,
-    /// The last request to compact the log.
     last_compaction: Option<CompactionRequest>,
 }
 
@@ -61,12 +60,12 @@ impl SnapshotRetention {
         self.has_obsolete_files |= std::mem::take(&mut self.has_corrupt_file);
     }
 
-    /// A received snapshot won't be used, so its file may be deleted.
+    /// Records that a received snapshot won't be used, so its file may be deleted.
     pub(super) const fn mark_received_obsolete(&mut self) {
         self.has_obsolete_files = true;
     }
 
-    /// Stops using a damaged snapshot. Returns whether it was in use.
+    /// Stops using a corrupt snapshot. Returns whether it was in use.
     pub(super) fn mark_corrupt(&mut self, snapshot: &SnapshotId) -> bool {
         let old_len = self.retained.len();
         self.retained.retain(|retained| retained != snapshot);
@@ -75,9 +74,9 @@ impl SnapshotRetention {
         was_retained
     }
 
-    /// Keeps the newest snapshots and the `in_transfer` ones, which are being sent. Drops snapshots
-    /// from before the `base` of the log, because the entries that would have to follow them are
-    /// gone. Returns whether files may be deleted.
+    /// Retains the newest snapshots and those in `in_transfer`. Drops snapshots older than the
+    /// log's `base`, because the entries that would have to follow them are gone. Returns whether
+    /// files may be deleted.
     fn prune(&mut self, base: Index, in_transfer: &[SnapshotId]) -> bool {
         let old_len = self.retained.len();
         self.retained.retain(|retained| retained.last.index >= base);
@@ -89,10 +88,10 @@ impl SnapshotRetention {
         self.retained.len() < old_len || std::mem::take(&mut self.has_obsolete_files)
     }
 
-    /// The last index that two snapshots cover. Only entries up to there may be removed from the
-    /// log: if the newest snapshot turns out to be damaged, the older one and the entries after it
-    /// still give the whole state. So with one snapshot nothing is removed. An install leaves one,
-    /// so after it nothing is removed until there are two again.
+    /// The last index that two snapshots cover. The log may only be compacted up to this index: if
+    /// the newest snapshot turns out to be corrupt, the state can still be rebuilt from the older
+    /// one and the entries after it. Nothing is compacted while there is only one snapshot, as is
+    /// the case after installing one from the leader.
     fn compactable_index(&self, durable: Index) -> Option<Index> {
         match &self.retained[..] {
             [newest, older, ..] if newest.last.index <= durable => Some(older.last.index),
@@ -102,7 +101,7 @@ impl SnapshotRetention {
 }
 
 impl Raft {
-    /// This node has taken a snapshot.
+    /// Records a snapshot that this node has taken.
     pub(super) fn on_snapshot_saved(&mut self, snapshot: SnapshotId) {
         let LogId { term, index } = snapshot.last;
         let durable_applied_index = self.last_applied.min(self.durability.durable_index());
@@ -118,7 +117,7 @@ impl Raft {
         self.snapshots.add(snapshot);
     }
 
-    /// Tells the caller which snapshots to keep and how far to compact the log.
+    /// Notifies the caller which snapshots to retain and how far to compact the log.
     pub(super) fn prune_snapshots_and_compact(&mut self) {
         let in_transfer: Vec<SnapshotId> = match &self.role {
             Role::Leader(leader_state) => {
@@ -135,7 +134,8 @@ impl Raft {
         self.maybe_compact();
     }
 
-    /// Asks for the last compaction once more, because the caller would now keep less for members that lag.
+    /// Repeats the last compaction request, because the caller would now retain fewer entries for
+    /// lagging peers.
     pub const fn retry_compaction(&mut self) {
         self.snapshots.last_compaction = None;
     }
@@ -165,10 +165,10 @@ impl Raft {
         }
     }
 
-    /// The last index that all other members have, or will have once the snapshot that they are
-    /// being sent is installed. They need the entries above it. Without counting that snapshot, a
-    /// member that takes long to receive one would find the following entries removed, and would
-    /// need the next snapshot at once.
+    /// The highest index that all peers have, or will have once they install the snapshot being
+    /// sent to them. They need the entries after it. If that snapshot weren't counted, a peer that
+    /// is slow to receive it would find the following entries compacted, and would immediately need
+    /// another snapshot.
     fn min_peer_index(&self) -> Index {
         let Role::Leader(leader_state) = &self.role else { return Index(u64::MAX) };
         let peer_indexes = leader_state.peers.iter().map(|peer| match peer.state {
@@ -178,7 +178,8 @@ impl Raft {
         peer_indexes.min().unwrap_or(Index(u64::MAX))
     }
 
-    /// The log on disk has been compacted up to `base`, unless it has restarted since.
+    /// Records that the log on disk was compacted up to `base`. Ignored if the log has since been
+    /// reset.
     pub(super) fn on_compacted(&mut self, base: LogId) {
         if base.index <= self.log.base().index {
             return;

@@ -1,4 +1,5 @@
-//! The state of the consensus core, its inputs and outputs, and the order in which it works.
+//! The `Raft` state machine: its state, the dispatch of inputs, and the order in which it produces
+//! outputs.
 
 use std::collections::BTreeMap;
 
@@ -27,75 +28,83 @@ use super::timers::{Timer, Timers};
 
 /// The consensus core of one node.
 ///
-/// - Input: [`Raft::handle`], once for each event. It never fails and never blocks.
-/// - Output: call [`Raft::poll`] until it returns `None`, after each batch of inputs, and carry out
-///   the outputs in order. The core works out what a batch requires only when the queue of outputs
-///   is empty, so all proposals of a batch share one [`Output::Write`].
+/// - Input: call [`Raft::handle`] once for each event. It never fails and never blocks.
+/// - Output: after each batch of inputs, call [`Raft::poll`] until it returns `None`, and execute
+///   the outputs in order. The core defers most work until the output queue is empty, so all
+///   proposals of a batch share one [`Output::Write`].
 /// - Time: [`Raft::deadline`] is the latest time for the next [`Input::Tick`].
-/// - Inspection: [`Raft::status`]. Simulators also use [`Raft::check_invariants`] and [`Raft::check_transition`].
+/// - Inspection: [`Raft::status`]. Simulators also use [`Raft::check_invariants`] and
+///   [`Raft::check_transition`].
 #[derive(Clone, Debug)]
 pub struct Raft {
     pub(super) config: Config,
-    /// How many times this data directory was started.
+    /// The boot count: how many times a node has started on this data directory.
     pub(super) boot: Boot,
     /// The latest time that any input carried.
     pub(super) now: Time,
     pub(super) rng: TimeoutRng,
     pub(super) timers: Timers,
     pub(super) clock: LogClock,
-    /// Whether the caller keeps all writes waiting, and has done so for long.
+    /// Whether the caller has been blocking all client writes for a long time.
     pub(super) are_writes_blocked: bool,
-    /// Whether this node has too much left to apply to serve clients soon, as the caller says.
+    /// Whether, according to the caller, this node has too many unapplied entries to serve clients
+    /// soon.
     pub(super) has_apply_backlog: bool,
-    /// Present while the node stays out of quorums.
+    /// `Some` while the node abstains, that is, stays out of quorums because it may have lost
+    /// state.
     pub(super) abstention: Option<DeferredVoteRequests>,
-    /// A log that ends before this entry gets no vote.
+    /// This node doesn't vote for a candidate whose log ends before this entry.
     pub(super) election_floor: LogId,
+    /// The paper's `log[]`, without the payloads.
     pub(super) log: LogView,
     pub(super) configurations: ConfigurationStack,
+    /// Holds the paper's `currentTerm` and `votedFor`, and tracks which state is durable.
     pub(super) durability: DurabilityTracker,
+    /// The paper's `commitIndex`: the highest index known to be committed.
     pub(super) commit_index: Index,
-    /// The last index that was given out to be applied.
+    /// The highest index that was handed to the caller to apply.
     pub(super) last_apply_issued: Index,
+    /// The paper's `lastApplied`: the highest index applied to the state machine.
     pub(super) last_applied: Index,
     pub(super) snapshots: SnapshotRetention,
-    /// The snapshot that this node is receiving.
     pub(super) incoming_snapshot: Option<IncomingSnapshot>,
     pub(super) role: Role,
-    /// Reads of clients of this node, while it is a follower. They wait for the leader's answer.
+    /// On a follower, the reads of local clients that are waiting for a read index from the leader.
     pub(super) follower_reads: FollowerReads,
     pub(super) node_started_at: Time,
-    /// Until then this node gives no vote, because a leader's lease may rely on that. Candidates
-    /// that the leader itself asked to take over are exempt.
+    /// This node grants no vote until this time, because a leader's lease may depend on it. The
+    /// target of a leadership transfer is exempt.
     pub(super) lease_granted_until: Time,
     /// When a leader's message last arrived.
     pub(super) last_leader_contact: Option<Time>,
-    /// When a quorum last answered this node while it led. Says how old its state may be, and has no
-    /// part in elections.
+    /// When a quorum last responded to this node while it was the leader. This bounds the staleness
+    /// of its state, and doesn't affect elections.
     pub(super) last_quorum_contact: Option<Time>,
-    /// Whether a candidate with an older log has asked for this node's vote since a leader was heard.
+    /// Whether a candidate with a less up-to-date log has requested this node's vote since the last
+    /// leader contact.
     pub(super) has_seen_stale_candidate: bool,
-    /// The leader that this node has heard since it last timed out or stood. Only kept with PreVote.
+    /// The leader that this node has followed since it last timed out or campaigned. Only tracked
+    /// with PreVote.
     pub(super) last_followed_leader: Option<Member>,
-    /// The sign that the process of the last leader has ended, if there was one since it was heard.
+    /// Why the leader's process appears to have exited, if there was such evidence since its last
+    /// message.
     pub(super) leader_down_reason: Option<&'static str>,
     /// The last report that the log thread was waiting for the disk.
     pub(super) disk_wait: Option<DiskWaitReport>,
-    /// The boot number and connection of each member, and of other connected nodes.
+    /// The boot count and connection state of each member, and of other connected nodes.
     pub(super) connections: BTreeMap<Member, PeerConnectionState>,
-    /// The ticket of the last read for a peer.
+    /// The id of the most recent disk read for a peer.
     pub(super) last_ticket: u64,
     pub(super) outputs: OutputQueue,
-    /// Whether an input has arrived since the queue of outputs was last empty.
+    /// Whether an input has arrived since the last `flush`.
     pub(super) needs_flush: bool,
 }
 
-/// What this node knows of the connection to another one.
+/// The state of the connection to a peer.
 #[derive(Clone, Copy, Default, Debug)]
 pub(super) struct PeerConnectionState {
-    /// The highest boot number under which that node was heard.
+    /// The highest boot count seen from the peer.
     pub(super) boot: Boot,
-    /// Whether there is a connection to it now.
     pub(super) is_connected: bool,
 }
 
@@ -120,11 +129,11 @@ impl Role {
 }
 
 impl Raft {
-    /// A node as it starts, with what its disk held.
+    /// Creates a follower from the state that was recovered from disk.
     ///
     /// # Panics
     ///
-    /// If `initial` contradicts itself. Recovery must have checked it.
+    /// If `initial` is inconsistent. Recovery must have validated it.
     #[must_use]
     pub fn new(config: Config, initial: InitialState, now: Time, seed: u64) -> Raft {
         let log = LogView::new(initial.base, initial.runs, initial.last);
@@ -229,23 +238,25 @@ impl Raft {
         self.check_after_step(&before);
     }
 
-    /// The following inputs may have been sent as late as `now`, although they come with the time of
-    /// their turn. A pause within a turn would otherwise count toward lifetimes that begin after it.
+    /// Records that the following inputs may have been sent as late as `now`, although they carry
+    /// the time of their event loop iteration. Otherwise a process pause within the iteration would
+    /// count against TTLs that start after the pause.
     pub fn record_arrival_time(&mut self, now: Time) {
         self.clock.advance_to(now);
     }
 
-    /// While the caller keeps all writes waiting, log time stands still as if there were no leader.
+    /// Sets whether the caller is blocking all client writes. While it is, log time pauses as if
+    /// there were no leader.
     pub const fn set_writes_blocked(&mut self, are_blocked: bool) {
         self.are_writes_blocked = are_blocked;
     }
 
-    /// The leader of `term` has reached this log time, as an entry or a message of it shows.
+    /// Records a log time from an entry or message of the leader of `term`.
     pub(super) fn observe_log_time(&mut self, term: Term, time: LogTime) {
         self.clock.observe(LeaderTimestamp { term, time }, self.log.last_log_id().term);
     }
 
-    /// The next output to carry out, or `None` if there is none.
+    /// Returns the next output to execute, if any.
     #[inline]
     #[must_use]
     pub fn poll(&mut self) -> Option<Output> {
@@ -264,8 +275,8 @@ impl Raft {
         self.timers.next_deadline().into_iter().chain(self.grace_deadline()).min()
     }
 
-    /// Works out what the inputs since the last call require. Writes come before messages, because
-    /// a write seals the entries that the messages carry.
+    /// Produces the outputs for all inputs since the last flush. Writes come before messages,
+    /// because a write seals the entries that the messages carry.
     fn flush(&mut self) {
         self.advance_membership_change();
         self.update_stored_lease_grant();
@@ -305,7 +316,7 @@ impl Raft {
         }
     }
 
-    /// Appends a client's entry, or refuses it.
+    /// Appends a client's entry, or rejects it.
     fn propose(&mut self, token: RequestToken, kind: EntryKind, bytes: u64) {
         let is_internal =
             matches!(kind, EntryKind::NOOP | EntryKind::BOOTSTRAP | EntryKind::CONFIGURATION);
@@ -318,7 +329,7 @@ impl Raft {
         }
     }
 
-    /// Why an entry of this size would be refused now.
+    /// The error with which a proposal of this size would currently be rejected, if any.
     #[inline]
     #[must_use]
     pub fn proposal_error(&self, bytes: u64) -> Option<RaftError> {
@@ -331,14 +342,14 @@ impl Raft {
         if self.is_bootstrap_tentative() {
             return Some(RaftError::NotReady);
         }
-        // Entries count until they are both durable here and committed.
+        // Entries count against the limit until they are both locally durable and committed.
         let durable_commit_index = self.durability.durable_index().min(self.commit_index);
         let pending_bytes = self.log.bytes_above(durable_commit_index);
         (pending_bytes > 0 && pending_bytes + bytes > self.config.max_unpersisted_bytes)
             .then_some(RaftError::Busy)
     }
 
-    /// Appends an entry as the leader and tells the caller about it.
+    /// Appends a new entry to the leader's log and notifies the caller.
     pub(super) fn append_as_leader(
         &mut self,
         token: Option<RequestToken>,
@@ -379,10 +390,9 @@ impl Raft {
         self.config.max_cache_bytes = max_cache_bytes;
     }
 
-    /// When the entries in memory exceed the bound, releases an eighth of the bound more than
-    /// necessary, so this doesn't happen with every entry. Entries that aren't applied yet may be
-    /// released too: a state machine that is slow or is loading a snapshot reads them from disk
-    /// later.
+    /// Evicts entries from memory when they exceed the limit. It evicts down to 7/8 of the limit,
+    /// so that eviction doesn't run for every entry. Unapplied entries may be evicted too: a state
+    /// machine that is slow or is loading a snapshot reads them from disk later.
     fn release_memory(&mut self) {
         let limit = self.config.max_cache_bytes;
         if self.log.estimated_cache_bytes() > limit {
@@ -392,7 +402,7 @@ impl Raft {
         }
     }
 
-    /// Becomes a follower in `term`, which is either the present term or a later one.
+    /// Becomes a follower in `term`, which must be at least the current term.
     pub(super) fn become_follower(
         &mut self,
         term: Term,
@@ -418,7 +428,7 @@ impl Raft {
         self.resolve_leader_requests(*leader_state, term > old_term);
     }
 
-    /// Answers the requests that only a leader can complete.
+    /// After stepping down, fails the pending reads and finishes any leadership transfer.
     fn resolve_leader_requests(&mut self, leader_state: LeaderState, transfer_succeeded: bool) {
         for read in leader_state.pending_reads {
             self.complete_read(read.origin, Err(RaftError::LeadershipLost));

@@ -1,5 +1,5 @@
-//! What the core does about a small disk, and about a stalled one. A leader with a stalled disk still
-//! sends heartbeats and entries, so the other nodes wouldn't notice that it slows the cluster down.
+//! Handles a disk that is small or stalled. A leader with a stalled disk still sends heartbeats and
+//! entries, so the other nodes wouldn't notice that it slows the cluster down.
 
 use std::time::Duration;
 
@@ -50,8 +50,8 @@ impl Raft {
         })
     }
 
-    /// Whether a quorum of the others has more durable entries than this leader, so that one of
-    /// them would be a better leader.
+    /// Whether a quorum of peers has more durable entries than this leader, so that one of them
+    /// would be a better leader.
     fn is_quorum_ahead(&self) -> bool {
         let Role::Leader(leader_state) = &self.role else { return false };
         let quorum_index = self.configurations.voters().quorum_value(Index::ZERO, |voter| {

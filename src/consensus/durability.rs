@@ -1,5 +1,5 @@
-//! What must be durable before what. This module numbers the writes and holds back every message
-//! that depends on one.
+//! Durability ordering: what must be on disk before what. This module assigns sequence numbers to
+//! writes and defers every message that depends on one.
 //!
 //! - A message is sent only after its term is durable. All messages pass through [`Raft::send`] or
 //!   [`DurabilityTracker::assert_term_durable`].
@@ -8,13 +8,12 @@
 //! - A lease grant is never longer than the one in the durable hard state.
 //! - An entry is written only after its term is durable. Hard state and entries share a numbered
 //!   write, and the hard state is made durable first.
-//! - What a follower reports about its log is `min(matched, durable)`, read when the message is
-//!   sent.
-//! - A completed write is identified by its number, never by an index. When the end of the log is
-//!   replaced, the durable index falls to the last entry that was kept, and no earlier write can
+//! - A follower acknowledges `min(match_index, durable_index)`, computed when the message is sent.
+//! - A completed write is identified by its sequence number, never by an index. When the log is
+//!   truncated, the durable index drops to the last entry that was kept, and no earlier write can
 //!   raise it above that.
-//! - A snapshot that replaces the whole log has a write of its own. Only when that write is
-//!   complete is the snapshot's last entry durable.
+//! - A snapshot that replaces the whole log has a separate write. The snapshot's last entry is
+//!   durable only once that write completes.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -27,32 +26,34 @@ use super::core::Raft;
 use super::interface::{Output, WriteRequest};
 use super::log_view::LogView;
 
-/// The most messages that wait for a term to become durable. Beyond that, the oldest are dropped.
+/// The maximum number of messages that wait for a term to become durable. Beyond that, the oldest
+/// are dropped.
 const MAX_DEFERRED_MESSAGES: usize = 128;
 
-/// Hard state, pending writes, and how much of the log is durable.
+/// Tracks the hard state, the inflight writes, and how much of the log is durable.
 #[derive(Clone, Debug)]
 pub(super) struct DurabilityTracker {
-    /// The present hard state.
+    /// The in-memory hard state.
     current: HardState,
     /// The hard state as of the last write that was issued.
     issued: HardState,
     /// The hard state that is durable.
     durable: HardState,
-    /// The last index up to which the log, as it is now, is durable.
+    /// The index up to which the current log is durable.
     durable_index: Index,
-    /// The end of the log as the last completed write left it on disk. It may have been replaced in
-    /// memory since.
+    /// The last entry on disk as of the last completed write. It may since have been overwritten in
+    /// memory.
     last_on_disk: LogId,
-    /// The last index up to which the log, as it is now, was given out to be written.
+    /// The index up to which writes have been issued for the current log.
     issued_index: Index,
-    /// The entry after which the log restarts, until the write for that is issued.
+    /// The new base of the log after a reset, until the write for that reset is issued.
     pending_reset: Option<LogId>,
     last_seq: WriteSeq,
     inflight_writes: VecDeque<InflightWrite>,
     /// Messages of the current term that wait for it to become durable.
     deferred_messages: VecDeque<Message>,
-    /// The candidate to which the vote of the current term must still be sent.
+    /// The candidate that has this node's vote in the current term but hasn't been sent the
+    /// response yet.
     pending_vote_reply: Option<Member>,
 }
 
@@ -61,16 +62,16 @@ pub(super) struct DurabilityTracker {
 struct InflightWrite {
     seq: WriteSeq,
     hard_state: Option<HardState>,
-    /// The last index that this write makes durable, lowered if the log was cut since.
+    /// The last index that this write makes durable, lowered if the log has since been truncated.
     durable_index: Index,
-    /// The end of the log on disk once this write is complete.
+    /// The last entry on disk once this write completes.
     last_on_disk: LogId,
-    /// Whether the log restarts with this write.
+    /// Whether this write resets the log.
     is_reset: bool,
 }
 
 impl DurabilityTracker {
-    /// The state at the start, when everything is durable.
+    /// Creates the tracker at startup, when everything is durable.
     pub(super) const fn new(hard_state: HardState, last: LogId) -> DurabilityTracker {
         DurabilityTracker {
             current: hard_state,
@@ -87,10 +88,12 @@ impl DurabilityTracker {
         }
     }
 
+    /// The paper's `currentTerm`. It may not be durable yet.
     pub(super) const fn current_term(&self) -> Term {
         self.current.term
     }
 
+    /// The paper's `votedFor`. It may not be durable yet.
     pub(super) const fn voted_for(&self) -> Option<Member> {
         self.current.vote
     }
@@ -120,8 +123,8 @@ impl DurabilityTracker {
         self.durable.term == self.current.term
     }
 
-    /// The term and the end of the log as the last completed write left them on disk. While a write
-    /// that replaces entries is pending, the old ones are still on disk.
+    /// The term and the last entry on disk as of the last completed write. While a write that
+    /// overwrites entries is pending, the old entries are still on disk.
     pub(super) const fn on_disk_position(&self) -> (Term, LogId) {
         (self.durable.term, self.last_on_disk)
     }
@@ -130,7 +133,7 @@ impl DurabilityTracker {
         self.is_term_durable() && self.durable.vote == self.current.vote
     }
 
-    /// Enters a higher term, in which nothing was sent yet.
+    /// Advances to a higher term, and discards the deferred messages of the old term.
     pub(super) fn advance_term(&mut self, term: Term) {
         assert!(term > self.current.term, "term {term} after {}", self.current.term);
         self.current = HardState { term, vote: None, ..self.current };
@@ -138,19 +141,19 @@ impl DurabilityTracker {
         self.pending_vote_reply = None;
     }
 
-    /// Gives the vote of the current term to `candidate`.
+    /// Votes for `candidate` in the current term.
     pub(super) fn vote_for(&mut self, candidate: Member) {
         let vote = self.current.vote.get_or_insert(candidate);
         assert!(*vote == candidate, "a second vote in term {}", self.current.term);
     }
 
-    /// Notes that `candidate` must be told of its vote once the vote is durable.
+    /// Queues the RequestVote response to `candidate`, to be sent once the vote is durable.
     pub(super) fn queue_vote_reply(&mut self, candidate: Member) {
         assert!(self.current.vote == Some(candidate), "the vote isn't {candidate}'s");
         self.pending_vote_reply = Some(candidate);
     }
 
-    /// The log was cut: entries above `last_kept` are no longer in it.
+    /// Records that the entries after `last_kept` were removed from the log.
     pub(super) fn on_log_truncated(&mut self, last_kept: Index) {
         self.durable_index = self.durable_index.min(last_kept);
         self.issued_index = self.issued_index.min(last_kept);
@@ -160,9 +163,9 @@ impl DurabilityTracker {
         }
     }
 
-    /// A snapshot replaces the log, which restarts after `base`. The snapshot covers the durable
-    /// entries up to `last_kept`, so those count as durable all the time: until the write is complete
-    /// the disk holds the entries, and after it the snapshot.
+    /// Records that a snapshot replaces the log, which now starts after `base`. The snapshot covers
+    /// the durable entries up to `last_kept`, so they stay durable throughout: the disk has the
+    /// entries until the write completes, and the snapshot afterwards.
     pub(super) fn on_log_reset(&mut self, last_kept: Index, base: LogId) {
         assert!(last_kept < base.index, "{base} is to replace what is held");
         self.on_log_truncated(last_kept);
@@ -170,7 +173,7 @@ impl DurabilityTracker {
         self.pending_reset = Some(base);
     }
 
-    /// Whether the write with which the log restarts isn't durable yet.
+    /// Whether the log has been reset and the reset isn't durable yet.
     fn is_reset_pending(&self) -> bool {
         self.pending_reset.is_some() || self.inflight_writes.iter().any(|write| write.is_reset)
     }
@@ -193,7 +196,8 @@ impl DurabilityTracker {
         Some(WriteRequest { seq, hard_state, last_kept, range, reset: None })
     }
 
-    /// The log restarts in a write of its own, after a write of the hard state if that has changed.
+    /// Returns the next write of a log reset: first the hard state if it has changed, then the
+    /// reset as a separate write.
     fn next_reset_write(&mut self, hard_state: Option<HardState>, base: LogId) -> WriteRequest {
         if hard_state.is_some() {
             let last_kept =
@@ -226,7 +230,7 @@ impl DurabilityTracker {
         seq
     }
 
-    /// The write `seq` and all earlier ones are durable.
+    /// Records that the write `seq` and all earlier ones are durable.
     pub(super) fn on_persisted(&mut self, seq: WriteSeq) {
         assert!(seq <= self.last_seq, "write {seq} was never issued");
         while let Some(write) = self.inflight_writes.front().filter(|write| write.seq <= seq) {
@@ -237,7 +241,8 @@ impl DurabilityTracker {
         }
     }
 
-    /// Term and vote of the write `seq` and of all earlier ones are durable. Their entries aren't.
+    /// Records that the hard state of the write `seq` and of all earlier ones is durable, but not
+    /// their entries.
     pub(super) fn on_hard_state_persisted(&mut self, seq: WriteSeq) {
         assert!(seq <= self.last_seq, "write {seq} was never issued");
         for write in self.inflight_writes.iter_mut().take_while(|write| write.seq <= seq) {
@@ -250,7 +255,6 @@ impl DurabilityTracker {
         assert!(self.is_term_durable(), "term {} isn't durable", self.current.term);
     }
 
-    /// Checks what must always hold.
     pub(super) fn check_invariants(&self, log: &LogView) {
         let (durable, issued) = (self.durable, self.issued);
         assert!(durable.term <= issued.term && issued.term <= self.current.term);
@@ -276,9 +280,9 @@ impl DurabilityTracker {
 }
 
 impl Raft {
-    /// Sends a message of the current term, at once or as soon as the term is durable. So its
-    /// content must remain true for the whole term. A durable index may therefore only be put into
-    /// a message when the term is durable.
+    /// Sends a message in the current term, deferring it until the term is durable. Its content
+    /// must therefore stay true for the whole term. In particular, a message may only carry a
+    /// durable index if the term is already durable.
     pub(super) fn send(&mut self, to: Member, body: MessageBody) {
         let message = Message {
             from: self.config.local_member,

@@ -1,5 +1,5 @@
-//! Leader election (dissertation, section 3.4), with PreVote (9.6). Votes are refused within an
-//! election timeout of the last message from a leader (4.2.3).
+//! Leader election: the RequestVote RPC (dissertation, section 3.4) and PreVote (9.6). A node
+//! rejects vote requests within an election timeout of the last message from a leader (4.2.3).
 
 use raft_model::{ENTRY_HEADER_BYTES, EntryKind, LogId, Member, MessageBody, Term, WriteSeq};
 
@@ -16,13 +16,13 @@ use super::timers::Timer;
 
 pub(super) const REASON_LEADER_SILENT: &str = "no message from a leader";
 
-/// The answers of the others to a candidate or pre-candidate.
+/// The state of a candidate or pre-candidate: the votes that it has received.
 #[derive(Clone, Debug, Default)]
 pub(super) struct CandidateState {
     votes: Vec<(Member, bool)>,
-    /// Whether the leader asked for this election, as part of a leadership transfer.
+    /// Whether the election is part of a leadership transfer.
     is_transfer: bool,
-    /// Present in the first pre-vote after a leader is lost.
+    /// `Some` during the first pre-vote round after losing a leader.
     pub(super) failover: Option<FailoverRound>,
 }
 
@@ -31,8 +31,8 @@ impl CandidateState {
         CandidateState { failover: Some(succession), ..CandidateState::default() }
     }
 
-    /// Records an answer. A refusal never replaces a granted vote: it may answer an earlier
-    /// request, and a vote can't be taken back.
+    /// Records a vote. A rejection never overwrites a granted vote: it may be the response to an
+    /// earlier request, and a vote can't be revoked.
     fn record_vote(&mut self, from: Member, vote_granted: bool) {
         match self.votes.iter_mut().find(|(voter, _)| *voter == from) {
             Some((_, vote)) => *vote |= vote_granted,
@@ -46,7 +46,7 @@ impl CandidateState {
 }
 
 impl Raft {
-    /// Starts the election timer with a timeout chosen at random from [E, 2E].
+    /// Restarts the election timer with a random duration between one and two election timeouts.
     pub(super) fn reset_election_timer(&mut self) {
         let min_timeout = self.config.election_timeout;
         let timeout = self.rng.duration_between(min_timeout, min_timeout * 2);
@@ -62,7 +62,7 @@ impl Raft {
         }
         let max_timeout = self.config.election_timeout / 2;
         let timeout = self.rng.duration_between(max_timeout / 2, max_timeout);
-        // A lease that was granted before the restart must run out first.
+        // A lease that was granted before the restart must expire first.
         self.timers.set(Timer::Election, self.lease_granted_until + timeout);
     }
 
@@ -73,7 +73,8 @@ impl Raft {
         let lost_leader = self.last_followed_leader.take();
         self.report_silent_leader();
         self.reset_election_timer();
-        // A candidate can't ask for votes before its own is durable, so it would only raise terms.
+        // A candidate can't request votes until its own vote is durable, so campaigning would only
+        // inflate the term.
         if self.is_disk_stalled() || !self.durability.is_term_durable() {
             self.clear_leader("the local disk is stalled");
         } else if self.has_apply_backlog && self.leader().is_some() {
@@ -101,7 +102,7 @@ impl Raft {
         }
     }
 
-    /// Stands for election if this node may do so and isn't the leader.
+    /// Starts an election, or its pre-vote phase, if this node is eligible and isn't the leader.
     pub(super) fn maybe_campaign(&mut self, reason: &'static str) {
         if self.role.kind() == RoleKind::Leader || self.has_granted_lease() {
             return;
@@ -121,15 +122,16 @@ impl Raft {
         self.broadcast_request_vote();
     }
 
-    /// Raises the term and asks for votes. The requests are sent once this node's own vote is
-    /// durable.
+    /// Increments the term, votes for this node and sends RequestVote to all peers. The requests go
+    /// out once this node's own vote is durable.
     pub(super) fn become_candidate(&mut self, is_transfer: bool, reason: &'static str) {
         self.reset_election_timer();
         let (old_role, old_term) = (self.role.kind(), self.durability.current_term());
         let old_leader = self.leader();
         self.durability.advance_term(old_term.next());
         self.durability.vote_for(self.config.local_member);
-        // After a transfer, the next election timeout is no loss of the earlier leader.
+        // After a transfer, the next election timeout must not be treated as a failure of the
+        // previous leader.
         self.last_followed_leader = None;
         self.role = Role::Candidate(CandidateState { is_transfer, ..CandidateState::default() });
         self.report_role_change(old_role, old_term, old_leader, reason);
@@ -143,7 +145,8 @@ impl Raft {
         self.tally_votes();
     }
 
-    /// Asks one member for its vote, or pre-vote, if this node is a candidate or pre-candidate.
+    /// Sends RequestVote to `peer` if this node is a candidate, or PreVote if it is a
+    /// pre-candidate.
     pub(super) fn send_request_vote(&mut self, peer: Member) {
         let last_log_id = self.log.last_log_id();
         match &self.role {
@@ -167,8 +170,8 @@ impl Raft {
 
     pub(super) fn tally_votes(&mut self) {
         let candidate_state = match &self.role {
-            // Requests are only sent once this vote is durable, so an earlier answer can't be
-            // genuine.
+            // Requests are only sent once this node's own vote is durable, so an earlier response
+            // can't be genuine.
             Role::Candidate(_) if !self.durability.is_vote_durable() => return,
             Role::PreCandidate(candidate_state) | Role::Candidate(candidate_state) => {
                 candidate_state
@@ -182,7 +185,7 @@ impl Raft {
         });
         match (result, self.role.kind()) {
             (VoteResult::Pending, _) => {}
-            // Voters that have refused may miss the leader a moment later.
+            // Voters that rejected the pre-vote may detect the leader's failure a moment later.
             (VoteResult::Lost, _) if candidate_state.failover.is_some() => {}
             (VoteResult::Won, _) if !self.is_up_to_date(self.log.last_log_id()) => {}
             (VoteResult::Won, _) if self.should_wait_for_better_candidate(candidate_state) => {}
@@ -207,13 +210,14 @@ impl Raft {
         let next_index = self.log.last_index().next();
         let leader_state = LeaderState::new(&self.peers(), next_index, self.now);
         self.change_role(Role::Leader(Box::new(leader_state)), "won the vote");
-        // Only an entry of the leader's own term commits those of earlier terms (paper, 5.4.2).
+        // Entries from earlier terms are only committed together with an entry from the leader's
+        // own term (paper, section 5.4.2).
         self.append_as_leader(None, EntryKind::NOOP, ENTRY_HEADER_BYTES as u64, None);
     }
 
-    /// Whether this node should refuse its vote to others: it heard from a leader less than an
-    /// election timeout ago and has no sign of its end, or has granted a lease that still runs. A
-    /// leader counts as hearing itself while a quorum answers it.
+    /// Whether this node should reject vote requests: it received a leader's message less than an
+    /// election timeout ago and has no evidence that the leader is down, or it has granted a lease
+    /// that hasn't expired. A leader considers itself active while a quorum responds to it.
     pub(super) fn has_active_leader(&self) -> bool {
         let last_contact = match &self.role {
             Role::Leader(leader_state) => Some(self.quorum_contact_time(leader_state)),
@@ -224,7 +228,8 @@ impl Raft {
             || self.has_granted_lease()
     }
 
-    /// Answers whether the sender would get a vote. This promises nothing and changes no term.
+    /// Handles PreVote: responds whether the sender would get a vote. The response is not binding,
+    /// and the term doesn't change.
     pub(super) fn on_pre_vote(&mut self, from: Member, candidate_term: Term, last_log_id: LogId) {
         let vote_granted = candidate_term > self.durability.current_term()
             && self.is_up_to_date(last_log_id)
@@ -238,7 +243,7 @@ impl Raft {
         self.record_pre_vote_request(from, candidate_term, last_log_id);
     }
 
-    /// Reports why this node refuses its vote, or would refuse it.
+    /// Reports why this node rejected a vote or pre-vote request.
     fn report_vote_rejection(
         &mut self,
         candidate: Member,
@@ -277,9 +282,12 @@ impl Raft {
         }
     }
 
-    /// Votes for the sender if this node hasn't voted for another one in this term and the sender's
-    /// log is at least as up-to-date. It doesn't matter whether either of them is a member here,
-    /// because the sender may know a later configuration (dissertation, section 4.1).
+    /// Handles the RequestVote RPC (paper, figure 2). `from` is `candidateId`, and `last_log_id` is
+    /// `lastLogIndex` and `lastLogTerm`.
+    ///
+    /// Grants the vote if `votedFor` is no other node and the candidate's log is at least as
+    /// up-to-date. Neither node has to be in the local configuration, because the candidate may
+    /// know a later one (dissertation, section 4.1).
     pub(super) fn on_request_vote(&mut self, from: Member, last_log_id: LogId) {
         // A term that has a leader is decided, even if this node didn't vote in it.
         let can_vote = self.durability.voted_for().is_none() && self.leader().is_none();
@@ -298,18 +306,21 @@ impl Raft {
             self.clear_leader("voted for another node");
             self.reset_election_timer();
         }
-        // Not sent yet: after a crash, a vote that isn't durable could be given a second time.
+        // Defer the response: after a crash, a vote that isn't durable could be granted a second
+        // time.
         self.durability.queue_vote_reply(from);
     }
 
+    /// Handles the result of RequestVote, the paper's `voteGranted`.
     pub(super) fn on_request_vote_reply(&mut self, from: Member, vote_granted: bool) {
         match &mut self.role {
             Role::Candidate(candidate_state) => {
                 candidate_state.record_vote(from, vote_granted);
                 self.tally_votes();
             }
-            // The sender declines leadership. A late refusal from the election looks the same, and
-            // misleads only until the next heartbeats are answered.
+            // A rejection sent to a leader means that the sender declines leadership (see
+            // `apply_backlog`). A late rejection from the election looks the same, but the next
+            // heartbeat responses correct that.
             Role::Leader(leader_state) if !vote_granted => {
                 if let Some(progress) = leader_state.peer_mut(from) {
                     progress.leadership_readiness = LeadershipReadiness::JustDeclined;
@@ -319,7 +330,7 @@ impl Raft {
         }
     }
 
-    /// The leader asks this node to take over.
+    /// Handles TimeoutNow: the leader is transferring leadership to this node.
     pub(super) fn on_timeout_now(&mut self, from: Member) {
         let is_from_leader = matches!(&self.role, Role::Follower(FollowerState { leader, .. })
             if leader.is_none_or(|leader| leader == from));

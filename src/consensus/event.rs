@@ -1,4 +1,4 @@
-//! Events for the log and the metrics.
+//! Events that the core emits for logging and metrics.
 
 use std::time::Duration;
 
@@ -13,67 +13,67 @@ pub enum Event {
     RoleChanged { role: RoleKind, term: Term, reason: &'static str },
     /// The known leader has changed. `None`: no leader is known.
     LeaderChanged { leader: Option<Member>, term: Term },
-    /// This node has voted for another one.
+    /// This node voted for another node.
     VoteGranted { candidate: Member, term: Term },
-    /// This node has refused its vote, or said that it would.
+    /// This node rejected a vote or pre-vote request.
     VoteRejected {
-        /// The node that asked for the vote.
+        /// The node that requested the vote.
         candidate: Member,
         term: Term,
-        /// Whether it was only asked how it would vote (PreVote).
+        /// Whether the request was a PreVote.
         is_pre_vote: bool,
         reason: &'static str,
     },
-    /// An election timeout has passed without a message from the leader, or its process seems to
-    /// have ended.
+    /// An election timeout elapsed without a message from the leader, or the leader's process
+    /// appears to have exited.
     LeaderSilent {
         leader: Member,
-        /// How long ago its last message arrived.
+        /// The time since the leader's last message.
         since_last_contact: Duration,
-        /// Whether there is still a connection to it.
+        /// Whether the leader is still connected.
         is_connected: bool,
-        /// Why this node waits no longer.
+        /// Why this node stopped waiting for the leader.
         reason: &'static str,
     },
-    /// The leader has heard nothing from a member for an election timeout.
+    /// The leader has received nothing from a peer for an election timeout.
     PeerSilent {
         peer: Member,
-        /// How long ago it was heard, or leadership began.
+        /// The time since the peer's last message, or since this node became leader.
         since_last_contact: Duration,
-        /// Whether there is still a connection to it.
+        /// Whether the peer is still connected.
         is_connected: bool,
     },
-    /// The leader steps down because no quorum answers it.
+    /// The leader steps down because no quorum responds to it.
     QuorumLost {
-        /// How long ago a quorum was heard.
+        /// The time since a quorum last responded.
         since_last_contact: Duration,
-        /// The voters that don't answer.
+        /// The voters that don't respond.
         silent_voters: Vec<Member>,
     },
     /// The leader has committed the first entry of its term, so it can serve clients.
     LeaderReady { term: Term },
-    /// Another leader's entries have replaced the end of the log.
+    /// Another leader's entries have overwritten the tail of the log.
     LogTruncated {
         /// The last index that was kept.
         last_kept: Index,
         /// The last index that was replaced.
         last_dropped: Index,
     },
-    /// Another configuration is in force.
+    /// A different configuration has taken effect.
     ConfigurationChanged {
         index: Index,
         /// The members, voters and learners.
         configuration: Configuration,
     },
-    /// A leadership transfer has begun, ended or failed.
+    /// A leadership transfer has started, completed or failed.
     LeadershipTransfer {
         to: Member,
-        /// What has happened, in a few words.
+        /// A short description of the transfer's status.
         status: &'static str,
-        /// Why leadership is transferred, in a few words.
+        /// A short reason for the transfer.
         reason: &'static str,
     },
-    /// A member needs entries that the log no longer holds, and there is no undamaged snapshot.
+    /// A peer needs compacted entries, and there is no intact snapshot to send instead.
     SnapshotUnavailable {
         /// The member that can't be brought up to date.
         peer: Member,
@@ -84,26 +84,26 @@ pub enum Event {
     SendingSnapshot {
         to: Member,
         snapshot: SnapshotId,
-        /// How many bytes of it the member has.
+        /// The number of bytes that the peer has stored.
         stored_bytes: u64,
-        /// What has happened, in a few words.
+        /// A short description of the transfer's status.
         status: &'static str,
     },
     /// Progress in receiving a snapshot from the leader.
     ReceivingSnapshot {
         snapshot: SnapshotId,
-        /// How many bytes of it are stored.
+        /// The number of bytes stored so far.
         stored_bytes: u64,
-        /// What has happened, in a few words.
+        /// A short description of the transfer's status.
         status: &'static str,
     },
-    /// The state of a received snapshot has replaced the state machine's.
+    /// The state machine was restored from a received snapshot.
     SnapshotInstalled {
         snapshot: SnapshotId,
-        /// The last index that was applied before.
+        /// The last applied index before the installation.
         applied_before: Index,
     },
-    /// The file of a snapshot is gone or damaged. The core no longer uses it.
+    /// A snapshot file is missing or corrupt. The core no longer uses it.
     SnapshotLost(SnapshotId),
     /// A message was dropped.
     MessageDropped { from: Member, reason: &'static str },

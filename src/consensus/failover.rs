@@ -1,17 +1,20 @@
-//! The *succession*: the first pre-vote round after a follower has lost its leader.
+//! Fast failover. The *failover round* is the first pre-vote round after a follower has lost its
+//! leader.
 //!
-//! It needs no random timeout, so a leader is replaced sooner. All followers ask for pre-votes as soon as
-//! they miss the leader, and these rules choose one of them:
+//! It needs no randomized timeout, so a failed leader is replaced sooner. All followers send
+//! PreVote as soon as they detect the failure, and these rules select one of them:
 //!
-//! 1. The *better* candidate has the newer log, or with equal logs the lower node number. A candidate that
-//!    is asked by a better one grants its pre-vote and withdraws.
-//! 2. A candidate that is asked by a worse one refuses, and asks everybody again.
-//! 3. During a short *grace period*, a majority isn't enough: all connected voters except the lost leader
-//!    must agree. So two candidates don't both win the pre-vote and then split the votes.
-//! 4. If nobody is elected, ordinary rounds with random timeouts follow.
+//! 1. The *better* candidate has the more up-to-date log or, with equal logs, the lower node id. A
+//!    candidate that receives a request from a better one grants its pre-vote and withdraws.
+//! 2. A candidate that receives a request from a worse one rejects it and resends its own requests.
+//! 3. During a short *grace period*, a majority isn't enough: all connected voters except the lost
+//!    leader must agree. This keeps two candidates from both winning the pre-vote and then
+//!    splitting the vote.
+//! 4. If no leader is elected, ordinary rounds with randomized timeouts follow.
 //!
-//! A follower misses its leader after exactly one election timeout, or earlier at a *sign* that the leader's
-//! process has ended: a closed port or a restart. Without PreVote there are only ordinary rounds.
+//! A follower considers its leader lost after exactly one election timeout, or earlier on evidence
+//! that the leader's process has exited: a closed port or a restart. Without PreVote there are only
+//! ordinary rounds.
 
 use std::cmp::Reverse;
 
@@ -24,25 +27,25 @@ use super::timers::Timer;
 /// The grace period is the election timeout divided by this.
 const GRACE_PERIOD_DIVISOR: u32 = 20;
 
-/// What a pre-candidate knows during a succession. It is part of that role, and ends with it.
+/// The state of a pre-candidate during a failover round. It is dropped when the role changes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct FailoverRound {
-    /// The leader that it has lost.
     lost_leader: Member,
-    /// The end of the grace period, in which a better candidate may still miss the leader. `None` once it
-    /// is over.
+    /// The end of the grace period, during which a better candidate may still detect the failure.
+    /// `None` once the period is over.
     grace_until: Option<Time>,
 }
 
 impl Raft {
-    /// Restarts the election timer after a message of the leader.
+    /// Restarts the election timer after a message from the leader.
     pub(super) fn reset_leader_timeout(&mut self, leader: Member) {
         if !self.config.pre_vote {
             return self.reset_election_timer();
         }
         self.last_followed_leader = Some(leader);
         self.leader_down_reason = None;
-        // The timeout isn't random, so that all followers miss the leader at about the same time.
+        // The timeout isn't randomized, so that all followers detect a failure at about the same
+        // time.
         self.timers.set(Timer::Election, self.now + self.config.election_timeout);
     }
 
@@ -54,9 +57,9 @@ impl Raft {
         }
     }
 
-    /// Acts as if the election timeout had passed, because the leader's process seems to have ended. `reason`
-    /// says why, for the log. It is no proof, since a firewall can look the same. So the pre-vote and a lease
-    /// that this node has granted still protect the leader.
+    /// Acts as if the election timeout had expired, because the leader's process appears to have
+    /// exited. `reason` is only logged. The evidence isn't conclusive, since a firewall can look
+    /// the same, so PreVote and any lease that this node has granted still protect the leader.
     pub(super) fn suspect_leader(&mut self, reason: &'static str) {
         if self.config.pre_vote && matches!(self.role, Role::Follower(_)) {
             self.leader_down_reason = Some(reason);
@@ -64,10 +67,11 @@ impl Raft {
         }
     }
 
-    /// Begins the succession, and sets the timer for the first ordinary round in case it elects nobody.
+    /// Starts the failover round, and schedules the first ordinary round in case no leader is
+    /// elected.
     pub(super) fn start_failover(&mut self, lost_leader: Member) {
-        // Nodes that have seen no sign refuse pre-votes until the leader has been silent for a whole timeout.
-        // So the ordinary round begins a random time after that.
+        // Nodes without evidence of the failure reject pre-votes until the leader has been silent
+        // for a full timeout, so the ordinary round starts a random delay after that.
         let timeout = self.config.election_timeout;
         let all_timed_out_at = self
             .last_leader_contact
@@ -77,8 +81,8 @@ impl Raft {
         self.request_failover_pre_votes(lost_leader);
     }
 
-    /// Asks for pre-votes, with a new grace period. Earlier pre-votes no longer count, since their senders
-    /// may hear the leader again.
+    /// Requests pre-votes, with a new grace period. Earlier pre-votes are discarded, since their
+    /// senders may have regained contact with the leader.
     fn request_failover_pre_votes(&mut self, lost_leader: Member) {
         let grace_until = Some(self.now + self.config.election_timeout / GRACE_PERIOD_DIVISOR);
         let candidate_state =
@@ -90,25 +94,25 @@ impl Raft {
         self.broadcast_request_vote();
     }
 
-    /// `Some` while this node is a pre-candidate in a succession.
+    /// `Some` while this node is a pre-candidate in a failover round.
     pub(super) fn failover(&self) -> Option<FailoverRound> {
         let Role::PreCandidate(candidate_state) = &self.role else { return None };
         candidate_state.failover
     }
 
-    /// Whether this node is in a succession and is a better candidate than `candidate`, whose log ends with
-    /// `last_log_id`. It then refuses its pre-vote.
+    /// Whether this node is in a failover round and is better than `candidate`, whose log ends with
+    /// `last_log_id`. If so, it rejects that candidate's PreVote.
     pub(super) fn outranks(&self, candidate: Member, last_log_id: LogId) -> bool {
         self.failover().is_some()
             && (self.log.last_log_id(), Reverse(self.config.local_member))
                 > (last_log_id, Reverse(candidate))
     }
 
-    /// Reacts to another candidate, after this node has answered its request for a pre-vote. `vote_granted`
-    /// means that this node has granted it, and so withdraws.
+    /// Reacts to a competing candidate after responding to its PreVote. If this node granted the
+    /// pre-vote, it withdraws.
     ///
-    /// Otherwise the request shows that the rival has only now missed the leader. It may have refused this
-    /// node before, so this node asks again.
+    /// Otherwise the request shows that the competitor has only just detected the failure. It may
+    /// have rejected this node earlier, so this node resends its requests.
     pub(super) fn on_competing_pre_vote(&mut self, vote_granted: bool) {
         let Some(FailoverRound { lost_leader, .. }) = self.failover() else { return };
         if vote_granted {
@@ -122,8 +126,8 @@ impl Raft {
         }
     }
 
-    /// Whether a pre-candidate with a majority must still wait: the grace period lasts, and a connected
-    /// voter, which may be a better candidate, hasn't granted its pre-vote yet.
+    /// Whether a pre-candidate with a majority must still wait: the grace period isn't over, and a
+    /// connected voter, which may be a better candidate, hasn't granted its pre-vote yet.
     pub(super) fn should_wait_for_better_candidate(
         &self,
         candidate_state: &CandidateState,
@@ -151,9 +155,9 @@ impl Raft {
             failover.grace_until = None;
         }
         self.tally_votes();
-        // With a majority, this node has just become a candidate. Without one it asks once more: a voter that
-        // refused may have missed the leader since. One that doesn't stand itself, or runs an earlier
-        // version, sends no request that would show it.
+        // With a majority, this node has just become a candidate. Otherwise it retries once, since
+        // a voter that rejected it may have detected the failure by now. A voter that doesn't
+        // campaign, or runs an earlier version, sends no request that would reveal this.
         if self.failover().is_some() {
             self.broadcast_request_vote();
         }

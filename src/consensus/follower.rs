@@ -1,4 +1,5 @@
-//! The follower's side of log replication (dissertation, section 3.5).
+//! The follower's side of log replication: handles AppendEntries and heartbeats (dissertation,
+//! section 3.5).
 
 use std::time::Duration;
 
@@ -14,34 +15,35 @@ use super::interface::Output;
 use super::membership::decode_configuration;
 use super::snapshot_receiver::OfferedSnapshot;
 
-/// What a follower knows of its leader's log, and which answers it owes the leader.
+/// The state of a follower: how far its log matches the leader's, and its pending replies.
 #[derive(Clone, Debug)]
 pub(super) struct FollowerState {
     /// The leader of the current term, if it is known.
     pub(super) leader: Option<Member>,
-    /// The last index up to which the log is known to equal the leader's. Zero until something
-    /// matched.
+    /// The highest index at which the log is known to match the leader's. Zero until the first
+    /// match.
     pub(super) match_index: Index,
-    /// The durable index that the leader was last told.
+    /// The durable index that was last reported to the leader.
     pub(super) acked_index: Index,
     pub(super) offered_snapshot: Option<Box<OfferedSnapshot>>,
-    /// The leader that it has lost, while it lets others stand first because it has a backlog.
+    /// The lost leader, while this node defers its campaign because of an apply backlog.
     pub(super) deferred_failover_from: Option<Member>,
-    /// The request that it answers again when it begins to hold back.
+    /// The PreVote request to respond to again when this node defers its campaign.
     pub(super) early_pre_vote: Option<EarlyPreVote>,
     pending_replies: PendingReplies,
 }
 
-/// Answers that are sent once all inputs of the turn are handled. Their content is read at that
-/// time, so it is never out of date.
+/// Replies that are sent once the current batch of inputs has been handled. Their content is
+/// computed at that time, so it is never stale.
 #[derive(Clone, Debug, Default)]
 struct PendingReplies {
-    /// The matched and durable index, even if they haven't risen.
+    /// Whether to report the match index and durable index even if they haven't advanced.
     needs_ack: bool,
-    /// Entries were dropped because too much isn't durable yet.
+    /// Whether entries were dropped because too much of the log isn't durable yet.
     is_busy: bool,
     /// The lowest [`AppendEntries::prev`] that isn't in the log.
     conflict: Option<LogId>,
+    /// The latest heartbeat round to acknowledge.
     round: Option<Round>,
 }
 
@@ -60,19 +62,20 @@ impl FollowerState {
     }
 }
 
-/// How a part of the leader's log fits this node's log.
+/// The result of the AppendEntries consistency check.
 enum LogMatch {
-    /// The log already holds everything up to this index.
+    /// The log already contains all entries up to this index.
     AlreadyPresent(Index),
-    /// The entries from this index on are new, or replace others.
+    /// The entries from this index on are new, or overwrite conflicting ones.
     AppendFrom(Index),
-    /// The log doesn't hold the entry before the first one.
+    /// The log has no entry at `prevLogIndex` with the term `prevLogTerm`.
     Conflict,
-    /// No leader of this cluster sends this. The text says why.
+    /// No leader of this cluster could have sent the request, for the given reason.
     Invalid(&'static str),
 }
 
 impl Raft {
+    /// Handles the AppendEntries RPC (paper, figure 2). `from` is `leaderId`.
     pub(super) fn on_append_entries(&mut self, from: Member, request: AppendEntries) {
         if !self.accept_leader(from) {
             return self.report_dropped(from, "a second leader in one term");
@@ -92,7 +95,8 @@ impl Raft {
             return;
         };
         let unpersisted_bytes = self.log.bytes_above(self.durability.durable_index());
-        // With nothing waiting, a batch is taken whatever its size: otherwise it might never fit.
+        // If everything is durable, accept a batch of any size. Otherwise a large batch might never
+        // fit.
         if unpersisted_bytes > 0
             && unpersisted_bytes + batch.bytes_len() as u64 > self.config.max_unpersisted_bytes
         {
@@ -121,12 +125,13 @@ impl Raft {
         }
         self.observe_log_time(self.durability.current_term(), log_time);
         self.queue_reply(|pending| pending.round = pending.round.max(Some(round)));
-        // A heartbeat proves no match, so it commits only what has matched before.
+        // A heartbeat doesn't prove a log match, so it only commits entries that have already
+        // matched.
         self.advance_match_and_commit(Index::ZERO, leader_commit);
     }
 
-    /// Follows `from`, which sent a message that only a leader sends. Returns `false` if another
-    /// node already leads this term.
+    /// Accepts `from` as the leader, after a message that only a leader sends. Returns `false` if
+    /// this term already has a different leader.
     pub(super) fn accept_leader(&mut self, from: Member) -> bool {
         if self.leader().is_some_and(|leader| leader != from) {
             return false;
@@ -153,9 +158,9 @@ impl Raft {
         });
     }
 
-    /// Compares a part of the leader's log with this node's log. Committed entries are in every
-    /// leader's log (paper, section 5.4), so they match without a comparison, even if this log no
-    /// longer holds them. The log is only cut where it holds an entry with a different term.
+    /// Runs the AppendEntries consistency check and finds the first new entry. Committed entries
+    /// are in every leader's log (paper, section 5.4), so they match without a comparison, even if
+    /// they have been compacted. The log is only truncated at an entry whose term conflicts.
     fn check_log_match(&self, request: &AppendEntries) -> LogMatch {
         let immutable_index = self.immutable_index();
         let prev_log_id = request.prev;
@@ -188,8 +193,8 @@ impl Raft {
         }
     }
 
-    /// The last index up to which no entry is ever replaced: those entries are committed, or known
-    /// to equal the leader's.
+    /// The index up to which entries are never overwritten, because they are committed or known to
+    /// match the leader's.
     pub(super) fn immutable_index(&self) -> Index {
         let match_index = match &self.role {
             Role::Follower(follower_state) => follower_state.match_index,
@@ -198,7 +203,7 @@ impl Raft {
         self.commit_index.max(match_index).max(self.configurations.oldest_index())
     }
 
-    /// Appends entries to the log. They replace existing ones from their first index on.
+    /// Appends `batch` to the log, first truncating any existing entries from its first index on.
     fn append_entries(&mut self, batch: Batch, configurations: Vec<(Index, Configuration)>) {
         let last_kept = batch.first().index.previous();
         let last_dropped = self.log.last_index();
@@ -221,20 +226,23 @@ impl Raft {
         self.outputs.push_back(Output::ExtendLog { last_kept, batch });
     }
 
-    /// The log equals the leader's up to `match_index`, and the leader has committed up to `leader_commit`.
+    /// Records that the log matches the leader's up to `match_index`, and advances `commitIndex` to
+    /// `min(leaderCommit, match_index)`.
     pub(super) fn advance_match_and_commit(&mut self, match_index: Index, leader_commit: Index) {
         if let Role::Follower(follower_state) = &mut self.role {
             follower_state.match_index = follower_state.match_index.max(match_index);
-            // Entries after `match_index` may be left from another leader, and must not be committed.
+            // Entries after the match index may be left over from another leader, and must not be
+            // committed.
             self.commit_index =
                 self.commit_index.max(leader_commit.min(follower_state.match_index));
         }
     }
 
-    /// Sends the leader the answers it is owed, and the durable index if that has risen.
+    /// Sends the pending replies to the leader, and the durable index if it has advanced.
     pub(super) fn send_pending_replies(&mut self) {
         let (log, durable) = (&self.log, self.durability.durable_index());
-        // An acknowledgement of committed entries shows the progress, and decides nothing.
+        // An abstaining node only acknowledges committed entries. That reports its progress without
+        // affecting any commit.
         let durable = if self.is_abstaining() { durable.min(self.commit_index) } else { durable };
         let Role::Follower(follower_state) = &mut self.role else { return };
         let Some(leader) = follower_state.leader else { return };
@@ -245,7 +253,7 @@ impl Raft {
         let matched = follower_state.match_index;
         // Durable entries that aren't known to be this leader's must not count for its quorum.
         let durable = matched.min(durable);
-        // A later message of this turn may have brought the missing entry.
+        // A later message in the same batch of inputs may have supplied the missing entry.
         let conflict = pending
             .conflict
             .filter(|prev_log_id| prev_log_id.index > matched && !log.contains(*prev_log_id));
@@ -285,7 +293,7 @@ impl Raft {
     }
 }
 
-/// The configurations in a batch with their indexes, or `None` if one can't be read.
+/// Decodes the configurations in a batch, with their indexes. Returns `None` if one is malformed.
 fn decode_configurations(batch: &Batch) -> Option<Vec<(Index, Configuration)>> {
     let mut configurations = Vec::new();
     for meta in batch.metadata() {

@@ -1,4 +1,4 @@
-//! The inputs and outputs of the core.
+//! The interface of the Raft core: its settings, inputs, outputs and errors.
 
 use std::time::Duration;
 
@@ -11,42 +11,42 @@ use raft_model::{
 use super::event::Event;
 use super::membership_change::MembershipChangeError;
 
-/// The settings of a node's core. Only limits of memory and disk change while it runs.
+/// The settings of a node's core. Only the memory and disk limits change at runtime.
 #[derive(Clone, Debug)]
 pub struct Config {
     pub local_member: Member,
     /// How long a follower waits for its leader. After a failed election, and without PreVote, the
     /// timeout is chosen at random between this and twice as much.
     pub election_timeout: Duration,
-    /// The time between two heartbeats of a leader.
+    /// The interval between a leader's heartbeats.
     pub heartbeat_interval: Duration,
-    /// Whether a node asks if it would win an election before it raises its term (PreVote).
+    /// Whether a node checks that it would win an election before it increments its term (PreVote).
     pub pre_vote: bool,
-    /// Whether a leader steps down when no quorum has answered for an election timeout
+    /// Whether a leader steps down when no quorum has responded for an election timeout
     /// (CheckQuorum).
     pub check_quorum: bool,
-    /// Whether leases are on: this node then promises its vote to its leader for a while, and as a
-    /// leader it answers reads by lease.
+    /// Whether lease reads are enabled. A follower then promises not to vote for another node for a
+    /// while, and a leader serves reads under that lease.
     pub lease_reads: bool,
-    /// The most bytes of entries in flight to one peer.
+    /// The maximum size of the entries in flight to one peer.
     pub max_inflight_bytes: u64,
-    /// The most messages with entries in flight to one peer.
+    /// The maximum number of AppendEntries messages in flight to one peer.
     pub max_inflight_messages: usize,
-    /// The most bytes of entries in one message. A single longer entry is allowed.
+    /// The maximum size of the entries in one message. A single entry may exceed it.
     pub max_batch_bytes: u64,
-    /// The most bytes of entries that may wait to become durable on this node. Above it, a leader
-    /// refuses proposals and a follower drops entries.
+    /// The maximum size of the entries that aren't yet durable on this node. Above it, a leader
+    /// rejects proposals and a follower drops entries.
     pub max_unpersisted_bytes: u64,
-    /// How much memory the latest entries may take once they are durable and committed.
+    /// The memory limit for caching recent entries once they are durable and committed.
     pub max_cache_bytes: u64,
-    /// The most reads that may wait for a heartbeat round.
+    /// The maximum number of reads that wait for a heartbeat round.
     pub max_pending_reads: usize,
-    /// How many entries stay in the log although two snapshots cover them.
+    /// The number of entries to keep in the log even though two snapshots cover them.
     pub keep_entries: u64,
 }
 
 impl Config {
-    /// Settings for `local_member` that suit a local network.
+    /// Returns default settings, suitable for a LAN.
     #[must_use]
     pub const fn new(local_member: Member) -> Config {
         Config {
@@ -67,27 +67,27 @@ impl Config {
     }
 }
 
-/// The caller's number for a proposal, a read or another request. The core returns it with the
-/// answer.
+/// A caller-chosen id for a proposal, read or other request. The core returns it with the response.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct RequestToken(pub u64);
 
-/// Something that has happened, which the core must know.
+/// An event or request that the caller passes to the core.
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// Time has passed. A tick that comes early does no harm.
+    /// Fires any expired timers. An early tick is harmless.
     Tick,
     /// A message from a peer that has passed the handshake.
     Message(Message),
-    /// There is a new connection to this member. Messages sent over the last one may be lost.
+    /// A new connection to this member was established. Messages sent over the previous connection
+    /// may have been lost.
     Connected {
         peer: Member,
-        /// The boot number in that node's hello.
+        /// The boot count from the peer's handshake.
         boot: Boot,
     },
-    /// The connection to this member has ended.
+    /// The connection to this member was closed.
     Disconnected(Member),
-    /// The address at which this node was last reached has refused a connection.
+    /// A connection attempt to the given node's last working address was refused.
     PortClosed(NodeId),
     /// A client proposes an entry.
     Propose {
@@ -98,111 +98,110 @@ pub enum Input {
         /// The length of the entry once it is encoded.
         bytes: u64,
     },
-    /// The clock was read again after everything that arrived in this turn was handled. Promises
-    /// and leases count from this time, since a process may be paused between any two steps. No
-    /// deadline is checked.
+    /// Updates the time after all inputs of an event loop iteration were handled, without firing
+    /// timers. Lease grants and leases are measured from this time, since a process may be paused
+    /// between any two steps.
     ClockUpdate,
-    /// A client wants to read everything that is committed by now (dissertation, section 6.4). A
-    /// follower asks its leader for the index.
+    /// A client requests a linearizable read (ReadIndex; dissertation, section 6.4). A follower
+    /// requests the read index from its leader.
     Read {
         /// Returned in [`Output::ReadAt`] or [`Output::Rejected`].
         token: RequestToken,
-        /// Whether the client accepts an answer by the leader's lease. Only a leader answers such a
+        /// Whether the read may be served under the leader's lease. Only a leader serves such a
         /// read.
         allow_lease: bool,
     },
-    /// Transfer leadership. The core answers with [`Output::LeadershipTransferred`] or [`Output::Rejected`],
-    /// at the latest after an election timeout. A node that doesn't lead refuses at once. A
-    /// transfer to the leader itself succeeds at once.
+    /// Transfer leadership. The core responds with [`Output::LeadershipTransferred`] or
+    /// [`Output::Rejected`] within an election timeout. A node that isn't the leader rejects the
+    /// request immediately, and a transfer to the leader itself succeeds immediately.
     TransferLeadership {
-        /// Returned with the answer.
+        /// Returned with the response.
         token: RequestToken,
-        /// The node that is to lead. `None` chooses the voter with the longest log, if possible one
-        /// without a backlog. Only voters that keep their vote are eligible.
+        /// The transfer target. `None` chooses the voter with the longest log, preferring one
+        /// without an apply backlog. Only members that will remain voters are eligible.
         to: Option<NodeId>,
-        /// The reason, in a few words. Only reported.
+        /// A short reason, only used in events.
         reason: &'static str,
     },
-    /// Change the members. The core answers at once: with [`Output::Proposed`] and the first
-    /// configuration of the change, with [`Output::MembershipUnchanged`], or with [`Output::Rejected`]. Once
-    /// that first configuration is committed, the change completes on its own, even under another
-    /// leader, because the members' roles say what is left to do.
+    /// Change the membership. The core responds immediately: with [`Output::Proposed`] and the
+    /// first configuration of the change, with [`Output::MembershipUnchanged`], or with
+    /// [`Output::Rejected`]. Once that first configuration is committed, the change completes on
+    /// its own, even under another leader, because the members' roles encode the remaining steps.
     ChangeMembership {
-        /// Returned with the answer.
+        /// Returned with the response.
         token: RequestToken,
-        /// The log index of the configuration that the caller has seen. If another one is in force,
-        /// the core refuses the change, unless it asks for the same members.
+        /// The log index of the configuration that the caller has seen. If the current
+        /// configuration has a different index, the core rejects the change, unless it requests the
+        /// same members.
         expected_index: Index,
-        /// The wanted members, in any order, each a [`Voter`](raft_model::MemberRole::Voter) or a
-        /// [`Learner`](raft_model::MemberRole::Learner). New voters start as learners and get
-        /// their votes once all of them have caught up.
+        /// The target members, in any order, each a [`Voter`](raft_model::MemberRole::Voter) or a
+        /// [`Learner`](raft_model::MemberRole::Learner). New voters start as learners and are
+        /// promoted once all of them have caught up.
         members: Vec<MemberInfo>,
     },
-    /// Fill the vacancy of `member.id` with this incarnation, because an initial member that was
-    /// absent has arrived. Answered by [`Output::Proposed`] or [`Output::Rejected`].
+    /// Record the incarnation of an initial member that was absent at bootstrap (a *vacancy*) and
+    /// has now connected. The core responds with [`Output::Proposed`] or [`Output::Rejected`].
     FillVacancy {
-        /// Returned with the answer.
+        /// Returned with the response.
         token: RequestToken,
         member: Member,
-        /// Where it is reached, as `host:port`, in at most
-        /// [`MAX_ADDRESS_BYTES`](raft_model::MAX_ADDRESS_BYTES). Neither raft.ini nor a hello can
-        /// hold a longer address.
+        /// The member's address, as `host:port`, of at most
+        /// [`MAX_ADDRESS_BYTES`](raft_model::MAX_ADDRESS_BYTES). Neither raft.ini nor a handshake
+        /// can contain a longer address.
         address: String,
     },
-    /// Stand for election without waiting for the timeout. For a node that knows that there is no
-    /// leader, as a founder does.
+    /// Campaign without waiting for the election timeout. For a node that knows that there is no
+    /// leader, such as the one that bootstraps the cluster.
     Campaign,
     /// Whether to stay out of quorums from now on, because the disk may have lost durable state.
     Abstain(bool),
     /// This write and all earlier ones are durable.
     Persisted(WriteSeq),
-    /// Term and vote of this write and of all earlier ones are durable. Their entries still wait
-    /// for free space on the disk.
+    /// The term and vote of this write and of all earlier ones are durable. Their entries are still
+    /// waiting for free disk space.
     HardStatePersisted(WriteSeq),
-    /// The log thread has been busy with one piece of work for this long, so its disk may be
-    /// stalled. The caller repeats this at least twice in an election timeout while the work isn't
-    /// finished. The core believes a report for one election timeout, or until a write completes.
+    /// The log thread has spent this long on a single operation, so the disk may be stalled. The
+    /// caller repeats this input at least twice per election timeout until the operation finishes.
+    /// A report is valid for one election timeout, or until a write completes.
     DiskWaiting(Duration),
     /// The state machine has applied all entries up to this index.
     Applied(Index),
-    /// The entries that [`Output::ReadLog`] asked for are in memory. If they come too late to be
-    /// useful, the core ignores them.
+    /// The entries requested by [`Output::ReadLog`] are in memory. The core ignores a stale result.
     LogRead {
         /// The peer for which they were read.
         peer: Member,
         ticket: u64,
         /// The index of the first entry that was read.
         first: Index,
-        /// The encoded length of each entry from `first` on. There is none if the log no longer holds
-        /// them.
+        /// The encoded size of each entry from `first` on. Empty if the log no longer contains the
+        /// entries.
         entry_sizes: Vec<u32>,
     },
-    /// This node took a snapshot after an entry that is applied and durable here. The file has its
-    /// final name, durably, and was verified by reading it again.
+    /// This node took a snapshot at an entry that is applied and locally durable. The file has been
+    /// durably renamed to its final name, and verified by reading it back.
     SnapshotSaved(SnapshotId),
-    /// The bytes that [`Output::ReadChunk`] asked for are in memory. If they come too late to be
-    /// useful, the core ignores them.
+    /// The bytes requested by [`Output::ReadChunk`] are in memory. The core ignores a stale result.
     ChunkRead {
         /// The peer for which they were read.
         peer: Member,
         ticket: u64,
-        /// How many bytes there are, at least one. Fewer than requested only at the end of the
+        /// The number of bytes read, at least one. Fewer than requested only at the end of the
         /// file.
         bytes: u64,
     },
-    /// The file that [`Output::ReadChunk`] named is gone or damaged.
+    /// The file requested by [`Output::ReadChunk`] is missing or corrupt.
     ChunkReadFailed { peer: Member, ticket: u64 },
-    /// The answer to one [`Output::StoreChunk`]. If the chunk was damaged or there was no space for
-    /// it, `has` shows that it is missing, and the core asks for it again.
+    /// Completes one [`Output::StoreChunk`]. If the chunk was corrupt or there was no space for it,
+    /// `stored_bytes` excludes it and the core requests it again.
     ChunkStored {
         snapshot: SnapshotId,
-        /// How many bytes from the beginning of the file are stored.
+        /// The length of the stored prefix of the file.
         stored_bytes: u64,
     },
-    /// The answer to [`Output::LoadSnapshot`]: the snapshot has its final name, durably, its file
-    /// is undamaged, and its state is loaded. Before this input, the caller must report by
-    /// [`Input::Applied`] everything that the state machine has applied. After it, the caller must
-    /// carry out the outputs before it applies more, because [`Output::RestoreSnapshot`] may be among them.
+    /// Completes [`Output::LoadSnapshot`]: the file is intact and durably renamed to its final
+    /// name, and its state is loaded. Before this input, the caller must report all applied entries
+    /// with [`Input::Applied`]. After it, the caller must execute the outputs before applying more
+    /// entries, because they may include [`Output::RestoreSnapshot`].
     SnapshotLoaded {
         snapshot: SnapshotId,
         /// The configuration as of the snapshot's last entry, and its log index.
@@ -210,25 +209,25 @@ pub enum Input {
         /// The log time of the snapshot's last entry.
         log_time: LogTime,
     },
-    /// The received snapshot is damaged and can't be used.
+    /// The received snapshot is corrupt and can't be used.
     SnapshotLoadFailed {
         snapshot: SnapshotId,
-        /// How many bytes from the beginning of the file are undamaged.
+        /// The length of the intact prefix of the file.
         stored_bytes: u64,
     },
-    /// The answer to [`Output::Compact`].
+    /// Completes [`Output::Compact`].
     Compacted {
         /// The id of the entry before the first one that the log still holds.
         base: LogId,
     },
 }
 
-/// Something that the caller must do. Outputs are carried out in order.
+/// An action that the caller must execute. Outputs must be executed in order.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Output {
-    /// The entry with this header is the next one of the log: encode it and keep it in memory. It
-    /// belongs to the proposal `token`. Without a token, the core itself has made it: a no-op
-    /// without a payload, or a configuration.
+    /// An entry with this header was appended to the log: encode it and keep it in memory. It
+    /// belongs to the proposal `token`. An entry without a token comes from the core itself, and is
+    /// an empty no-op or a configuration.
     Proposed {
         token: Option<RequestToken>,
         /// Kind, id and log time of the entry.
@@ -236,69 +235,71 @@ pub enum Output {
         /// The new configuration, if this is a configuration entry. Its encoding is the payload.
         configuration: Option<Box<Configuration>>,
     },
-    /// The request `token` was refused and will never have an effect.
+    /// The request `token` was rejected and will never take effect.
     Rejected { token: RequestToken, reason: RaftError },
-    /// Drop the entries above `keep` from memory and put `batch` in their place.
+    /// Drop the entries after `last_kept` from memory, and append `batch`.
     ExtendLog {
         /// The last index that remains.
         last_kept: Index,
-        /// The entries from `keep + 1` on.
+        /// The entries from `last_kept + 1` on.
         batch: Batch,
     },
-    /// Make this durable. Answered by [`Input::Persisted`].
+    /// Persist this write, then report [`Input::Persisted`].
     Write(WriteRequest),
     /// Send a message without entries.
     Send(Message),
-    /// Send a [`raft_model::MessageBody::Append`] with the entries of `span`. They are in memory, or
-    /// were just read for this peer.
+    /// Send AppendEntries ([`raft_model::MessageBody::Append`]) with the entries in `range`. They
+    /// are in memory, or were just read for this peer.
     SendAppendEntries {
         to: Member,
         term: Term,
-        /// The id of the entry before the span.
+        /// The paper's `prevLogIndex` and `prevLogTerm`: the entry before `range`.
         prev_log_id: LogId,
+        /// The paper's `leaderCommit`.
         leader_commit: Index,
         range: IndexRange,
     },
-    /// Read entries for a peer that are no longer in memory, from `first` on. Read at least one,
-    /// and no more than `max_bytes` unless the first is longer. There is one such read at a time
-    /// for each peer. Answered by [`Input::LogRead`].
+    /// Read entries from disk for a peer, starting at `first`, then report [`Input::LogRead`]. Read
+    /// at least one entry, and no more than `max_bytes` unless the first entry is larger. Each peer
+    /// has at most one pending read.
     ReadLog {
         peer: Member,
-        /// A number that grows with each read. Returned in [`Input::LogRead`].
+        /// Identifies the read, and increases with each one. Returned in [`Input::LogRead`].
         ticket: u64,
         /// The index of the first entry to read.
         first: Index,
         /// The index of the last entry that may be useful.
         last: Index,
-        /// The most bytes of entries to read.
+        /// The maximum size of the entries to read.
         max_bytes: u64,
     },
     /// Apply these committed entries in order. Some may only be on disk.
     Apply(IndexRange),
-    /// Answer the read `token` from the state machine once it has applied `index`.
+    /// Serve the read `token` from the state machine once it has applied `index`.
     ReadAt {
         token: RequestToken,
         /// The commit index when the read was confirmed.
         index: Index,
     },
-    /// The leadership transfer that [`Input::TransferLeadership`] asked for is complete: another node leads.
+    /// The transfer requested by [`Input::TransferLeadership`] is complete: another node is the
+    /// leader.
     LeadershipTransferred(RequestToken),
-    /// The members are already what [`Input::ChangeMembership`] asks for, or a change to them is under
-    /// way.
+    /// The membership requested by [`Input::ChangeMembership`] is already in effect, or a change to
+    /// it is in progress.
     MembershipUnchanged {
         token: RequestToken,
-        /// The log index of the configuration in force. It is committed.
+        /// The log index of the current configuration, which is committed.
         index: Index,
     },
     /// Entries up to this index may be dropped from memory. They are committed and durable on this
     /// node.
     ReleaseEntries(Index),
-    /// Read and verify bytes of a snapshot for a peer. There is one such read at a time for each
-    /// peer. Tickets are shared with [`Output::ReadLog`]. Answered by [`Input::ChunkRead`] or
-    /// [`Input::ChunkReadFailed`].
+    /// Read and verify a snapshot chunk for a peer, then report [`Input::ChunkRead`] or
+    /// [`Input::ChunkReadFailed`]. Each peer has at most one pending read. Tickets come from the
+    /// same sequence as for [`Output::ReadLog`].
     ReadChunk {
         peer: Member,
-        /// A number that grows with each read. Returned with the answer.
+        /// Identifies the read, and increases with each one. Returned with the result.
         ticket: u64,
         snapshot: SnapshotId,
         /// The offset of the first byte in its file.
@@ -307,7 +308,8 @@ pub enum Output {
         /// fewer only where the file ends.
         max_bytes: u64,
     },
-    /// Send a [`raft_model::MessageBody::Piece`] with the bytes that were just read for this peer.
+    /// Send InstallSnapshot ([`raft_model::MessageBody::Piece`]) with the bytes that were just read
+    /// for this peer.
     SendChunk {
         to: Member,
         term: Term,
@@ -316,81 +318,85 @@ pub enum Output {
         offset: u64,
         bytes: u64,
     },
-    /// Write these bytes to the file of the snapshot that is being received. Anything received of
-    /// another snapshot may be deleted. Answered by [`Input::ChunkStored`].
+    /// Write these bytes to the incoming snapshot's file, then report [`Input::ChunkStored`]. Any
+    /// other partially received snapshot may be deleted.
     StoreChunk {
         snapshot: SnapshotId,
-        /// The offset of the bytes in the file. It is the end of the last chunk, or lower if that
-        /// one was damaged.
+        /// The offset of the bytes in the file: the end of the previous chunk, or lower if that
+        /// chunk was corrupt.
         offset: u64,
         bytes: Bytes,
     },
-    /// All bytes of this snapshot are stored. Verify the file, load the state and give the file its
-    /// final name, durably. Answered by [`Input::SnapshotLoaded`] or [`Input::SnapshotLoadFailed`].
+    /// The incoming snapshot is fully stored. Verify the file, load the state and durably rename
+    /// the file to its final name. Then report [`Input::SnapshotLoaded`] or
+    /// [`Input::SnapshotLoadFailed`].
     LoadSnapshot(SnapshotId),
-    /// Delete what was received of this snapshot. The entries that it covers have arrived without
-    /// it.
+    /// Delete this partially received snapshot. The entries that it covers have arrived through log
+    /// replication.
     DiscardSnapshot(SnapshotId),
-    /// Replace the state machine's state by that of this snapshot. Entries that still wait to be
-    /// applied are dropped.
+    /// Restore the state machine from this snapshot, and drop any entries that are still waiting to
+    /// be applied.
     RestoreSnapshot {
         /// The snapshot that [`Input::SnapshotLoaded`] reported.
         snapshot: SnapshotId,
-        /// Whether the log restarts after the snapshot's last entry because it doesn't hold that
-        /// entry. Then all entries in memory are dropped, and a [`WriteRequest::reset`] follows.
+        /// Whether the log is reset to start after the snapshot's last entry, because it doesn't
+        /// contain that entry. If so, all entries in memory are dropped and a
+        /// [`WriteRequest::reset`] follows.
         resets_log: bool,
     },
-    /// Remove entries from the log on disk. Entries above `wanted` are removed only if the log is
-    /// too large, and entries above `through` never. Answered by [`Input::Compacted`].
+    /// Compact the log on disk, then report [`Input::Compacted`]. Remove entries after
+    /// `preferred_index` only if the log is too large, and never remove entries after `max_index`.
     Compact {
         /// Two snapshots cover the entries up to this index.
         max_index: Index,
-        /// Other members still need the entries above this index, which is at most `through`.
+        /// Other members still need the entries after this index, which is at most `max_index`.
         preferred_index: Index,
     },
     /// Keep these snapshots. All others may be deleted.
     RetainSnapshots(Vec<SnapshotId>),
-    /// Something worth logging.
+    /// An event to log or count.
     Event(Event),
 }
 
-/// A numbered write. `hard_state` must be durable before any entry of `span` is written.
+/// A request to persist hard state and entries. `hard_state` must be durable before any entry in
+/// `range` is written.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct WriteRequest {
-    /// Grows by one with each write.
+    /// Increases by one with each write.
     pub seq: WriteSeq,
     /// Term, vote and lease grant, if they have changed.
     pub hard_state: Option<HardState>,
     /// The last entry of earlier writes that remains in the log. Entries above it are replaced.
     pub last_kept: LogId,
-    /// The entries to append after `keep`. They are in memory.
+    /// The entries to append after `last_kept`. They are in memory.
     pub range: Option<IndexRange>,
-    /// The log restarts after this entry. The log doesn't hold the entry, but the newest snapshot
-    /// ends with it. `keep` is then the same entry, and the write contains nothing else.
+    /// Resets the log to start after this entry, which isn't in the log but is the last entry of
+    /// the newest snapshot. `last_kept` is then the same entry, and the write contains nothing
+    /// else.
     pub reset: Option<LogId>,
 }
 
-/// Why a request was refused. A refused request never has an effect.
+/// Why the core rejected a request. A rejected request never takes effect.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RaftError {
-    /// This node isn't the leader. It may know who is.
+    /// This node isn't the leader. Contains the leader, if known.
     NotLeader(Option<Member>),
     /// Too many entries aren't durable yet, or too many reads are waiting.
     Busy,
-    /// A leadership transfer is under way, or about to begin.
+    /// A leadership transfer is in progress or about to start.
     TransferInProgress,
     /// The leader was lost or can't be reached, and hasn't confirmed the read.
     LeadershipLost,
-    /// No other voter can take over, because none that keeps its vote can be reached.
+    /// No reachable member that will remain a voter can take over.
     NoTransferTarget,
-    /// The other node didn't take over in time. This node still leads.
+    /// The target didn't take over in time. This node is still the leader.
     TransferFailed,
-    /// A vacancy can't be filled yet, because another change of members or the first entry of this
-    /// leader's term isn't committed.
+    /// The request must wait until another membership change, or the first entry of this leader's
+    /// term, is committed.
     NotReady,
     /// The configuration has no vacancy for this node id, or this member was removed.
     NoVacancy,
-    /// The change of members isn't possible.
+    /// The membership change was rejected.
     MembershipChange(MembershipChangeError),
 }
 
@@ -405,9 +411,9 @@ impl From<MembershipChangeError> for RaftError {
 pub enum RoleKind {
     /// Follows a leader, or waits for one.
     Follower,
-    /// Asks the others whether it would win an election.
+    /// Checks with PreVote whether it would win an election.
     PreCandidate,
-    /// Stands for election.
+    /// Campaigns for leadership.
     Candidate,
     /// Leads the cluster.
     Leader,

@@ -1,5 +1,5 @@
-//! The invariants of the core: of its state, and of every step. A broken invariant is a bug. The
-//! process then aborts, since a node that restarts is better than one that is wrong.
+//! Checks the invariants of the core's state and of every state transition. A violation is a bug
+//! and aborts the process, since it is better for a node to restart than to continue incorrectly.
 
 use raft_model::{HardState, Index, LogId, Member, MemberInfo, MemberRole, WriteSeq};
 
@@ -7,7 +7,7 @@ use super::core::{Raft, Role};
 use super::follower::FollowerState;
 use super::replication::LeaderState;
 
-/// The values that a step may only change in certain ways.
+/// The values captured before a state transition, against which the transition is checked.
 #[derive(Clone, Debug)]
 pub struct InvariantBaseline {
     hard_state: HardState,
@@ -19,12 +19,12 @@ pub struct InvariantBaseline {
     last_applied: Index,
     last_seq: WriteSeq,
     is_leader: bool,
-    /// The matched index of each member. Only in debug builds.
+    /// The match index of each peer. Only captured in debug builds.
     match_indexes: Vec<(Member, Index)>,
 }
 
 impl Raft {
-    /// The values that [`Raft::check_transition`] compares after the next step.
+    /// Captures the values that [`Raft::check_transition`] compares against after the next step.
     #[must_use]
     pub fn invariant_baseline(&self) -> InvariantBaseline {
         let match_indexes = match &self.role {
@@ -47,7 +47,7 @@ impl Raft {
         }
     }
 
-    /// Checks the invariants after a step: the cheap half always, the rest in debug builds.
+    /// Checks the cheap transition invariants, and in debug builds also the state invariants.
     pub(super) fn check_after_step(&self, before: &InvariantBaseline) {
         self.check_transition(before);
         if cfg!(debug_assertions) {
@@ -59,7 +59,7 @@ impl Raft {
     ///
     /// # Panics
     ///
-    /// If one of them is broken.
+    /// If an invariant is violated.
     pub fn check_invariants(&self) {
         let (last_index, commit_index) = (self.log.last_index(), self.commit_index);
         assert!(commit_index <= last_index, "commit {commit_index} of {last_index}");
@@ -157,8 +157,8 @@ impl Raft {
     }
 
     /// Once a leader has committed an entry of its term, it has at most one uncommitted
-    /// configuration. What is committed under the configuration in force is on a majority of each
-    /// set of voters. This is counted member by member, without the code that the core itself uses.
+    /// configuration. Entries committed under the current configuration are on a majority of each
+    /// voter set. This is counted member by member, independently of the core's quorum code.
     fn check_membership(&self, leader_state: &LeaderState) {
         if self.commit_index < leader_state.term_start_index {
             return;
@@ -194,11 +194,11 @@ impl Raft {
         assert!(follower_state.leader != Some(self.config.local_member), "follows itself");
     }
 
-    /// Checks the invariants of a step, whose earlier values are `before`.
+    /// Checks the invariants of the transition from `before` to the current state.
     ///
     /// # Panics
     ///
-    /// If one of them is broken.
+    /// If an invariant is violated.
     pub fn check_transition(&self, before: &InvariantBaseline) {
         let (term, voted_for) = (self.durability.current_term(), self.durability.voted_for());
         assert!(term >= before.hard_state.term, "the term fell");

@@ -1,6 +1,6 @@
-//! Leadership transfer (dissertation, section 3.10). An operator can ask for it, and so can a node
-//! that shuts down. A leader also starts one by itself if its disk is stalled, it has lost its
-//! vote, or it was elected with a backlog.
+//! Leadership transfer (dissertation, section 3.10). An operator can request one, and so can a node
+//! that is shutting down. A leader also starts one automatically if its disk is stalled, it is no
+//! longer a voter, or it was elected with an apply backlog.
 
 use raft_model::{Member, MemberRole, MessageBody, NodeId, Time};
 
@@ -10,20 +10,20 @@ use super::interface::{Output, RaftError, RequestToken};
 use super::progress::Progress;
 use super::timers::Timer;
 
-/// A leadership transfer that is under way. Meanwhile the leader accepts no proposals.
+/// A leadership transfer in progress. The leader rejects proposals until it finishes.
 #[derive(Clone, Debug)]
 pub(super) struct LeadershipTransfer {
-    /// The request that asked for the transfer. `None` if the leader started it by itself.
+    /// The request that started the transfer, or `None` for an automatic transfer.
     token: Option<RequestToken>,
     pub(super) target: Member,
     /// Whether only this target is acceptable, because the request named it.
     is_explicit_target: bool,
-    /// When the target was last told to stand for election.
+    /// When TimeoutNow was last sent to the target.
     timeout_now_sent_at: Option<Time>,
-    /// Whether the leader steps down even if the target doesn't take over. It keeps leading only if
-    /// its disk has recovered and it still votes.
+    /// Whether the leader steps down even if the target doesn't take over. It remains the leader
+    /// only if its disk has recovered and it is still a voter.
     must_step_down: bool,
-    /// Why leadership is transferred, in a few words.
+    /// A short reason for the transfer.
     reason: &'static str,
 }
 
@@ -62,7 +62,7 @@ impl Raft {
         self.outputs.push_back(Output::Rejected { token, reason: error });
     }
 
-    /// Gives up leadership without being asked, for example because the disk is stalled.
+    /// Gives up leadership voluntarily, for example because the disk is stalled.
     pub(super) fn yield_leadership(&mut self, reason: &'static str) {
         let Role::Leader(leader_state) = &mut self.role else { return };
         if let Some(transfer) = &mut leader_state.transfer {
@@ -83,8 +83,8 @@ impl Raft {
         }
     }
 
-    /// Begins a transfer that nobody has asked for. None may be under way. If it fails, this node keeps
-    /// leading.
+    /// Starts a transfer without a request. No other transfer may be in progress. If it fails, this
+    /// node remains the leader.
     pub(super) fn start_automatic_transfer(&mut self, target: Member, reason: &'static str) {
         self.start_transfer(LeadershipTransfer {
             token: None,
@@ -96,7 +96,8 @@ impl Raft {
         });
     }
 
-    /// Ends a transfer that [`Raft::start_automatic_transfer`] has begun, unless the leader must step down by now.
+    /// Cancels a transfer started by [`Raft::start_automatic_transfer`], unless the leader now has
+    /// to step down.
     pub(super) fn cancel_automatic_transfer(&mut self) {
         let Role::Leader(leader_state) = &self.role else { return };
         let is_automatic =
@@ -106,7 +107,7 @@ impl Raft {
         }
     }
 
-    /// Whether a member remains a voter, and was heard within an election timeout.
+    /// Whether a peer will remain a voter and has responded within an election timeout.
     pub(super) fn is_eligible_target(&self, progress: &Progress) -> bool {
         let remains_voter =
             self.configurations.current().member(progress.member).is_some_and(|info| {
@@ -115,13 +116,15 @@ impl Raft {
         remains_voter && progress.is_live(self.now, self.config.election_timeout)
     }
 
-    /// Whether a member could serve soon: it doesn't decline, and has all committed entries.
+    /// Whether a peer could serve soon: it hasn't declined leadership, and has all committed
+    /// entries.
     fn is_preferred_target(&self, progress: &Progress) -> bool {
         !progress.leadership_readiness.has_declined() && progress.match_index >= self.commit_index
     }
 
-    /// The best target for a transfer: a promising one if there is any, and the one with the longest log.
-    /// A node that `to` names is no target while it declines, since writes would stop in vain.
+    /// Selects the best transfer target: preferred targets first, then by longest log. A node named
+    /// by `to` is not selected while it declines leadership, since writes would be blocked for
+    /// nothing.
     fn select_transfer_target(&self, to: Option<NodeId>) -> Option<Member> {
         let Role::Leader(leader_state) = &self.role else { return None };
         let eligible_peers = leader_state.peers.iter().filter(|progress| {
@@ -136,8 +139,8 @@ impl Raft {
             .map(|progress| progress.member)
     }
 
-    /// If the target of the transfer declines and any other may take its place, chooses a promising one.
-    /// Without one the target stays, since its backlog may end in time.
+    /// Switches to a preferred target if the current target declines and wasn't explicitly
+    /// requested. If there is none, the target is kept, since it may clear its backlog in time.
     pub(super) fn retarget_declined_transfer(&mut self) {
         let Role::Leader(leader_state) = &self.role else { return };
         let Some(transfer) =
@@ -179,8 +182,8 @@ impl Raft {
         self.emit_event(Event::LeadershipTransfer { to, status: "begins", reason });
     }
 
-    /// The connection to a member has ended. If it was the target of the transfer, another target
-    /// is chosen. If there is none, the transfer fails at once.
+    /// Selects another target if the disconnected `peer` was the transfer target. If there is none,
+    /// the transfer fails immediately.
     pub(super) fn retarget_transfer_on_disconnect(&mut self, peer: Member) {
         let next_target = self.select_transfer_target(None);
         let is_member = self.configurations.current().member(self.config.local_member).is_some();
@@ -193,8 +196,8 @@ impl Raft {
                 leader_state.transfer = Some(transfer);
                 self.retarget_transfer(target);
             }
-            // A removed leader never learns that another node leads, because the others close their
-            // connections to it. So the lost connection counts as success.
+            // A removed leader never learns about the new leader, because the remaining members
+            // close their connections to it. The disconnect therefore counts as success.
             None if !is_member && leader_state.has_sent_timeout_now => {
                 self.finish_transfer(&transfer, true);
                 self.become_follower(
@@ -210,8 +213,8 @@ impl Raft {
         }
     }
 
-    /// Tells the target to stand for election once it holds the whole log. Repeats that after each
-    /// heartbeat interval, since the message may be lost.
+    /// Sends TimeoutNow once the target has the entire log. Resends it every heartbeat interval,
+    /// since the message may be lost.
     pub(super) fn maybe_send_timeout_now(&mut self) {
         let Role::Leader(leader_state) = &mut self.role else { return };
         let Some(transfer) = &mut leader_state.transfer else { return };
@@ -220,7 +223,8 @@ impl Raft {
         let is_due =
             transfer.timeout_now_sent_at.is_none_or(|sent_at| self.now >= sent_at + interval);
         let progress = leader_state.peers.iter().find(|progress| progress.member == target);
-        // The writes in flight would have an unknown outcome. Without a chosen target, the leader must go.
+        // Wait for inflight writes to commit, or their outcome would be unknown. Without an
+        // explicit target, the leader has to leave and doesn't wait.
         if transfer.is_explicit_target && !transfer.must_step_down && self.commit_index < last_index
         {
             return;
@@ -240,8 +244,8 @@ impl Raft {
         if !transfer.must_step_down {
             return;
         }
-        // If no member could take the whole log, the others' disks are no better. If this node
-        // stepped down then, there might be no candidate at all.
+        // If no peer could store the entire log, the peers' disks are no better. Stepping down
+        // might then leave no candidate at all.
         let reason = if self.is_disk_stalled() && transfer.timeout_now_sent_at.is_some() {
             "the local disk is stalled and no other node took over"
         } else if !self.is_voter() {

@@ -1,9 +1,10 @@
-//! Lease reads: reads without a heartbeat round (dissertation, section 6.4.1). While a quorum votes
-//! for nobody else, no other leader can have committed anything.
+//! Lease reads: reads without a heartbeat round (dissertation, section 6.4.1). While a quorum has
+//! promised not to vote for another node, no other leader can have committed anything.
 //!
-//! Each answer to a heartbeat carries a *lease grant*: how long from then on the member votes for
-//! nobody else. The leader counts it from the moment it sent the heartbeat, and relies on only a
-//! part, because clocks differ in speed. It holds across a restart: the hard state has its length.
+//! Each heartbeat response carries a *lease grant*: the duration for which the follower won't vote
+//! for another node. The leader measures it from when it sent the heartbeat, and relies on only
+//! part of it to allow for clock drift. A grant survives a restart, because its duration is stored
+//! in the hard state.
 
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use raft_model::Time;
 use super::core::Raft;
 use super::replication::LeaderState;
 
-/// The leader ignores the last tenth of a grant, so a member's clock may run a tenth faster.
+/// The leader ignores the last tenth of a grant, so a follower's clock may run 10% faster.
 const CLOCK_DRIFT_DIVISOR: u32 = 10;
 
 /// How long the leader relies on a lease grant, by its own clock.
@@ -21,19 +22,19 @@ pub(super) fn usable_lease_duration(grant: Duration) -> Duration {
 }
 
 impl Raft {
-    /// How long a lease this node grants with each answer to a leader.
+    /// The lease duration that this node grants with each heartbeat response.
     const fn configured_lease_grant(&self) -> Duration {
         if self.config.lease_reads { self.config.election_timeout } else { Duration::ZERO }
     }
 
-    /// Whether a leader may rely on this node to vote for nobody else.
+    /// Whether a leader may still rely on this node not to vote for another node.
     #[must_use]
     pub fn has_granted_lease(&self) -> bool {
         self.now < self.lease_granted_until
     }
 
-    /// Keeps the lease grant in the hard state up to date. It covers what this run promises, and
-    /// what earlier runs may have promised until that time is over.
+    /// Keeps the lease grant in the hard state up to date. It must cover the grants of this
+    /// process, and any grants from before the restart until they expire.
     pub(super) fn update_stored_lease_grant(&mut self) {
         let (stored_grant, configured_grant) =
             (self.durability.lease_grant(), self.configured_lease_grant());
@@ -44,7 +45,7 @@ impl Raft {
         }
     }
 
-    /// The lease grant for an answer that is sent now.
+    /// Grants a lease that starts now, and returns its duration for the heartbeat response.
     pub(super) fn grant_lease(&mut self) -> Duration {
         let grant = self.configured_lease_grant();
         // After a restart the node keeps only the promise that its hard state records.
@@ -55,7 +56,7 @@ impl Raft {
         grant
     }
 
-    /// Whether a quorum votes for nobody else at present, so that there is no other leader.
+    /// Whether a quorum's lease grants are still valid, so that there can be no other leader.
     pub(super) fn has_lease(&self, leader_state: &LeaderState) -> bool {
         let local_member = self.config.local_member;
         let lease_expiry = self.configurations.voters().quorum_value(Time::ZERO, |voter| {
@@ -64,8 +65,8 @@ impl Raft {
             }
             leader_state.peer(voter).map_or(Time::ZERO, |progress| progress.lease_granted_until)
         });
-        // A member that was told to take over may get votes despite the lease grants, and the
-        // message that tells it can arrive late.
+        // The recipient of a TimeoutNow can win votes despite the lease grants, and that message
+        // may arrive late.
         !leader_state.has_sent_timeout_now && self.now < lease_expiry
     }
 }

@@ -1,8 +1,12 @@
 //! The Raft consensus algorithm, as a state machine without I/O, clock or threads.
 //!
-//! The caller passes [`Input`]s to [`Raft::handle`], carries out the [`Output`]s of [`Raft::poll`] in order, and sends
-//! [`Input::Tick`] by [`Raft::deadline`]. The core knows the ids and sizes of entries; the caller keeps their bytes.
-//! docs/consensus.md explains the design, and how it differs from the paper.
+//! The caller passes [`Input`]s to [`Raft::handle`], executes the [`Output`]s of [`Raft::poll`] in
+//! order, and sends [`Input::Tick`] by [`Raft::deadline`]. This state machine, the *core*, tracks
+//! only the ids and sizes of entries; the caller stores their bytes. docs/consensus.md explains the
+//! design, and how it differs from the paper.
+//!
+//! Comments cite the *paper*, "In Search of an Understandable Consensus Algorithm (Extended
+//! Version)", and Ongaro's *dissertation*, "Consensus: Bridging Theory and Practice".
 //!
 //! # Guarantees
 //!
@@ -13,14 +17,59 @@
 //! - A read at the index of [`Output::ReadAt`] is linearizable. Only lease reads depend on the speed of clocks.
 //! - The same seed and inputs give the same outputs.
 //!
-//! The core panics if one of its invariants is broken.
+//! The core panics if one of its invariants is violated.
+//!
+//! # From figure 2 of the paper to the code
+//!
+//! | State | Code | File |
+//! |---|---|---|
+//! | `currentTerm` | `DurabilityTracker::current_term`, stored as `HardState::term` | durability.rs |
+//! | `votedFor` | `DurabilityTracker::voted_for`, stored as `HardState::vote` | durability.rs |
+//! | `log[]` | `LogView` | log_view.rs |
+//! | `commitIndex` | `Raft::commit_index` | core.rs |
+//! | `lastApplied` | `Raft::last_applied` | core.rs |
+//! | `nextIndex[]` | `Progress::next_index` | progress.rs |
+//! | `matchIndex[]` | `Progress::match_index` | progress.rs |
+//!
+//! Each RPC is a pair of one-way messages, defined in `raft_model`. The handler of a response has
+//! the suffix `_reply`.
+//!
+//! | RPC | Message | Handler | File |
+//! |---|---|---|---|
+//! | RequestVote | `MessageBody::Vote` | `on_request_vote` | election.rs |
+//! | AppendEntries | `MessageBody::Append` | `on_append_entries` | follower.rs |
+//! | AppendEntries as a heartbeat | `MessageBody::Heartbeat` | `on_heartbeat` | follower.rs |
+//! | InstallSnapshot (figure 13) | `MessageBody::Piece` | `on_install_snapshot` | snapshot_receiver.rs |
+//!
+//! | Argument or result | Message field | Name in this crate |
+//! |---|---|---|
+//! | `term` | `Message::term` | `term` |
+//! | `candidateId`, `leaderId` | `Message::from` | `from` |
+//! | `lastLogIndex`, `lastLogTerm` | `Vote::last` | `last_log_id` |
+//! | `voteGranted` | `VoteReply::granted` | `vote_granted` |
+//! | `prevLogIndex`, `prevLogTerm` | `AppendEntries::prev` | `prev_log_id` |
+//! | `entries[]` | `AppendEntries::batch` | `batch` |
+//! | `leaderCommit` | `AppendEntries::commit` | `leader_commit` |
+//! | `success` | `AppendEntriesReply::Accepted` | `reply` |
+//!
+//! | Rule for servers | Method | File |
+//! |---|---|---|
+//! | Apply entries up to `commitIndex` | `issue_apply` | core.rs |
+//! | Become a follower on a higher term | `step` | step.rs |
+//! | Start an election on timeout | `on_election_timeout`, `become_candidate` | election.rs |
+//! | Become leader with a majority of votes | `tally_votes`, `become_leader` | election.rs |
+//! | Send heartbeats | `maybe_broadcast_heartbeat` | replication.rs |
+//! | Append a client's command | `propose` | core.rs |
+//! | Send entries from `nextIndex` on | `broadcast_append_entries` | append_sender.rs |
+//! | Update `nextIndex` and `matchIndex` | `on_append_entries_reply` | replication.rs |
+//! | Advance `commitIndex` | `advance_commit_index` | replication.rs |
 //!
 //! # Example: three cores elect a leader
 //!
 //! ```
 //! use std::time::Duration;
 //!
-//! use raft_consensus::{Config, Input, Output, Raft, InitialState};
+//! use raft_consensus::{Config, InitialState, Input, Output, Raft};
 //! use raft_model::*;
 //!
 //! let members = [1, 2, 3].map(|number| Member {
@@ -33,8 +82,8 @@
 //!     standing: MemberRole::Voter,
 //!     address: format!("host{}:3111", member.id),
 //! });
-//! // What each disk holds: an empty log, and the initial members.
-//! let disk = InitialState {
+//! // The state of each node: an empty log, and the initial members.
+//! let initial_state = InitialState {
 //!     hard_state: HardState::default(),
 //!     base: LogId::ORIGIN,
 //!     runs: Vec::new(),
@@ -48,10 +97,10 @@
 //! };
 //!
 //! let mut now = Time::ZERO;
-//! let mut cores = members.map(|me| {
-//!     let seed = me.id.number().into();
-//!     let mut core = Raft::new(Config::new(me), disk.clone(), now, seed);
-//!     for peer in members.into_iter().filter(|peer| *peer != me) {
+//! let mut cores = members.map(|member| {
+//!     let seed = member.id.number().into();
+//!     let mut core = Raft::new(Config::new(member), initial_state.clone(), now, seed);
+//!     for peer in members.into_iter().filter(|peer| *peer != member) {
 //!         core.handle(now, Input::Connected { peer, boot: Boot(1) });
 //!     }
 //!     core
@@ -79,7 +128,7 @@
 //!     }
 //! }
 //!
-//! let leader = cores.iter().find(|core| core.leads().is_some()).expect("a leader is elected");
+//! let leader = cores.iter().find(|core| core.leadership_term().is_some()).expect("a leader is elected");
 //! assert!(cores.iter().all(|core| core.term_and_leader() == leader.term_and_leader()));
 //! ```
 

@@ -1,44 +1,46 @@
-//! The log time that a leader puts on entries.
+//! The clock for *log time*: the timestamp that a leader puts into each entry, by which keys and
+//! sessions expire.
 
 use std::time::Duration;
 
 use raft_model::{LogTime, Term, Time};
 
-/// A log time, and the term of the leader whose clock has shown it.
+/// A log time, and the term of the leader whose clock produced it.
 ///
-/// Times of different terms can't be compared. A leader continues from what it knows, which may be far
-/// less than its predecessor had told others.
+/// Times from different terms aren't comparable. A new leader continues from the last time that it
+/// knows, which may be far behind what its predecessor announced to other nodes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct LeaderTimestamp {
     pub(super) term: Term,
     pub(super) time: LogTime,
 }
 
-/// The log time as this node knows it.
+/// This node's view of log time.
 ///
-/// It advances with the leader's clock, and only while there is an active leader: while there is
-/// none, no client can keep alive what expires by this time. The first election timeout without a
-/// leader still counts, because until then nobody can tell the absence from a slow network.
+/// Log time advances with the leader's clock, and only while there is an active leader, because
+/// clients can't renew their TTLs without one. The first election timeout without a leader still
+/// counts, since until then a missing leader is indistinguishable from a slow network.
 ///
-/// Nothing expires early, because no more log time than real time passes between two entries of a log.
-/// Two rules ensure that. The clock follows only the leader that made the last entry of this node's
-/// log, and it never makes up for time in which it stood still.
+/// Nothing expires early, because the log time between two entries never exceeds the real time
+/// between them. Two rules ensure this: the clock only follows the leader that created the last
+/// entry in the local log, and it never catches up after a pause.
 #[derive(Clone, Debug)]
 pub(super) struct LogClock {
-    /// What the clock showed at `at`. The term is that of the last entry of the log.
+    /// The clock's reading at `anchored_at`, with the term of the log's last entry.
     anchor: LeaderTimestamp,
     anchored_at: Time,
-    /// Until when this node's clock advances the log time.
+    /// The local time at which log time pauses.
     runs_until: Time,
     now: Time,
     /// How long the log time advances after the leader was last active: an election timeout.
     election_timeout: Duration,
-    /// The latest time of the latest leader, even if the log has none of its entries yet.
+    /// The latest time from the latest leader, even if the log has none of that leader's entries
+    /// yet.
     announced: LeaderTimestamp,
 }
 
 impl LogClock {
-    /// A clock that stands still at the last entry of the log until there is an active leader.
+    /// Creates a clock that is paused at the log's last entry until there is an active leader.
     pub(super) const fn new(
         last: LeaderTimestamp,
         now: Time,
@@ -58,18 +60,19 @@ impl LogClock {
         self.now = self.now.max(now);
     }
 
-    /// The log time of an entry that this node makes now.
+    /// The log time for an entry that this node creates now.
     pub(super) fn read(&self) -> LogTime {
         self.anchor.time + self.now.min(self.runs_until).since(self.anchored_at)
     }
 
-    /// The latest log time that the latest leader has announced. Its own log time isn't earlier.
+    /// The latest log time announced by the latest leader, which is a lower bound on that leader's
+    /// clock.
     pub(super) const fn announced(&self) -> LogTime {
         self.announced.time
     }
 
-    /// A leader has reached this log time, as an entry or a message of it shows. `last_term` is that of
-    /// the last entry of the log, which may be this entry.
+    /// Records a timestamp from a leader's entry or message. `last_term` is the term of the log's
+    /// last entry, which may be the observed entry itself.
     pub(super) fn observe(&mut self, observed: LeaderTimestamp, last_term: Term) {
         self.announced = self.announced.max(observed);
         let is_stale = observed.term == self.anchor.term && observed.time < self.anchor.time;
@@ -80,7 +83,8 @@ impl LogClock {
         }
     }
 
-    /// This node leads `term`, and a quorum heard it at `quorum_contact`.
+    /// Keeps the clock running while this node leads `term`. A quorum last responded at
+    /// `quorum_contact`.
     pub(super) fn on_leader_active(&mut self, term: Term, quorum_contact: Time) {
         self.anchor = LeaderTimestamp { term, time: self.read() };
         self.announced = self.anchor;
@@ -101,7 +105,7 @@ mod tests {
         LeaderTimestamp { term: Term(term), time: LogTime(time) }
     }
 
-    /// The last entry is of term 1 and has the time 1000. The election timeout is 10.
+    /// A clock whose last entry has term 1 and time 1000, with an election timeout of 10.
     fn new_clock() -> LogClock {
         LogClock::new(timestamp(1, 1000), at(50), Duration::from_nanos(10))
     }

@@ -1,32 +1,34 @@
-//! The core's view of the log: the terms of its entries, and the lengths of those in memory.
+//! The core's view of the log: the terms of all entries, and the sizes of the entries that the
+//! caller caches in memory.
 
 use std::collections::VecDeque;
 
 use raft_model::{Index, IndexRange, LogId, Term, TermRun};
 
-/// What an entry takes in memory in addition to its encoding: its id and length, and its part of the batch
-/// that it came with. Alone in its batch it takes about half as much again.
+/// The memory overhead of an entry beyond its encoding: its id, its length and its share of its
+/// batch. For an entry that is alone in its batch, the overhead is about 50% higher.
 const ENTRY_OVERHEAD_BYTES: u64 = 128;
 
-/// The log without its payloads: one run for each term, and the lengths of the latest entries.
+/// The log without its payloads: run-length encoded terms, and the sizes of the most recent
+/// entries.
 #[derive(Clone, Debug)]
 pub(super) struct LogView {
     /// The id of the entry before the first one.
     base: LogId,
-    /// Where each term begins. Terms and indexes rise, and all are after `base`.
+    /// The start of each term. Terms and indexes are increasing, and all runs are after `base`.
     runs: VecDeque<TermRun>,
     last_index: Index,
     cache: CachedEntrySizes,
 }
 
-/// The lengths of the latest entries, which the node holds in memory.
+/// The sizes of the most recent entries, which the caller caches in memory, stored as prefix sums.
 #[derive(Clone, Debug)]
 struct CachedEntrySizes {
     /// The index before the first entry in memory.
     base_index: Index,
-    /// Where the first entry in memory begins. Positions count the bytes of all entries ever held.
+    /// The offset of the first cached entry. Offsets count the bytes of all entries ever cached.
     start_offset: u64,
-    /// Where each entry in memory ends.
+    /// The end offset of each cached entry.
     end_offsets: VecDeque<u64>,
 }
 
@@ -35,7 +37,7 @@ impl LogView {
     ///
     /// # Panics
     ///
-    /// If the runs aren't in order or don't begin after `base`.
+    /// If the runs aren't sorted or don't start right after `base`.
     pub(super) fn new(base: LogId, runs: Vec<TermRun>, last_index: Index) -> LogView {
         let mut previous = TermRun { term: base.term, first: base.index };
         for run in &runs {
@@ -95,14 +97,15 @@ impl LogView {
         self.term(index).map(|term| LogId::new(term, index))
     }
 
-    /// Whether the log holds the entry `id`. The base counts.
+    /// Whether the log contains the entry `id`, or `id` is its base.
     #[inline]
     pub(super) fn contains(&self, id: LogId) -> bool {
         self.term(id.index) == Some(id.term)
     }
 
-    /// The id of the last entry whose index isn't above `bound.index` and whose term isn't above
-    /// `bound.term`. `None` if that entry would be below the base.
+    /// Finds the last entry with `index <= bound.index` and `term <= bound.term`, which is the last
+    /// at which this log can match a log that contains `bound`. `None` if that entry would be below
+    /// the base.
     pub(super) fn find_conflict_by_term(&self, bound: LogId) -> Option<LogId> {
         let next_run_position = self.runs.partition_point(|run| run.term <= bound.term);
         let end =
@@ -114,8 +117,7 @@ impl LogView {
         (index == self.base.index && self.base.term <= bound.term).then_some(self.base)
     }
 
-    /// Whether the log holds the bootstrap entry and nothing else but the first entries of leaders,
-    /// one for each term.
+    /// Whether the log contains only the bootstrap entry and the initial no-op of each term.
     pub(super) fn has_only_bootstrap_and_noops(&self) -> bool {
         self.base == LogId::ORIGIN && self.runs.len() as u64 == self.last_index.0
     }
@@ -132,7 +134,7 @@ impl LogView {
         self.last_index
     }
 
-    /// Removes the entries above `last_kept`.
+    /// Removes the entries after `last_kept`.
     pub(super) fn truncate(&mut self, last_kept: Index) {
         assert!(
             last_kept >= self.base.index && last_kept <= self.last_index,
@@ -176,7 +178,7 @@ impl LogView {
         self.cache.base_index.next()
     }
 
-    /// The encoded length of the entries above `index`, counting those in memory.
+    /// The encoded size of the cached entries after `index`.
     #[inline]
     pub(super) fn bytes_above(&self, index: Index) -> u64 {
         self.cache.end_offset(self.last_index) - self.cache.end_offset(index.min(self.last_index))
@@ -186,13 +188,13 @@ impl LogView {
         self.bytes_above(self.cache.base_index)
     }
 
-    /// What the entries in memory take, roughly.
+    /// The estimated memory use of the cached entries.
     pub(super) fn estimated_cache_bytes(&self) -> u64 {
         self.bytes_in_memory() + self.cache.end_offsets.len() as u64 * ENTRY_OVERHEAD_BYTES
     }
 
-    /// The entries in memory from `first` on that fit into `max_bytes`, at least one, with their
-    /// encoded length.
+    /// Returns the longest range of cached entries from `first` on that fits into `max_bytes`, and
+    /// its encoded size. The range has at least one entry.
     pub(super) fn batch_range(&self, first: Index, max_bytes: u64) -> (IndexRange, u64) {
         let start_offset = self.cache.end_offset(first.previous());
         let total_bytes = self.cache.end_offset(self.last_index) - start_offset;
@@ -205,8 +207,8 @@ impl LogView {
         (IndexRange { first, last }, self.cache.end_offset(last) - start_offset)
     }
 
-    /// Releases entries until those in memory take at most `max_bytes`, but none above `max_index`.
-    /// Returns the last index that was released, or `None` if there was nothing to release.
+    /// Releases cached entries until the rest use at most `max_bytes`, but none after `max_index`.
+    /// Returns the last released index, or `None` if there was nothing to release.
     pub(super) fn release(&mut self, max_bytes: u64, max_index: Index) -> Option<Index> {
         let excess_bytes = self.estimated_cache_bytes().checked_sub(max_bytes)?;
         let start_offset = self.cache.start_offset;
@@ -255,8 +257,7 @@ impl CachedEntrySizes {
         self.base_index = index;
     }
 
-    /// Where the entry at `index` ends. For entries that are no longer in memory, where the first
-    /// one in memory begins.
+    /// The end offset of the entry at `index`, or `start_offset` if the entry is no longer cached.
     fn end_offset(&self, index: Index) -> u64 {
         match index.0.checked_sub(self.base_index.0) {
             None | Some(0) => self.start_offset,
@@ -269,7 +270,7 @@ impl CachedEntrySizes {
 mod tests {
     use super::*;
 
-    /// What an entry of 10 bytes takes in memory.
+    /// The estimated memory use of a 10-byte entry.
     const BYTES_PER_ENTRY: u64 = 10 + ENTRY_OVERHEAD_BYTES;
 
     fn id(term: u64, index: u64) -> LogId {

@@ -1,4 +1,5 @@
-//! The configurations in the log, and filling a vacancy (dissertation, chapter 4).
+//! Tracks the configurations in the log (dissertation, chapter 4), and fills *vacancies*: the slots
+//! of initial members that were absent at bootstrap.
 
 use std::collections::VecDeque;
 
@@ -12,8 +13,8 @@ use super::event::Event;
 use super::interface::{Output, RaftError, RequestToken};
 use super::quorum::VoterSets;
 
-/// The configurations in the log, each with its index. The last one is in force as soon as it is
-/// appended. If it is cut off, the one before it is in force again.
+/// The configurations in the log, each with its index. The latest takes effect as soon as it is
+/// appended. If it is truncated, the previous one takes effect again.
 #[derive(Clone, Debug)]
 pub(super) struct ConfigurationStack {
     /// Of the configurations at or below the applied index, only the last is kept.
@@ -25,7 +26,7 @@ pub(super) struct ConfigurationStack {
 impl ConfigurationStack {
     /// # Panics
     ///
-    /// If they aren't in the order of their indexes.
+    /// If `configurations` isn't sorted by index.
     pub(super) fn new(configurations: Vec<(Index, Configuration)>) -> ConfigurationStack {
         assert!(
             configurations.windows(2).all(|pair| pair[0].0 < pair[1].0),
@@ -44,14 +45,14 @@ impl ConfigurationStack {
         &self.stack.back().expect("there always is a configuration").1
     }
 
-    /// The log index of the configuration in force.
+    /// The log index of the current configuration.
     pub(super) fn current_index(&self) -> Index {
         self.stack.back().expect("there always is a configuration").0
     }
 
-    /// The log index of the oldest configuration that is kept: that of the bootstrap entry, of the
-    /// base of the log, or of the last one that was applied. It is committed, so it is never
-    /// replaced.
+    /// The log index of the oldest retained configuration, which comes from the bootstrap entry,
+    /// the log's base or the last applied configuration entry. It is committed, so it is never
+    /// overwritten.
     pub(super) fn oldest_index(&self) -> Index {
         self.stack.front().expect("there always is a configuration").0
     }
@@ -60,28 +61,27 @@ impl ConfigurationStack {
         &self.voters
     }
 
-    /// The configuration that is in force at `index`. `None` if it was dropped, which only happens
-    /// to applied ones.
+    /// The configuration in effect at `index`. `None` if it was pruned, which only happens to
+    /// applied configurations.
     pub(super) fn as_of(&self, index: Index) -> Option<(Index, &Configuration)> {
         let found = self.stack.iter().rev().find(|(entry_index, _)| *entry_index <= index);
         found.map(|(entry_index, configuration)| (*entry_index, configuration))
     }
 
-    /// The latest committed configuration, where `commit_index` is the commit index. It can't be cut off.
+    /// The latest committed configuration, which can't be truncated.
     pub(super) fn committed(&self, commit_index: Index) -> (Index, &Configuration) {
         let (index, configuration) = &self.stack[self.committed_position(commit_index)];
         (*index, configuration)
     }
 
-    /// The configurations that may turn out to be in force: the latest committed one, and all later
-    /// ones.
+    /// The configurations that may end up in effect: the latest committed one and all later ones.
     fn possibly_active(&self, commit_index: Index) -> impl Iterator<Item = &Configuration> {
         self.stack
             .range(self.committed_position(commit_index)..)
             .map(|(_, configuration)| configuration)
     }
 
-    /// How many configurations are above `commit_index`.
+    /// The number of configurations after `commit_index`.
     pub(super) fn count_above(&self, commit_index: Index) -> usize {
         self.stack.iter().filter(|(index, _)| *index > commit_index).count()
     }
@@ -101,7 +101,8 @@ impl ConfigurationStack {
         self.stack.push_back((index, configuration));
     }
 
-    /// The log was cut above `last_kept`. Returns whether another configuration is in force now.
+    /// Removes the configurations after `last_kept`. Returns whether the current configuration
+    /// changed.
     fn truncate(&mut self, last_kept: Index) -> bool {
         let count = self.stack.len();
         while self.stack.len() > 1 && self.current_index() > last_kept {
@@ -114,8 +115,7 @@ impl ConfigurationStack {
         changed
     }
 
-    /// Drops configurations that are no longer needed, because a later one is applied and can't be
-    /// cut off.
+    /// Drops configurations that are superseded by an applied one, which can't be truncated.
     pub(super) fn prune(&mut self, last_applied: Index) {
         while self.stack.get(1).is_some_and(|(index, _)| *index <= last_applied) {
             self.stack.pop_front();
@@ -123,7 +123,7 @@ impl ConfigurationStack {
     }
 }
 
-/// The configuration in an entry, if it is of a kind that has one.
+/// Decodes the configuration in a bootstrap or configuration entry. Returns `None` for other kinds.
 pub(super) fn decode_configuration(
     entry: EntryRef<'_>,
 ) -> Result<Option<Configuration>, DecodeError> {
@@ -140,20 +140,21 @@ pub(super) fn decode_configuration(
 }
 
 impl Raft {
-    /// Whether this node votes in the configuration in force.
+    /// Whether this node is a voter in the current configuration.
     pub(super) fn is_voter(&self) -> bool {
         self.configurations.voters().contains(self.config.local_member)
     }
 
-    /// Whether this node stands for election when there is no leader: it votes in the latest
-    /// committed configuration or in a later one. A node that loses its vote with an uncommitted
-    /// entry must still stand. It may be the only voter of the old configuration that has this
-    /// entry, and it then refuses its vote to all candidates without the entry (dissertation,
-    /// section 4.2.2). It doesn't count its own vote, since it isn't among the voters in force.
+    /// Whether this node may campaign: it is a voter in the latest committed configuration or a
+    /// later one. A node that loses its vote through an uncommitted entry must still campaign. It
+    /// may be the only voter of the old configuration that has this entry, in which case it rejects
+    /// all candidates without the entry (dissertation, section 4.2.2). It doesn't count its own
+    /// vote, since it isn't a current voter.
     ///
-    /// A learner stands if a candidate with an older log has asked for its vote and there still is no
-    /// leader. That candidate may have an uncommitted configuration in which this node votes, so
-    /// that it can't win without this node, and nobody else without the candidate.
+    /// A learner campaigns if a candidate with a less up-to-date log has requested its vote and
+    /// there is still no leader. That candidate may have an uncommitted configuration in which this
+    /// node is a voter. The candidate then can't win without this node, and no other node can win
+    /// without the candidate.
     pub(super) fn is_promotable(&self) -> bool {
         if self.is_abstaining() {
             return false;
@@ -187,7 +188,8 @@ impl Raft {
         }
     }
 
-    /// The log restarts with this configuration, which is committed and can't be cut off.
+    /// Replaces all configurations after a log reset. The new one is committed and can't be
+    /// truncated.
     pub(super) fn reset_configurations(&mut self, committed: (Index, Configuration)) {
         let current = (self.configurations.current_index(), self.configurations.current());
         let is_same = current == (committed.0, &committed.1);
@@ -209,9 +211,8 @@ impl Raft {
         }
     }
 
-    /// Fills the vacancy of `member.id`. Every set of voters keeps its size and its present
-    /// members, so any majority before overlaps with any majority after. An ordinary entry is
-    /// therefore enough.
+    /// Fills the vacancy of `member.id`. Every voter set keeps its size and its existing members,
+    /// so any old majority overlaps with any new majority. Joint consensus is therefore not needed.
     pub(super) fn fill_vacancy(&mut self, token: RequestToken, member: Member, address: String) {
         if let Some(reason) = self.fill_vacancy_error(member) {
             self.outputs.push_back(Output::Rejected { token, reason });

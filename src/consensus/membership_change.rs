@@ -1,5 +1,5 @@
-//! Changes of members, from any set of voters and learners to any other (dissertation, chapter 4;
-//! paper, section 6).
+//! Membership changes by joint consensus, from any set of voters and learners to any other
+//! (dissertation, chapter 4; paper, section 6).
 //!
 //! - A change that leaves the set of voters as it is takes one entry. It may add or remove learners
 //!   and change addresses.
@@ -9,8 +9,8 @@
 //! - When the joint configuration is committed, the leader appends the final one, without the old
 //!   voters.
 //!
-//! Each step is a log entry that says everything that is left to do. So the next leader can
-//! continue the change without asking anybody.
+//! Each step is a log entry that encodes all remaining steps, so a new leader can continue the
+//! change from its log alone.
 
 use raft_model::{
     Configuration, ENTRY_HEADER_BYTES, EntryKind, Index, MAX_ADDRESS_BYTES, MAX_MEMBERS, Member,
@@ -29,30 +29,30 @@ pub enum MembershipChangeError {
         "the leader hasn't committed entry {first}, the first of its term, but only up to {commit}"
     )]
     NoCommitInTerm {
-        /// The index of the first entry of its term.
+        /// The index of the first entry of the leader's term.
         first: Index,
         commit: Index,
     },
-    /// The leader was elected less than an election timeout ago, and hasn't heard enough of the
-    /// future voters yet.
+    /// The leader was elected less than an election timeout ago, and too few of the future voters
+    /// have responded so far.
     #[error("the leader is new, and has heard only {live} of the {voters} future voters yet")]
     LivenessUnknown {
-        /// How many of them it has heard.
+        /// The number of future voters that have responded.
         live: usize,
         voters: usize,
     },
-    /// Another change is under way.
+    /// Another membership change is in progress.
     #[error("another change of members is under way, at entry {index}")]
     InProgress {
         /// The log index of that change's latest configuration.
         index: Index,
     },
-    /// The caller has seen another configuration than the one in force.
+    /// The configuration that the caller has seen is not the current one.
     #[error("the members have changed: entry {found} is in force, not entry {expected}")]
     StaleConfiguration {
         /// The log index of the configuration that the caller has seen.
         expected: Index,
-        /// The log index of the configuration in force.
+        /// The log index of the current configuration.
         found: Index,
     },
     /// There would be no voters.
@@ -62,13 +62,13 @@ pub enum MembershipChangeError {
     /// because the change waits for them.
     #[error("only {live} of the {voters} future voters can be reached, and {needed} are needed")]
     NoLiveQuorum {
-        /// How many of them were heard within an election timeout.
+        /// The number of future voters that responded within an election timeout.
         live: usize,
         voters: usize,
-        /// How many of them are a majority.
+        /// The size of a majority.
         needed: usize,
     },
-    /// The same id and incarnation were a member before.
+    /// A member with the same id and incarnation was removed earlier.
     #[error("node {id} was a member before, and needs a new data directory", id = .0.id)]
     PreviouslyRemoved(Member),
     /// A node id may be listed twice only as a voter and a learner, with different incarnations.
@@ -94,7 +94,7 @@ pub enum MembershipChangeError {
 }
 
 impl Raft {
-    /// Changes the members to `target`, if the configuration at `expected` is in force.
+    /// Changes the membership to `target`, if the current configuration has the index `expected`.
     pub(super) fn change_membership(
         &mut self,
         token: RequestToken,
@@ -111,8 +111,8 @@ impl Raft {
         }
     }
 
-    /// The first configuration on the way to `target`. `None` if `target` is reached, or a change to it
-    /// is under way.
+    /// Returns the first configuration of the change to `target`, or `None` if `target` is already
+    /// in effect or a change to it is in progress.
     fn plan_change(
         &self,
         expected: Index,
@@ -149,10 +149,10 @@ impl Raft {
         Ok(Some(current.transition_to(members)))
     }
 
-    /// Whether the leader may append a configuration. At most one may be uncommitted at a time.
-    /// Before a leader has committed an entry of its own term, it can't know whether a
-    /// configuration of an earlier leader is committed. That was the bug in single-server changes
-    /// that Ongaro reported in July 2015.
+    /// Checks that the leader may append a configuration. At most one may be uncommitted at a time.
+    /// Until a leader has committed an entry of its own term, it can't know whether an earlier
+    /// leader's configuration is committed. That was the bug in single-server changes that Ongaro
+    /// reported in July 2015.
     pub(super) fn check_change_allowed(
         &self,
         leader_state: &LeaderState,
@@ -168,7 +168,7 @@ impl Raft {
         }
     }
 
-    /// Whether a majority of the future voters is live. New members count as live, because the
+    /// Checks that a majority of the future voters is live. New members count as live, because the
     /// change waits for them.
     fn check_live_quorum(
         &self,
@@ -206,8 +206,8 @@ impl Raft {
         let election_timeout = self.config.election_timeout;
         let mut joining = members.iter().filter(|info| info.standing == MemberRole::Joining);
         let joining = joining.all(|info| {
-            // A leader can be a joining member itself, if the last configuration took its vote away
-            // and this change gives it back.
+            // The leader can itself be a joining member, if the previous configuration demoted it
+            // and this change promotes it again.
             let is_local = info.identity() == Some(self.config.local_member);
             let progress = info.identity().and_then(|member| leader_state.peer(member));
             is_local
@@ -218,8 +218,8 @@ impl Raft {
         joining && self.check_live_quorum(leader_state, &target).is_ok()
     }
 
-    /// Takes the next step of a change of members, if that is possible now. A leader that has no
-    /// vote once the change is over transfers its leadership to a voter.
+    /// Takes the next step of a membership change, if possible. A leader that is no longer a voter
+    /// after the change transfers leadership to a voter.
     pub(super) fn advance_membership_change(&mut self) {
         let Role::Leader(leader_state) = &self.role else { return };
         if self.check_change_allowed(leader_state).is_err() {
@@ -243,7 +243,7 @@ impl Raft {
         self.append_configuration(None, next);
     }
 
-    /// Appends a configuration. It is in force at once.
+    /// Appends a configuration, which takes effect immediately.
     pub(super) fn append_configuration(
         &mut self,
         token: Option<RequestToken>,
@@ -258,8 +258,7 @@ impl Raft {
     }
 }
 
-/// Checks everything about a wanted set of members that doesn't depend on their state. `target` is
-/// ordered.
+/// Validates the target members, regardless of their runtime state. `target` must be sorted.
 fn validate_target(
     target: &[MemberInfo],
     current: &Configuration,
@@ -298,8 +297,8 @@ fn validate_target(
     Ok(())
 }
 
-/// The members of the prepared configuration, with which a change to `target` begins. It has the same
-/// voters as before.
+/// The members of the prepared configuration, the first step of a change to `target`. The voters
+/// are unchanged.
 fn prepared_members(current: &Configuration, target: &[MemberInfo]) -> Vec<MemberInfo> {
     let mut members: Vec<MemberInfo> = Vec::with_capacity(target.len());
     for member in current.members() {
@@ -352,8 +351,8 @@ mod tests {
 
     use super::*;
 
-    /// Up to eight nodes, each with one of two incarnations: a wanted set of members, or a
-    /// configuration without a change.
+    /// Generates up to eight voters and learners, each with one of two incarnations. Usable as a
+    /// target, or as a configuration with no change in progress.
     fn arb_members() -> impl Strategy<Value = Vec<MemberInfo>> {
         let member = |id: u16| {
             (0..4_u8, 0..2_u128).prop_map(move |(role, number)| {

@@ -1,4 +1,4 @@
-//! The queue of outputs.
+//! The queue of outputs that the caller drains with `Raft::poll`.
 
 use std::collections::VecDeque;
 
@@ -6,10 +6,11 @@ use raft_model::EntryHeader;
 
 use super::interface::{Output, RequestToken};
 
-/// Outputs that wait to be carried out, in order.
+/// A FIFO queue of outputs.
 ///
-/// Under load, nearly all outputs are client entries, thousands in one turn. They have a list of
-/// their own, after the rest, where each takes a fifth of the memory of an [`Output`].
+/// Under load, nearly all outputs are client proposals, thousands per event loop iteration.
+/// Proposals at the back of the queue are stored in a separate list, where each takes a fifth of
+/// the memory of an [`Output`].
 #[derive(Clone, Debug, Default)]
 pub(super) struct OutputQueue {
     front: VecDeque<Output>,
@@ -17,7 +18,7 @@ pub(super) struct OutputQueue {
 }
 
 impl OutputQueue {
-    /// Adds a client's entry, which is the next one of the log.
+    /// Queues the output for a client's entry that was just appended to the log.
     pub(super) fn push_proposed(&mut self, token: RequestToken, header: EntryHeader) {
         self.trailing_proposals.push_back((token, header));
     }

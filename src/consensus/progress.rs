@@ -1,4 +1,5 @@
-//! What a leader knows of one other member's log, and what is in flight to it.
+//! The leader's view of each peer's replication progress (`nextIndex` and `matchIndex`), and flow
+//! control.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -8,72 +9,76 @@ use raft_model::{Index, IndexRange, Member, Round, Time};
 use super::apply_backlog::LeadershipReadiness;
 use super::snapshot_sender::OutgoingSnapshot;
 
-/// The leader's view of one member.
+/// The replication progress of one peer.
 ///
-/// `matched < next` always holds, and `matched` never falls. A member that has lost state gets a new `Progress`.
+/// `match_index < next_index` always holds, and `match_index` never decreases. A peer that has lost
+/// state gets a new `Progress`.
 #[derive(Clone, Debug)]
 pub(super) struct Progress {
     pub(super) member: Member,
-    /// The last index up to which the member's log equals the leader's and is durable.
+    /// The paper's `matchIndex`: the highest index up to which the peer's log matches the leader's
+    /// and is durable.
     pub(super) match_index: Index,
+    /// The paper's `nextIndex`: the index of the next entry to send to the peer.
     pub(super) next_index: Index,
     pub(super) state: ProgressState,
     pub(super) inflights: Inflights,
-    /// The ticket of the pending read from disk for this member, of entries or of a snapshot.
+    /// Identifies the pending disk read of entries or a snapshot chunk for this peer.
     pub(super) pending_read_ticket: Option<u64>,
-    /// When the member was last heard, or when leadership began.
+    /// When the peer last responded, or when this node became leader.
     pub(super) last_contact: Time,
-    /// While the member abstains: when it was last heard before that.
+    /// While the peer abstains from quorums, the time of its last response before it started
+    /// abstaining.
     pub(super) abstaining_since: Option<Time>,
     pub(super) has_responded_in_term: bool,
-    /// Whether the connection to the member has ended since it was last heard.
+    /// Whether the peer has disconnected since its last response.
     pub(super) is_disconnected: bool,
     pub(super) is_silence_reported: bool,
-    /// The latest heartbeat round that the member answered.
+    /// The latest heartbeat round that the peer acknowledged.
     pub(super) round: Round,
     pub(super) round_trip: Option<Duration>,
-    /// Until when the leader may rely on the member to give no vote.
+    /// The time until which the leader may rely on the peer not to grant a vote.
     pub(super) lease_granted_until: Time,
-    /// Whether it was reported that neither the log nor a snapshot holds what the member needs.
+    /// Whether an event has reported that neither the log nor a snapshot has the entries that the
+    /// peer needs.
     pub(super) is_missing_snapshot_reported: bool,
     pub(super) leadership_readiness: LeadershipReadiness,
     catch_up_round: CatchUpRound,
 }
 
-/// Measures how fast a member catches up (dissertation, section 4.2.1). A lap is the time that the
-/// member needs to reach the entry that was the leader's last one when the lap began. A member
-/// whose laps are shorter than an election timeout won't delay commits for longer than that once it
-/// votes.
+/// Measures how fast a peer catches up (dissertation, section 4.2.1). A round ends when the peer
+/// reaches the entry that was the leader's last at the start of the round. A peer whose rounds are
+/// shorter than an election timeout won't delay commits for longer than that once it is a voter.
 #[derive(Clone, Copy, Debug)]
 struct CatchUpRound {
-    /// The end of the leader's log when this lap began.
+    /// The leader's last index at the start of this round.
     target_index: Index,
     started_at: Time,
-    /// How long the last lap took.
+    /// The duration of the previous round.
     prev_duration: Option<Duration>,
 }
 
-/// How the leader sends entries to the member, or a snapshot in their place.
+/// How the leader currently replicates to a peer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum ProgressState {
-    /// It isn't known where the logs match. The leader asks once in a heartbeat interval.
+    /// The leader doesn't know where the logs match, and sends one probe per heartbeat interval.
     Probe { last_sent_at: Option<Time> },
-    /// The leader sends entries as long as the window has room.
+    /// The leader pipelines entries up to the inflight limit.
     Replicate,
-    /// The member drops entries because its disk is slow. The leader sends one message in each
-    /// heartbeat interval until the member's durable index rises.
+    /// The peer is dropping entries because its disk is slow. The leader sends one message per
+    /// heartbeat interval until the peer's durable index advances.
     Busy { last_sent_at: Time },
-    /// The member needs entries that the log no longer holds, and is sent a snapshot.
+    /// The peer needs compacted entries, so the leader sends it a snapshot.
     Snapshot(OutgoingSnapshot),
 }
 
-/// The messages with entries that are in flight.
+/// The sliding window of unacknowledged AppendEntries messages.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Inflights {
-    /// The last index and the bytes of each message, in order.
+    /// The last index and the size of each message, oldest first.
     messages: VecDeque<(Index, u64)>,
     bytes: u64,
-    /// When the first message was sent, or when the member last acknowledged one.
+    /// When the first message was sent, or when the peer last acknowledged one.
     last_advanced_at: Time,
 }
 
@@ -104,27 +109,25 @@ impl Progress {
         }
     }
 
-    /// When the member last counted towards the leader's quorum.
+    /// The time of the peer's last response that counted towards the leader's quorum.
     pub(super) fn last_voting_contact(&self) -> Time {
         self.abstaining_since.unwrap_or(self.last_contact)
     }
 
-    /// Whether the member was heard less than `timeout` ago, and its connection hasn't ended
-    /// since.
+    /// Whether the peer responded less than `timeout` ago and hasn't disconnected since.
     pub(super) fn is_live(&self, now: Time, timeout: Duration) -> bool {
         self.has_responded_in_term
             && !self.is_disconnected
             && now < self.last_voting_contact() + timeout
     }
 
-    /// Whether leadership began less than `timeout` ago, and the member hasn't had the time to
-    /// answer yet.
+    /// Whether the peer hasn't responded yet, but this node became leader less than `timeout` ago.
     pub(super) fn is_awaiting_first_response(&self, now: Time, timeout: Duration) -> bool {
         !self.has_responded_in_term && now < self.last_contact + timeout
     }
 
-    /// The member was heard while the log ended at `last_index`. If it has finished its lap, the next one
-    /// begins.
+    /// Starts the next catch-up round, up to the leader's `last_index`, if the peer has finished
+    /// the current one.
     pub(super) fn update_catch_up_round(&mut self, last_index: Index, now: Time) {
         if self.match_index >= self.catch_up_round.target_index {
             let prev_duration = Some(now.since(self.catch_up_round.started_at));
@@ -133,8 +136,8 @@ impl Progress {
         }
     }
 
-    /// Whether the member is live and catches up fast enough to get a vote: its last lap took less
-    /// than `timeout`, and the present one hasn't taken longer yet.
+    /// Whether the peer is live and catches up fast enough to become a voter: its previous round
+    /// took less than `timeout`, and so has the current round so far.
     pub(super) fn has_caught_up(&self, now: Time, timeout: Duration) -> bool {
         let CatchUpRound { started_at, prev_duration, .. } = self.catch_up_round;
         let was_fast = prev_duration.is_some_and(|prev_duration| prev_duration < timeout);
@@ -148,11 +151,12 @@ impl Progress {
         self.is_silence_reported = false;
     }
 
-    /// The member's log equals the leader's up to `matched`, and is durable up to `durable`.
-    /// Returns whether the durable index has risen.
+    /// Records that the peer's log matches the leader's up to `matched` and is durable up to
+    /// `durable`. Returns whether `match_index` advanced.
     pub(super) fn on_ack(&mut self, matched: Index, durable: Index, now: Time) -> bool {
         let has_advanced = durable > self.match_index;
-        // Only durable entries count for a commit, and a late answer must not lower the index.
+        // Only durable entries count towards a commit, and a delayed response must not decrease the
+        // index.
         self.match_index = self.match_index.max(durable);
         let can_replicate = match self.state {
             ProgressState::Probe { .. } => matched.next() >= self.next_index,
@@ -170,15 +174,16 @@ impl Progress {
             self.next_index = self.next_index.max(matched.next());
         }
         self.next_index = self.next_index.max(self.match_index.next());
-        // Freed by what has arrived, not by what is durable: sending needn't wait for a sync.
+        // Free the window for received entries, not just durable ones, so that sending doesn't wait
+        // for an fsync.
         self.inflights.free_to(matched.max(self.match_index), now);
         has_advanced
     }
 
-    /// Checks the `matched` index that the member reports with a heartbeat. If it is lower than what
-    /// the member has taken, the member was restarted or didn't follow for a while. Then the leader
-    /// asks where the logs match. Otherwise the member would never learn what is committed, nor get
-    /// back entries that it lost before they were durable.
+    /// Checks the `matched` index of a heartbeat response. If it is lower than what the peer had
+    /// accepted, the peer has restarted or stopped following for a while, so the leader probes
+    /// again. Otherwise the peer would never learn the commit index, nor recover entries that it
+    /// lost before they were durable.
     pub(super) fn probe_if_regressed(&mut self, matched: Index) {
         let is_all_acked = self.inflights.count() == 0;
         let has_regressed =
@@ -188,8 +193,8 @@ impl Progress {
         }
     }
 
-    /// The member's log doesn't hold the entry at `rejected`. `next_index` is the next entry to try.
-    /// Answers that arrive out of order change nothing.
+    /// Handles a rejected AppendEntries: the peer's log doesn't contain the entry at `rejected`, so
+    /// the leader backs up to `next_index`. Stale rejections are ignored.
     pub(super) fn on_conflict(&mut self, rejected: Index, next_index: Index) {
         let next_index = next_index.max(self.match_index.next());
         if rejected > self.match_index
@@ -201,7 +206,7 @@ impl Progress {
         }
     }
 
-    /// The member dropped the entries after `matched`.
+    /// Throttles replication because the peer dropped the entries after `matched`.
     pub(super) fn become_busy(&mut self, matched: Index, now: Time) {
         if self.outgoing_snapshot().is_some() {
             return;
@@ -211,9 +216,9 @@ impl Progress {
         self.state = ProgressState::Busy { last_sent_at: now };
     }
 
-    /// Messages in flight may be lost, so the leader asks whether the member has all of them.
-    /// `last_sent_at` is when it last asked; `None` asks at once. If entries are missing, the answer says
-    /// where to continue. The leader never asks about entries below `base`.
+    /// Returns to probing because inflight messages may have been lost. If entries are missing, the
+    /// response indicates where to resume. The next probe is timed from `last_sent_at`, or sent
+    /// immediately for `None`. The leader never probes below `base`.
     pub(super) fn reset(&mut self, base: Index, last_sent_at: Option<Time>) {
         self.pending_read_ticket = None;
         if let ProgressState::Snapshot(transfer) = &mut self.state {
@@ -224,7 +229,7 @@ impl Progress {
         self.become_probe(last_sent_at);
     }
 
-    /// Sends the member a snapshot instead of entries.
+    /// Switches from sending entries to sending a snapshot.
     pub(super) fn become_snapshot(&mut self, transfer: OutgoingSnapshot) {
         self.state = ProgressState::Snapshot(transfer);
         self.pending_read_ticket = None;
@@ -232,13 +237,13 @@ impl Progress {
         self.inflights.clear();
     }
 
-    /// There is no snapshot to send any more. It isn't known where the logs match, either.
+    /// Returns to probing because there is no snapshot left to send.
     pub(super) fn abort_snapshot(&mut self, now: Time) {
         self.pending_read_ticket = None;
         self.become_probe(Some(now));
     }
 
-    /// The snapshot transfer to this member, if one is under way.
+    /// The snapshot transfer to this peer, if one is in progress.
     pub(super) const fn outgoing_snapshot(&self) -> Option<OutgoingSnapshot> {
         match self.state {
             ProgressState::Snapshot(transfer) => Some(transfer),
@@ -282,7 +287,8 @@ impl Inflights {
         self.messages.len()
     }
 
-    /// Since when none of the messages in flight was acknowledged. `None` if none is in flight.
+    /// When the leader started waiting for the next acknowledgement. `None` if nothing is in
+    /// flight.
     pub(super) fn waiting_since(&self) -> Option<Time> {
         (!self.messages.is_empty()).then_some(self.last_advanced_at)
     }

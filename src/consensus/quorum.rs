@@ -1,11 +1,12 @@
-//! Majorities: of one set of voters, or of two while a configuration is joint (paper, section 6).
+//! Quorum calculations: a majority of one voter set, or of both sets in a joint configuration
+//! (paper, section 6).
 
 use raft_model::{Configuration, MAX_MEMBERS, Member};
 
-/// The voters of a configuration, prepared for counting.
+/// The voter sets of a configuration.
 ///
-/// A vacancy counts towards the size of its set, but never towards a majority. A set without voters
-/// has no majority.
+/// A vacancy (`None`, an initial member that hasn't joined yet) counts towards the size of its set,
+/// but never towards a majority. An empty set has no majority.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct VoterSets {
     outgoing: Vec<Option<Member>>,
@@ -42,8 +43,8 @@ impl VoterSets {
         self.sets().any(|set| set.contains(&Some(member)))
     }
 
-    /// The highest value that a majority of each set has reached. `voter_value` gives the value of one
-    /// voter. `min_value` is the value of a vacancy, and the result for an empty set.
+    /// The highest value that a majority of each set has reached, such as the commit index for
+    /// match indexes. `min_value` is the value of a vacancy, and the result for an empty set.
     pub(super) fn quorum_value<L: Copy + Ord>(
         &self,
         min_value: L,
@@ -67,7 +68,8 @@ impl VoterSets {
         self.quorum_value(false, predicate)
     }
 
-    /// The state of a vote. `vote` gives the answer of a voter, if it has answered.
+    /// Tallies an election. `vote` returns whether a voter granted its vote, or `None` if it hasn't
+    /// responded.
     pub(super) fn vote_result(&self, vote: impl Fn(Member) -> Option<bool>) -> VoteResult {
         if self.has_quorum(|voter| vote(voter) == Some(true)) {
             VoteResult::Won
@@ -122,7 +124,7 @@ mod tests {
         (Configuration::new(infos.collect()), values.collect())
     }
 
-    /// The majority rule as in the paper: more than half of each set, one set after the other.
+    /// A direct implementation of the paper's rule: more than half of each set.
     fn reference_has_quorum(
         configuration: &Configuration,
         predicate: &dyn Fn(Member) -> bool,
@@ -155,7 +157,7 @@ mod tests {
         #[test]
         fn vote_is_lost_exactly_when_remaining_responses_cannot_win_it(members in arb_members()) {
             let (configuration, values) = build_configuration(&members);
-            // Values 0 and 1 mean granted, 2 and 3 refused, others no answer yet.
+            // Values 0 and 1 mean granted, 2 and 3 rejected, and the rest no response yet.
             let vote = |member: Member| match values[&member] {
                 0 | 1 => Some(true),
                 2 | 3 => Some(false),

@@ -1,10 +1,10 @@
-//! Random numbers. All of them follow from the seed.
+//! Deterministic, seeded randomness for timeouts.
 
 use std::time::Duration;
 
 use raft_model::SplitMix64;
 
-/// Draws the durations that spread timeouts.
+/// Generates randomized timeouts.
 #[derive(Clone, Debug)]
 pub(super) struct TimeoutRng(SplitMix64);
 
@@ -13,7 +13,7 @@ impl TimeoutRng {
         TimeoutRng(SplitMix64::new(seed))
     }
 
-    /// A duration from `min` to `max`, both included, in whole nanoseconds.
+    /// Returns a random duration in `min..=max`, with nanosecond resolution.
     pub(super) fn duration_between(&mut self, min: Duration, max: Duration) -> Duration {
         let to_nanos = |duration: Duration| u64::try_from(duration.as_nanos());
         let min = to_nanos(min).unwrap_or(u64::MAX);

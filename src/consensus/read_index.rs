@@ -1,5 +1,5 @@
-//! Linearizable reads without a log entry (dissertation, section 6.4): ReadIndex. All reads that
-//! have arrived share one heartbeat round. A follower asks its leader for the index.
+//! ReadIndex: linearizable reads without a log entry (dissertation, section 6.4). All pending reads
+//! share one heartbeat round. A follower requests the read index from its leader.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -11,18 +11,18 @@ use super::follower::FollowerState;
 use super::interface::{Output, RaftError, RequestToken};
 use super::replication::LeaderState;
 
-/// The most questions that a follower may have open at its leader. Reads that arrive while there
-/// are so many share the next one.
+/// The maximum number of ReadIndex requests that a follower has in flight. Reads that arrive at the
+/// limit share the next request.
 const MAX_INFLIGHT_REQUESTS: u64 = 16;
 
-/// A read that waits for a quorum to answer `round`, which began after the read arrived.
+/// A read that waits for a quorum to acknowledge `round`, which starts after the read arrived.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PendingReadIndex {
     pub(super) origin: ReadOrigin,
     pub(super) round: Round,
 }
 
-/// Who gets the index at which a read may be answered.
+/// The requester of a read index.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum ReadOrigin {
     /// A client of this node.
@@ -31,24 +31,26 @@ pub(super) enum ReadOrigin {
     Follower(Member, ReadIndexId),
 }
 
-/// The reads of a follower's clients, and the questions it has asked its leader for them.
+/// The pending reads of a follower's clients, and the ReadIndex requests sent for them.
 ///
-/// Questions are numbered, across all leaders. A question is asked after all reads with its number
-/// or a lower one have arrived. So an index that answers the question is valid for all these reads,
-/// however late or often the answer arrives.
+/// Requests have sequence numbers, which keep increasing across leaders. A request is sent only
+/// after all reads with the same or a lower sequence number have arrived. The index in its response
+/// is therefore valid for all of these reads, even if the response is delayed or duplicated.
 #[derive(Clone, Debug, Default)]
 pub(super) struct FollowerReads {
-    /// Each read with the number of its question, which is the last one asked or the next one.
+    /// Each read with the sequence number of its request, which has been sent or is the next to be
+    /// sent.
     reads: VecDeque<(RequestToken, u64)>,
     last_sent_seq: u64,
     last_acked_seq: u64,
-    /// Since when the leader has answered nothing. `None` if a question may be lost.
+    /// When the follower started waiting for the next response. `None` if a request may have been
+    /// lost.
     waiting_since: Option<Time>,
 }
 
 impl FollowerReads {
-    /// The question to ask now, if there is one: for reads that arrived since the last question, or
-    /// the last question again if nothing was answered for `timeout`.
+    /// Returns the sequence number of the request to send now, if any: a new request for reads that
+    /// arrived since the last one, or a retry after `timeout` without a response.
     fn poll_request(&mut self, now: Time, timeout: Duration) -> Option<u64> {
         let (_, newest_seq) = self.reads.back()?;
         let is_new = *newest_seq > self.last_sent_seq
@@ -62,7 +64,7 @@ impl FollowerReads {
         Some(self.last_sent_seq)
     }
 
-    /// Removes the reads that this question answers, and returns them.
+    /// Removes and returns the reads that the response to request `seq` completes.
     fn take_completed(&mut self, seq: u64, now: Time) -> impl Iterator<Item = RequestToken> {
         self.last_acked_seq = self.last_acked_seq.max(seq);
         self.waiting_since = Some(now);
@@ -70,8 +72,8 @@ impl FollowerReads {
         self.reads.drain(..count).map(|(token, _)| token)
     }
 
-    /// Removes all reads and returns them, because no answer can arrive any more. Open questions no
-    /// longer count.
+    /// Removes and returns all reads, when no response can arrive any more. Outstanding requests
+    /// stop counting against the inflight limit.
     fn take_all(&mut self) -> impl Iterator<Item = RequestToken> {
         self.last_acked_seq = self.last_sent_seq;
         self.reads.drain(..).map(|(token, _)| token)
@@ -82,7 +84,6 @@ impl FollowerReads {
         self.reads.is_empty()
     }
 
-    /// Checks what must always hold.
     pub(super) fn check_invariants(&self) {
         assert!(self.last_acked_seq <= self.last_sent_seq, "an answer to what wasn't asked");
         let seqs = self.reads.iter().map(|(_, seq)| *seq);
@@ -108,11 +109,12 @@ impl Raft {
         }
     }
 
-    /// Answers at once while no other leader is possible. The read sees everything that is
-    /// committed now. It arrived earlier, so the answer is linearizable however late it is sent.
+    /// Completes the read immediately if the lease rules out another leader. The read sees
+    /// everything that is committed now. It arrived earlier, so the response is linearizable
+    /// however late it is sent.
     ///
-    /// The lease isn't used if this node's own `lease_reads` is off, even if the others' is on:
-    /// such a node doesn't read the clock again after it has handled the inputs of a turn.
+    /// The lease isn't used if `lease_reads` is disabled locally, even if the peers enable it: this
+    /// node then doesn't re-read the clock after handling the inputs of an event loop iteration.
     fn lease_read(&mut self, token: RequestToken) {
         match &self.role {
             Role::Leader(leader_state)
@@ -126,7 +128,7 @@ impl Raft {
         }
     }
 
-    /// A follower asks on behalf of its clients.
+    /// Handles a follower's ReadIndex request.
     pub(super) fn on_read_index(&mut self, from: Member, request_id: ReadIndexId) {
         self.queue_read(ReadOrigin::Follower(from, request_id));
     }
@@ -145,8 +147,9 @@ impl Raft {
         self.complete_read(origin, Err(error));
     }
 
-    /// The latest round that a quorum has answered, this node included. A member names a round only
-    /// to the leader of its term. So when it answered, a quorum had no later leader.
+    /// The latest heartbeat round acknowledged by a quorum, including this node. A peer only
+    /// acknowledges a round to the leader of its own term, so no member of that quorum had a newer
+    /// leader when it responded.
     pub(super) fn confirmed_round(&self, leader_state: &LeaderState) -> Round {
         let local_member = self.config.local_member;
         self.configurations.voters().quorum_value(Round::ZERO, |voter| {
@@ -157,9 +160,9 @@ impl Raft {
         })
     }
 
-    /// Answers the reads whose round is confirmed. This waits until an entry of the leader's own
-    /// term is committed, because before that its commit index may be lower than what earlier
-    /// leaders told clients.
+    /// Completes the reads whose round is confirmed. This waits until an entry of the leader's own
+    /// term is committed, because until then its commit index may be lower than one that an earlier
+    /// leader exposed to clients.
     pub(super) fn complete_confirmed_reads(&mut self) {
         let Role::Leader(leader_state) = &self.role else { return };
         if leader_state.pending_reads.is_empty()
@@ -176,7 +179,7 @@ impl Raft {
         }
     }
 
-    /// Sends the index at which a read may be answered, or the reason why it was refused.
+    /// Delivers the read index, or the error, to the requester.
     pub(super) fn complete_read(&mut self, origin: ReadOrigin, result: Result<Index, RaftError>) {
         match (origin, result) {
             (ReadOrigin::Local(token), Ok(index)) => {
@@ -192,7 +195,7 @@ impl Raft {
         }
     }
 
-    /// Whether this node follows a leader and its connection to that leader hasn't ended.
+    /// Whether this node follows a leader that hasn't disconnected.
     fn can_request_read_index(&self) -> bool {
         let connection = self.followed_leader().map(|leader| self.connections.get(&leader));
         connection
@@ -206,7 +209,8 @@ impl Raft {
         }
     }
 
-    /// Asks the leader for an index. One question serves all reads of a turn.
+    /// Sends a ReadIndex request to the leader if one is needed. One request serves all reads in a
+    /// batch of inputs.
     pub(super) fn maybe_request_read_index(&mut self) {
         let Some(leader) = self.followed_leader().filter(|_| self.durability.is_term_durable())
         else {
@@ -219,8 +223,8 @@ impl Raft {
         }
     }
 
-    /// The leader's answer to a question. An answer to a question of an earlier run of this node is
-    /// ignored, because it may be older than the reads that wait now.
+    /// Handles the leader's ReadIndex response. A response to a request from before this node
+    /// restarted is ignored, because it may predate the pending reads.
     pub(super) fn on_read_index_reply(
         &mut self,
         from: Member,
@@ -246,7 +250,7 @@ impl Raft {
         }));
     }
 
-    /// Refuses the waiting reads, because the leader that was asked is lost.
+    /// Rejects the pending reads after losing the leader.
     pub(super) fn reject_follower_reads(&mut self) {
         let reason = RaftError::LeadershipLost;
         let rejections =
@@ -254,7 +258,8 @@ impl Raft {
         self.outputs.extend(rejections);
     }
 
-    /// There is a new connection to the leader. Questions sent over the last one may be lost.
+    /// Schedules a retry after reconnecting to the leader, since requests on the old connection may
+    /// have been lost.
     pub(super) fn retry_read_index(&mut self) {
         self.follower_reads.waiting_since = None;
     }

@@ -1,5 +1,5 @@
-//! The leader's side of log replication (dissertation, sections 3.5 and 3.6): the followers'
-//! answers, heartbeats, and the commit index.
+//! The leader's side of log replication (dissertation, sections 3.5 and 3.6): AppendEntries
+//! responses, heartbeats and the commit index.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -18,28 +18,30 @@ use super::progress::Progress;
 use super::read_index::PendingReadIndex;
 use super::timers::Timer;
 
-/// For how many rounds the start time is kept, to measure round trips.
+/// The number of heartbeat rounds whose start time is kept, to measure round-trip times.
 const MAX_TRACKED_ROUNDS: usize = 16;
 
 /// The state that only a leader has.
 #[derive(Clone, Debug)]
 pub(super) struct LeaderState {
-    /// All other members, in order.
+    /// The progress of every other member, sorted by member: the paper's `nextIndex[]` and
+    /// `matchIndex[]`.
     pub(super) peers: Vec<Progress>,
     /// The index of the first entry of this leader's term, its no-op.
     pub(super) term_start_index: Index,
+    /// The latest heartbeat round.
     pub(super) round: Round,
-    /// When the latest rounds began.
     round_start_times: VecDeque<(Round, Time)>,
     is_heartbeat_due: bool,
     /// Reads that wait for a round, ordered by round.
     pub(super) pending_reads: VecDeque<PendingReadIndex>,
     pub(super) transfer: Option<LeadershipTransfer>,
-    /// Whether the leader has told any member in this term to take over.
+    /// Whether the leader has sent TimeoutNow to any peer in this term.
     pub(super) has_sent_timeout_now: bool,
-    /// The voter that was last chosen to take over because this leader has a backlog.
+    /// The voter that was last selected to take over because this leader has an apply backlog.
     pub(super) last_handoff_target: Option<Member>,
-    /// The commit index when a member's progress was last reset. The match indexes may no longer show its quorum.
+    /// The commit index when a peer's progress was last reset. The match indexes may no longer show
+    /// a quorum for it.
     pub(super) commit_at_reset: Index,
 }
 
@@ -67,7 +69,7 @@ impl LeaderState {
         self.peers.iter_mut().find(|progress| progress.member == member)
     }
 
-    /// Another configuration is in force: keeps one [`Progress`] for each other member.
+    /// Updates the peers after a configuration change, so that each has one [`Progress`].
     pub(super) fn update_peers(&mut self, peers: &[Member], next_index: Index, now: Time) {
         self.peers.retain(|progress| peers.contains(&progress.member));
         for peer in peers {
@@ -82,7 +84,8 @@ impl LeaderState {
 impl Raft {
     pub(super) fn on_heartbeat_timeout(&mut self) {
         self.timers.set(Timer::Heartbeat, self.now + self.config.heartbeat_interval);
-        // Only time counts in which clients can renew. They can't while a new leader applies earlier entries.
+        // Log time only advances while clients can renew their TTLs. They can't while a new leader
+        // is applying earlier entries.
         if let Role::Leader(leader_state) = &self.role
             && self.last_applied >= leader_state.term_start_index
             && !self.are_writes_blocked
@@ -96,11 +99,12 @@ impl Raft {
             leader_state.is_heartbeat_due = true;
         }
         self.report_silent_peers();
-        // Not before the first of these heartbeats, so that a short backlog causes no second election.
+        // A handoff waits for the first heartbeat timeout, so that a short backlog doesn't cause a
+        // second election.
         self.maybe_hand_off_leadership();
     }
 
-    /// Reports each member once that hasn't answered for an election timeout.
+    /// Emits one event for each peer that hasn't responded for an election timeout.
     fn report_silent_peers(&mut self) {
         let (now, election_timeout) = (self.now, self.config.election_timeout);
         let Role::Leader(leader_state) = &mut self.role else { return };
@@ -118,8 +122,8 @@ impl Raft {
         }
     }
 
-    /// Starts a heartbeat round if one is due. Also starts one if reads are waiting and no other
-    /// round is under way. Reads that arrive during a round share the next one.
+    /// Starts a heartbeat round if one is due, or if reads are pending and no round is in progress.
+    /// Reads that arrive during a round share the next one.
     pub(super) fn maybe_broadcast_heartbeat(&mut self) {
         let Role::Leader(leader_state) = &self.role else { return };
         let has_new_reads =
@@ -138,7 +142,8 @@ impl Raft {
         let is_periodic = std::mem::take(&mut leader_state.is_heartbeat_due);
         let (round, leader_commit) = (leader_state.round, self.commit_index);
         let log_time = self.clock.read();
-        // A round between two heartbeats only serves reads, so it carries no match indexes.
+        // A round between two periodic heartbeats only serves reads, so it carries no match
+        // indexes.
         let peer_matches = if is_periodic { self.peer_matches() } else { Vec::new() };
         self.durability.assert_term_durable();
         let Role::Leader(leader_state) = &self.role else { return };
@@ -155,7 +160,7 @@ impl Raft {
         }
     }
 
-    /// When this leader began a round of heartbeats. `None` if that was too long ago.
+    /// When this leader started the heartbeat round. `None` if the round is no longer tracked.
     #[must_use]
     pub fn round_start_time(&self, round: Round) -> Option<Time> {
         let Role::Leader(leader_state) = &self.role else { return None };
@@ -166,7 +171,8 @@ impl Raft {
             .map(|(_, started_at)| *started_at)
     }
 
-    /// Whether this node leads a quorum that doesn't include `node`, and that answers and has all committed entries.
+    /// Whether this node is the leader and, excluding `node`, has a quorum of responsive voters
+    /// with all committed entries.
     #[must_use]
     pub fn has_quorum_without(&self, node: NodeId) -> bool {
         let Role::Leader(leader_state) = &self.role else { return false };
@@ -183,7 +189,7 @@ impl Raft {
             && self.configurations.voters().has_quorum(counts_towards_quorum)
     }
 
-    /// What each member has acknowledged, if this node leads.
+    /// The match index of each member. Empty unless this node is the leader.
     #[must_use]
     pub fn peer_matches(&self) -> Vec<PeerMatch> {
         let Role::Leader(leader_state) = &self.role else { return Vec::new() };
@@ -198,6 +204,7 @@ impl Raft {
             .collect()
     }
 
+    /// Handles the result of AppendEntries by updating the sender's `nextIndex` and `matchIndex`.
     pub(super) fn on_append_entries_reply(&mut self, from: Member, reply: AppendEntriesReply) {
         match reply {
             AppendEntriesReply::Accepted { matched, durable } => {
@@ -219,8 +226,8 @@ impl Raft {
         }
     }
 
-    /// Moves a follower's next index back after a conflict. The logs can only match at or below the
-    /// last own entry whose term and index aren't above the hint's.
+    /// Decreases a follower's `nextIndex` after a conflict. The logs can only match at or below the
+    /// leader's last entry whose term and index don't exceed the hint's.
     fn on_conflict(&mut self, from: Member, rejected: Index, hint: LogId) {
         let now = self.now;
         let possible_match =
@@ -246,8 +253,9 @@ impl Raft {
                 leader_state.peers.iter().position(|progress| progress.member == from)
         {
             let progress = &mut leader_state.peers[position];
-            // A member that abstains declines leadership and names no round. Otherwise round zero answers a
-            // heartbeat of an earlier term, and says nothing of a backlog.
+            // An abstaining peer declines leadership and responds with round zero. Otherwise round
+            // zero is the response to a heartbeat from an earlier term, and implies nothing about
+            // an apply backlog.
             let is_abstaining = round == Round::ZERO
                 && progress.leadership_readiness == LeadershipReadiness::JustDeclined;
             if round > Round::ZERO || is_abstaining {
@@ -262,7 +270,8 @@ impl Raft {
                 .find(|(tracked_round, _)| *tracked_round == round)
             {
                 progress.round_trip = Some(now.since(*started_at));
-                // From the round's start: the member's promise began later, but nobody knows when.
+                // Measure from the start of the round: the peer granted the lease later, but the
+                // leader doesn't know when.
                 let lease_expiry = *started_at + usable_lease_duration(lease_grant);
                 progress.lease_granted_until = progress.lease_granted_until.max(lease_expiry);
             }
@@ -297,8 +306,9 @@ impl Raft {
         }
     }
 
-    /// Commits what a quorum holds durably, once that includes an entry of the leader's own term
-    /// (paper, section 5.4.2). The quorum is counted anew each time.
+    /// Advances `commitIndex` to the highest index that is durable on a quorum, provided that the
+    /// entry is from the leader's own term (paper, section 5.4.2). The quorum is recomputed on
+    /// every call.
     pub(super) fn advance_commit_index(&mut self) {
         let Role::Leader(leader_state) = &self.role else { return };
         let quorum_index = self.quorum_index(leader_state);
@@ -311,7 +321,7 @@ impl Raft {
         }
     }
 
-    /// The highest index that a quorum holds durably.
+    /// The highest index that is durable on a quorum.
     pub(super) fn quorum_index(&self, leader_state: &LeaderState) -> Index {
         let (local_member, durable_index) =
             (self.config.local_member, self.durability.durable_index());
@@ -323,7 +333,7 @@ impl Raft {
         })
     }
 
-    /// The latest time by which a quorum was heard.
+    /// The latest time since which a quorum has responded.
     pub(super) fn quorum_contact_time(&self, leader_state: &LeaderState) -> Time {
         let (local_member, now) = (self.config.local_member, self.now);
         self.configurations.voters().quorum_value(Time::ZERO, |voter| {
@@ -334,7 +344,8 @@ impl Raft {
         })
     }
 
-    /// CheckQuorum (dissertation, section 6.2): a leader that doesn't hear a quorum steps down.
+    /// CheckQuorum (dissertation, section 6.2): the leader steps down if no quorum has responded
+    /// for an election timeout.
     pub(super) fn check_quorum(&mut self) {
         let Role::Leader(leader_state) = &self.role else { return };
         let deadline = self.quorum_contact_time(leader_state) + self.config.election_timeout;

@@ -1,4 +1,5 @@
-//! The follower's side of a snapshot transfer, and how a received snapshot changes the log.
+//! The follower's side of the InstallSnapshot RPC (paper, section 7): receives a snapshot in chunks
+//! and installs it.
 
 use raft_model::{
     Configuration, Index, InstallSnapshot, InstallSnapshotReply, LogId, LogTime, Member,
@@ -10,16 +11,15 @@ use super::event::Event;
 use super::interface::Output;
 use super::snapshot_sender::MAX_WINDOW_BYTES;
 
-/// A snapshot that this node is receiving. It outlives a change of leaders: any leader that has the
-/// same snapshot can continue the transfer.
+/// A snapshot that this node is receiving. It survives a leader change: any leader that has the
+/// same snapshot can resume the transfer.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct IncomingSnapshot {
     snapshot: SnapshotId,
-    /// How many bytes are stored.
     stored_bytes: u64,
-    /// How many bytes were given out to be stored.
+    /// The number of bytes handed to the caller to store.
     accepted_bytes: u64,
-    /// How many chunks were given out and not yet reported as stored.
+    /// The number of chunks handed to the caller and not yet reported as stored.
     pending_chunks: u64,
     /// Whether a leader has offered this snapshot since the node started.
     is_offered: bool,
@@ -27,12 +27,12 @@ pub(super) struct IncomingSnapshot {
     is_loading: bool,
 }
 
-/// The snapshot that the leader of this term offers, and what this node last answered.
+/// The snapshot that the current leader offers, and the progress that this node last reported.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct OfferedSnapshot {
     snapshot: SnapshotId,
     last_reported: Option<(SnapshotId, u64)>,
-    /// Whether the leader must get an answer even if nothing has changed.
+    /// Whether to reply even if the progress hasn't changed.
     needs_reply: bool,
 }
 
@@ -48,7 +48,8 @@ enum SnapshotMatch {
 }
 
 impl IncomingSnapshot {
-    /// What an earlier run of this node left of the file.
+    /// Creates the state for a snapshot of which `stored_bytes` are already on disk, possibly from
+    /// before a restart.
     pub(super) fn new(snapshot: SnapshotId, stored_bytes: u64) -> IncomingSnapshot {
         let stored_bytes = stored_bytes.min(snapshot.bytes);
         let (accepted_bytes, pending_chunks) = (stored_bytes, 0);
@@ -70,7 +71,6 @@ impl IncomingSnapshot {
         self.stored_bytes == self.snapshot.bytes
     }
 
-    /// Checks what must always hold.
     pub(super) fn check_invariants(&self) {
         assert!(
             self.stored_bytes <= self.accepted_bytes && self.accepted_bytes <= self.snapshot.bytes,
@@ -81,6 +81,7 @@ impl IncomingSnapshot {
 }
 
 impl Raft {
+    /// Handles the InstallSnapshot RPC (paper, figure 13).
     pub(super) fn on_install_snapshot(&mut self, from: Member, chunk: InstallSnapshot) {
         if !self.accept_leader(from) {
             return self.report_dropped(from, "a second leader in one term");
@@ -92,7 +93,7 @@ impl Raft {
                 return self
                     .report_dropped(from, "a snapshot contradicts what is committed or matched");
             }
-            // A snapshot covers only committed entries, so its end is a commit index, too.
+            // A snapshot covers only committed entries, so its last index is also a commit index.
             SnapshotMatch::AlreadyPresent => {
                 self.advance_match_and_commit(last_included_index, last_included_index)
             }
@@ -106,8 +107,8 @@ impl Raft {
             Some(incoming) if incoming.snapshot == snapshot => {}
             // A complete snapshot is installed before this node receives another one.
             Some(incoming) if incoming.is_loading => return,
-            // The leader learns from the answer which snapshot this node already has a part of, and
-            // may continue with that one.
+            // The reply names the snapshot that this node has partially received, so the leader may
+            // resume that one instead.
             Some(incoming) if incoming.accepted_bytes > 0 && chunk.bytes.is_empty() => return,
             Some(_) | None if chunk.offset > 0 => return,
             other => self.start_receiving(snapshot, other),
@@ -130,8 +131,8 @@ impl Raft {
         }
     }
 
-    /// The leader offers a snapshot and must learn how much of it there is. If it sent bytes, the
-    /// answer follows when they are stored.
+    /// Records the leader's offer, so that this node reports its progress. A probe always gets a
+    /// reply; the reply to a chunk with data follows once the chunk is stored.
     fn record_snapshot_offer(&mut self, snapshot: SnapshotId, is_probe: bool) {
         let Role::Follower(follower_state) = &mut self.role else { return };
         let previous = follower_state.offered_snapshot.take();
@@ -194,23 +195,23 @@ impl Raft {
         {
             incoming.stored_bytes = stored_bytes;
             incoming.pending_chunks = incoming.pending_chunks.saturating_sub(1);
-            // The missing bytes were damaged, or there was no space for them. The leader must send
-            // them again.
+            // Any missing bytes were corrupt, or there was no space for them. The leader must
+            // resend them.
             if incoming.pending_chunks == 0 {
                 incoming.accepted_bytes = stored_bytes;
             }
         }
     }
 
-    /// Whether this node is receiving a snapshot that a leader has offered since its start.
+    /// Whether this node is receiving a snapshot that a leader has offered since this node started.
     #[must_use]
     pub fn is_receiving_snapshot(&self) -> bool {
         self.incoming_snapshot.is_some_and(|incoming| incoming.is_offered)
     }
 
-    /// Drops a partly received snapshot that is no longer needed, or has a complete one loaded.
-    /// Loading waits until the term is durable, because the file's final name can make an entry of
-    /// that term durable.
+    /// Discards an incoming snapshot that is no longer needed, or requests that a complete one be
+    /// loaded. Loading waits until the term is durable, because renaming the file to its final name
+    /// can make an entry of that term durable.
     pub(super) fn load_or_discard_snapshot(&mut self) {
         let Some(incoming) = self.incoming_snapshot.filter(|incoming| !incoming.is_loading) else {
             return;
@@ -227,7 +228,7 @@ impl Raft {
 
     pub(super) fn on_snapshot_load_failed(&mut self, snapshot: SnapshotId, stored_bytes: u64) {
         self.finish_loading(snapshot);
-        // If it isn't known which bytes are damaged, all of them must be sent again.
+        // If it isn't known which bytes are corrupt, all of them must be resent.
         let stored_bytes = if stored_bytes < snapshot.bytes { stored_bytes } else { 0 };
         self.incoming_snapshot = Some(IncomingSnapshot {
             is_offered: true,
@@ -237,7 +238,7 @@ impl Raft {
         self.queue_snapshot_reply();
     }
 
-    /// Loading has ended, whether it succeeded or not.
+    /// Clears the incoming snapshot after loading has succeeded or failed.
     fn finish_loading(&mut self, snapshot: SnapshotId) {
         let loading = self
             .incoming_snapshot
@@ -265,7 +266,8 @@ impl Raft {
             return self.emit_event(Event::ReceivingSnapshot { snapshot, stored_bytes, status });
         }
         self.snapshots.add(snapshot);
-        // The entries themselves arrived first and are being applied. The state must not go back.
+        // The entries themselves arrived first and are being applied. The state machine must not
+        // move backwards.
         if last_included.index <= self.last_apply_issued {
             return;
         }
@@ -292,8 +294,8 @@ impl Raft {
         }
     }
 
-    /// Tells the leader how much of its snapshot is stored, if that has changed or the leader has
-    /// asked.
+    /// Reports to the leader how much of the snapshot is stored, if that has changed or a reply is
+    /// pending.
     pub(super) fn send_snapshot_reply(&mut self) {
         let (commit_index, durable_index) = (self.commit_index, self.durability.durable_index());
         let Role::Follower(follower_state) = &mut self.role else { return };

@@ -1,8 +1,9 @@
-//! The leader's side of a snapshot transfer (dissertation, chapter 5; paper, section 7). A member
-//! gets a snapshot if it needs entries that the leader's log no longer holds.
+//! The leader's side of the InstallSnapshot RPC (dissertation, chapter 5; paper, section 7). A peer
+//! gets a snapshot if it needs entries that the leader has compacted.
 //!
-//! The leader asks how much of the snapshot the member has and sends the rest, a few chunks ahead
-//! of what the member has stored. Whenever something may have been lost, it asks again.
+//! The leader first probes, with an empty chunk, how much of the snapshot the peer has. It then
+//! sends the rest, staying a few chunks ahead of what the peer has stored. It probes again whenever
+//! a message may have been lost.
 
 use std::time::Duration;
 
@@ -18,36 +19,37 @@ use super::event::Event;
 use super::interface::Output;
 use super::progress::{Progress, ProgressState};
 
-/// How many chunks may be in flight to one member. Members rely on it, so it is part of the protocol.
+/// The maximum number of chunks in flight to one peer. Receivers rely on it, so it is part of the
+/// protocol.
 const MAX_INFLIGHT_CHUNKS: u64 = 4;
 
-/// The most bytes that any leader sends beyond what a member has stored. The member must have room
-/// for them, since a dropped chunk is sent again only after an election timeout.
+/// The maximum number of bytes that any leader sends beyond what a peer has stored. The peer must
+/// be able to buffer them, since a dropped chunk is only resent after an election timeout.
 pub(super) const MAX_WINDOW_BYTES: u64 = MAX_INFLIGHT_CHUNKS * MAX_CHUNK_BYTES as u64;
 
-/// After this many election timeouts without progress, the leader sends the newest snapshot instead
-/// of the one it began with. Until then that one is kept on disk. The limit keeps a member that
-/// never comes back from filling the disk.
+/// After this many election timeouts without progress, the leader switches to its newest snapshot.
+/// Until then, the snapshot being sent is retained on disk. The limit keeps a peer that never
+/// returns from filling the disk.
 const MAX_STALLED_TIMEOUTS: u32 = 10;
 
-/// The transfer of a snapshot to one member.
+/// The state of a snapshot transfer to one peer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct OutgoingSnapshot {
     pub(super) snapshot: SnapshotId,
-    /// How many bytes the member has stored.
+    /// The number of bytes that the peer has stored.
     pub(super) acked_bytes: u64,
     pub(super) sent_bytes: u64,
     state: TransferState,
-    /// When the member last stored more bytes. `None` before its first answer.
+    /// When the peer last stored more bytes. `None` before its first response.
     last_progress_at: Option<Time>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum TransferState {
-    /// The leader doesn't know how much the member has. `asked` is when it last asked.
+    /// The leader doesn't know how much the peer has. `last_sent_at` is the time of the last probe.
     Probing { last_sent_at: Option<Time> },
-    /// The leader sends bytes. `moved` is when the member last stored some, or when the leader sent
-    /// the first ones that the member hasn't stored yet.
+    /// The leader is sending chunks. `last_advanced_at` is when the peer last stored a chunk, or
+    /// when the leader sent the first unacknowledged one.
     Sending { last_advanced_at: Time },
 }
 
@@ -57,21 +59,21 @@ impl OutgoingSnapshot {
         OutgoingSnapshot { snapshot, acked_bytes: 0, sent_bytes: 0, state, last_progress_at: None }
     }
 
-    /// Bytes in flight may be lost, so the leader must ask how much the member has. `last_sent_at` is when
-    /// it last asked; `None` asks at once.
+    /// Returns to probing because inflight chunks may have been lost. The next probe is timed from
+    /// `last_sent_at`, or sent immediately for `None`.
     pub(super) const fn restart_probing(&mut self, last_sent_at: Option<Time>) {
         self.state = TransferState::Probing { last_sent_at };
         self.sent_bytes = self.acked_bytes;
     }
 
-    /// The member has stored the first `stored_bytes` bytes. Returns whether this changes what the leader
-    /// must send next.
+    /// Records that the peer has stored the first `stored_bytes` bytes. Returns whether this resets
+    /// the offset of the next chunk.
     fn on_ack(&mut self, stored_bytes: u64, now: Time) -> bool {
         let stored_bytes = stored_bytes.min(self.snapshot.bytes);
         let was_probing = matches!(self.state, TransferState::Probing { .. });
         let needs_seek =
             was_probing || stored_bytes < self.acked_bytes || stored_bytes > self.sent_bytes;
-        // A member that has all bytes is busy loading them, which counts as progress.
+        // A peer that has all bytes is busy loading them, which counts as progress.
         if self.last_progress_at.is_none()
             || stored_bytes > self.acked_bytes
             || stored_bytes == self.snapshot.bytes
@@ -100,21 +102,21 @@ impl OutgoingSnapshot {
         );
     }
 
-    /// Whether the member hasn't answered for `election_timeout`, although it owes an answer.
+    /// Whether an expected response has been outstanding for `election_timeout`.
     fn has_timed_out(&self, now: Time, election_timeout: Duration) -> bool {
         let expects_reply =
             self.acked_bytes < self.sent_bytes || self.sent_bytes == self.snapshot.bytes;
         matches!(self.state, TransferState::Sending { last_advanced_at } if expects_reply && now >= last_advanced_at + election_timeout)
     }
 
-    /// Whether the leader may switch to another snapshot, because the member has made no progress
-    /// for long or has never answered.
+    /// Whether the leader may switch to another snapshot, because the peer has stalled or has never
+    /// responded.
     fn can_switch_snapshot(&self, now: Time, election_timeout: Duration) -> bool {
         self.last_progress_at
             .is_none_or(|progress_at| now >= progress_at + election_timeout * MAX_STALLED_TIMEOUTS)
     }
 
-    /// How many bytes to read next, if the window has room for them.
+    /// The number of bytes to read next, or `None` if no chunk can be sent now.
     fn next_chunk_size(&self, max_inflight_bytes: u64) -> Option<u64> {
         let chunk_size =
             (max_inflight_bytes / MAX_INFLIGHT_CHUNKS).clamp(1, MAX_CHUNK_BYTES as u64);
@@ -147,8 +149,7 @@ impl Raft {
         if reply.snapshot == transfer.snapshot {
             self.on_snapshot_ack(from, transfer, stored_bytes);
         } else if is_retained && stored_bytes > 0 {
-            // The member has part of another snapshot that this leader has too, so it gets the rest
-            // of that one.
+            // The peer has part of another snapshot that this leader also has, so resume that one.
             self.on_snapshot_ack(from, OutgoingSnapshot::new(reply.snapshot), stored_bytes);
         } else {
             self.on_snapshot_ack(from, transfer, 0);
@@ -171,7 +172,7 @@ impl Raft {
         }
     }
 
-    /// Bytes of a snapshot were read from disk.
+    /// Sends a chunk that has been read from disk.
     pub(super) fn on_chunk_read(&mut self, peer: Member, ticket: u64, bytes: u64) {
         let Some(mut transfer) = self.finish_chunk_read(peer, ticket) else { return };
         assert!(bytes > 0, "a chunk of {} without bytes", transfer.snapshot);
@@ -184,7 +185,8 @@ impl Raft {
         progress.state = ProgressState::Snapshot(transfer);
     }
 
-    /// The file of a snapshot is gone or damaged. Members that were receiving it get another one.
+    /// Handles a missing or corrupt snapshot file. Peers that were receiving it get another
+    /// snapshot.
     pub(super) fn on_chunk_read_failed(&mut self, peer: Member, ticket: u64) {
         if let Some(transfer) = self.finish_chunk_read(peer, ticket)
             && self.snapshots.mark_corrupt(&transfer.snapshot)
@@ -193,11 +195,11 @@ impl Raft {
         }
     }
 
-    /// The transfer for which a chunk was read, unless the chunk is no longer useful.
+    /// Clears the pending read `ticket` and returns its transfer, or `None` if the read is stale.
     fn finish_chunk_read(&mut self, peer: Member, ticket: u64) -> Option<OutgoingSnapshot> {
         let Role::Leader(leader_state) = &mut self.role else { return None };
         let progress = leader_state.peer_mut(peer)?;
-        // The transfer was restarted or given up while the disk was reading.
+        // The transfer was restarted or aborted during the disk read.
         if progress.pending_read_ticket != Some(ticket) {
             return None;
         }
@@ -208,8 +210,7 @@ impl Raft {
 }
 
 impl Replicator<'_> {
-    /// Begins to send the newest snapshot. If there is none because all are damaged, reports that
-    /// once.
+    /// Starts sending the newest snapshot. If all snapshots are corrupt, reports that once.
     pub(super) fn start_snapshot_transfer(&mut self, progress: &mut Progress) {
         match self.snapshots.newest() {
             Some(newest) => progress.become_snapshot(OutgoingSnapshot::new(newest)),
@@ -222,7 +223,7 @@ impl Replicator<'_> {
         }
     }
 
-    /// Asks how much the member has, or has the next chunk read from disk.
+    /// Sends a probe, or requests a disk read of the next chunk.
     pub(super) fn drive_snapshot_transfer(
         &mut self,
         progress: &mut Progress,

@@ -1,4 +1,4 @@
-//! The state of the core, for operators and for the rest of the node.
+//! Read-only accessors for the core's state, used for monitoring and by the rest of the node.
 
 use std::time::Duration;
 
@@ -26,8 +26,7 @@ pub struct MemoryUsage {
 /// How far a membership change has progressed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MembershipChangeStage {
-    /// The last configuration of the change is in force, but this node doesn't know it to be
-    /// committed.
+    /// The final configuration is in effect, but this node doesn't yet know that it is committed.
     Finalizing,
     /// The change waits until its joining members have caught up.
     Prepared,
@@ -35,24 +34,27 @@ pub enum MembershipChangeStage {
     Joint,
 }
 
-/// What a leader knows of another member.
+/// The leader's view of a peer.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PeerStatus {
     pub member: Member,
-    /// The last index up to which its log equals the leader's and is durable.
+    /// The paper's `matchIndex`: the highest index up to which the peer's log matches the leader's
+    /// and is durable.
     pub match_index: Index,
+    /// The paper's `nextIndex`: the index of the next entry to send to the peer.
     pub next_index: Index,
     /// Bytes in flight, of entries or of a snapshot.
     pub inflight_bytes: u64,
-    /// The snapshot that is being sent to it, and how many bytes of it the member has.
+    /// The snapshot being sent to the peer, and the number of bytes that the peer has stored.
     pub snapshot: Option<(SnapshotId, u64)>,
-    /// How long ago it was last heard. `None` if it wasn't heard since leadership began.
+    /// The time since the peer's last response. `None` if it hasn't responded since this node
+    /// became leader.
     pub since_last_contact: Option<Duration>,
     /// The last round trip time of a heartbeat.
     pub round_trip: Option<Duration>,
-    /// How many entries its log is behind the leader's.
+    /// The number of entries by which the peer lags behind the leader.
     pub lag_entries: u64,
-    /// Whether it has caught up well enough to become a voter.
+    /// Whether the peer has caught up enough to become a voter.
     pub is_caught_up: bool,
 }
 
@@ -61,10 +63,10 @@ pub struct PeerStatus {
 pub struct Status {
     pub role: RoleKind,
     pub term: Term,
-    /// The candidate that got this node's vote in the term.
+    /// The candidate that this node voted for in the current term.
     pub voted_for: Option<Member>,
     pub leader: Option<Member>,
-    /// Whether this node votes in the configuration in force.
+    /// Whether this node is a voter in the current configuration.
     pub is_voter: bool,
     /// The id of the entry before the first one of the log.
     pub log_base: LogId,
@@ -75,15 +77,15 @@ pub struct Status {
     pub commit_index: Index,
     /// The last index that the state machine has applied.
     pub last_applied: Index,
-    /// The undamaged snapshots that are kept, the newest first.
+    /// The retained intact snapshots, newest first.
     pub snapshots: Vec<SnapshotId>,
     /// The snapshot that is being received, and how many bytes of it are stored.
     pub incoming_snapshot: Option<(SnapshotId, u64)>,
     pub log_time: LogTime,
     pub configuration: (Index, Configuration),
-    /// The stage of the current change of members, if there is one.
+    /// The stage of the membership change in progress, if any.
     pub membership_change: Option<MembershipChangeStage>,
-    /// Whether the leader has committed an entry of its own term, so that it can answer reads.
+    /// Whether the leader has committed an entry of its own term, so that it can serve reads.
     /// Always `false` on other nodes.
     pub has_committed_in_term: bool,
     /// The member to which leadership is being transferred. Only on a leader.
@@ -93,15 +95,16 @@ pub struct Status {
 }
 
 impl Raft {
-    /// Whether there is a leader, and this node has all that was committed before its term.
+    /// Whether there is a leader and an entry of its term is committed locally, so that this node
+    /// has everything committed in earlier terms.
     #[must_use]
     pub fn has_committed_in_term(&self) -> bool {
         self.leader().is_some()
             && self.log.term(self.commit_index) == Some(self.durability.current_term())
     }
 
-    /// The term that this node leads, if it is the leader. When the result changes, the outcome of
-    /// earlier proposals that aren't committed yet is unknown.
+    /// The current term if this node is the leader, otherwise `None`. When the result changes, the
+    /// outcome of earlier uncommitted proposals is unknown.
     #[must_use]
     pub const fn leadership_term(&self) -> Option<Term> {
         match self.role {
@@ -110,7 +113,7 @@ impl Raft {
         }
     }
 
-    /// Term, vote and lease grant as they are now. They may not be durable yet.
+    /// The current term, vote and lease grant. They may not be durable yet.
     #[must_use]
     pub const fn hard_state(&self) -> HardState {
         self.durability.hard_state()
@@ -122,15 +125,15 @@ impl Raft {
         (self.durability.current_term(), self.leader())
     }
 
-    /// The configuration in force, and the index of its entry.
+    /// The current configuration and its log index.
     #[must_use]
     pub fn configuration(&self) -> (Index, &Configuration) {
         (self.configurations.current_index(), self.configurations.current())
     }
 
-    /// The latest configuration that is known to be committed, and its log index. Right after a
-    /// start it can be an earlier one. Use this one to learn which members were removed, since an
-    /// uncommitted configuration may still be cut off.
+    /// The latest configuration known to be committed, and its log index. Right after startup it
+    /// may be out of date. Use it to determine which members were removed, since an uncommitted
+    /// configuration may still be truncated.
     #[must_use]
     pub fn committed_configuration(&self) -> (Index, &Configuration) {
         self.configurations.committed(self.commit_index)
@@ -145,9 +148,9 @@ impl Raft {
         self.configurations.as_of(index)
     }
 
-    /// How long ago this node heard a leader, or led with a quorum that answered it: what was committed
-    /// since may be missing here. Zero on the leader itself, `None` if neither has happened since the
-    /// start.
+    /// The time since this node last had contact with a leader, or with a quorum while it was the
+    /// leader. Entries committed since then may be missing locally. Zero on the leader, and `None`
+    /// if there has been no such contact since startup.
     #[must_use]
     pub fn since_leader_contact(&self) -> Option<Duration> {
         match self.role {
@@ -156,7 +159,8 @@ impl Raft {
         }
     }
 
-    /// When a node that doesn't lead last heard a leader, or led with a quorum that answered it.
+    /// On a non-leader, the time of the last contact with a leader, or with a quorum while this
+    /// node was the leader.
     #[must_use]
     pub fn leader_contact_time(&self) -> Option<Time> {
         self.last_leader_contact.max(self.last_quorum_contact)
@@ -185,26 +189,26 @@ impl Raft {
         self.log.log_id_at(index)
     }
 
-    /// The last index up to which the log, as it is now, is durable.
+    /// The index up to which the current log is durable.
     #[must_use]
     pub const fn durable_index(&self) -> Index {
         self.durability.durable_index()
     }
 
-    /// The last index that this node knows to be committed.
+    /// The paper's `commitIndex`: the highest index that this node knows to be committed.
     #[must_use]
     pub const fn commit_index(&self) -> Index {
         self.commit_index
     }
 
-    /// The term and the last entry that are durable, as the last completed write left them on disk.
-    /// That entry may have been replaced in memory since.
+    /// The term and the last entry on disk as of the last completed write. That entry may since
+    /// have been overwritten in memory.
     #[must_use]
     pub const fn on_disk_position(&self) -> (Term, LogId) {
         self.durability.on_disk_position()
     }
 
-    /// Whether the present term, vote and log are durable.
+    /// Whether the current term, vote and log are all durable.
     #[must_use]
     pub fn is_all_durable(&self) -> bool {
         self.durability.is_vote_durable()
@@ -216,11 +220,12 @@ impl Raft {
     /// one is, a leader accepts no other entry.
     #[must_use]
     pub fn is_bootstrap_tentative(&self) -> bool {
-        // The bootstrap entry is only ever committed with a no-op, even if this node lacks that one.
+        // The bootstrap entry is only ever committed together with a no-op, even if this node
+        // doesn't have that no-op.
         self.commit_index == Index::ZERO && self.log.has_only_bootstrap_and_noops()
     }
 
-    /// How many bytes of entries are in memory, and why.
+    /// The size of the entries in memory, broken down by state.
     #[must_use]
     pub fn memory_usage(&self) -> MemoryUsage {
         MemoryUsage {
@@ -237,14 +242,16 @@ impl Raft {
         self.log.first_in_memory()
     }
 
-    /// What the entries in memory take, roughly: their bytes and some overhead for each.
+    /// The estimated memory use of the cached entries: their encoded size plus a per-entry
+    /// overhead.
     #[must_use]
     pub fn estimated_cache_bytes(&self) -> u64 {
         self.log.estimated_cache_bytes()
     }
 
-    /// The present log time. On a leader, this is the time that a new entry would carry. Elsewhere
-    /// it is the latest time that the latest leader has announced, whose own log time isn't earlier.
+    /// The current log time. On the leader, this is the time that a new entry would carry. On other
+    /// nodes it is the latest time announced by the latest leader, a lower bound on that leader's
+    /// clock.
     #[must_use]
     pub fn log_time(&self) -> LogTime {
         match self.role {

@@ -1,4 +1,5 @@
-//! Which messages are accepted, and how they change the term (dissertation, section 3.3).
+//! Validates and dispatches incoming messages, applies the term rules (dissertation, section 3.3),
+//! and tracks peer connections.
 
 use std::time::Duration;
 
@@ -9,17 +10,19 @@ use raft_model::{
 
 use super::core::{PeerConnectionState, Raft, Role};
 
-/// How far the term of a message may be above this node's own. The limit keeps a damaged or foreign
-/// message from using up the terms. It must not lock out a node that is new or was away for long:
-/// with an election every millisecond, a cluster needs 34 years to get this far. Reaching the
-/// highest term would take 2^24 such messages.
+/// How far a message's term may exceed the current term. The limit keeps a corrupt or foreign
+/// message from exhausting the term space. It must not lock out a node that is new or was offline
+/// for a long time: with an election every millisecond, a cluster needs 34 years to get this far.
+/// Reaching the maximum term would take 2^24 such messages.
 pub(super) const MAX_TERM_JUMP: u64 = 1 << 40;
 
-/// The highest index with which a snapshot may end, since the log continues after it. With a
-/// million entries a second, a log needs more than a hundred thousand years to get there.
+/// The maximum last index of a snapshot, which leaves space for the log to continue after it. At a
+/// million entries per second, a log needs more than 100,000 years to get there.
 const MAX_SNAPSHOT_INDEX: u64 = 1 << 62;
 
 impl Raft {
+    /// Handles a message from a peer. A term above `currentTerm` makes this node a follower (paper,
+    /// figure 2), with the exceptions below.
     pub(super) fn step(&mut self, message: Message) {
         let Message { from, to: _, term, ref body } = message;
         if let Some(reason) = self.drop_reason(&message) {
@@ -33,7 +36,7 @@ impl Raft {
             self.has_seen_stale_candidate |= last < self.log.last_log_id();
         }
         match *body {
-            // A pre-vote request never changes the term, whatever the answer.
+            // A PreVote request never changes the term, whether or not it is granted.
             MessageBody::PreVote { candidate_term, last } => {
                 return self.on_pre_vote(from, candidate_term, last);
             }
@@ -51,7 +54,7 @@ impl Raft {
             self.become_follower(term, None, "heard of a higher term");
         }
         match message.body {
-            // The answer may come from a node with a lower term.
+            // The response may come from a node with a lower term.
             MessageBody::PreVoteReply { candidate_term, granted } => {
                 self.on_pre_vote_reply(from, candidate_term, granted);
             }
@@ -60,7 +63,7 @@ impl Raft {
         }
     }
 
-    /// Why a message is dropped, before its term is looked at.
+    /// Returns the reason to drop a message before its term is processed, if there is one.
     fn drop_reason(&self, message: &Message) -> Option<&'static str> {
         if message.to != self.config.local_member {
             return Some("addressed to another incarnation");
@@ -74,14 +77,14 @@ impl Raft {
         malformed_reason(message)
     }
 
-    /// Handles a message of an earlier term. It has no effect, but a sender that is a candidate,
-    /// leads or follows in that term must learn the current one.
+    /// Handles a message from an earlier term. It changes no state, but a stale candidate, leader
+    /// or follower must learn the current term.
     fn step_stale_term(&mut self, from: Member, body: MessageBody) {
         match body {
             MessageBody::Vote { .. } => self.send(from, MessageBody::VoteReply { granted: false }),
-            // The sender may lead the current term by the time this answer arrives. The heartbeat's
-            // round belongs to the earlier term, so round zero keeps the answer from confirming a
-            // round of the current one.
+            // The sender may be the leader of the current term by the time this response arrives.
+            // The heartbeat's round belongs to the earlier term, so respond with round zero to
+            // avoid confirming a round of the current term.
             MessageBody::Heartbeat { .. } => {
                 let (round, matched, durable) = (Round::ZERO, Index::ZERO, Index::ZERO);
                 let lease_grant = Duration::ZERO;
@@ -135,7 +138,7 @@ impl Raft {
         } else if peer != self.config.local_member
             && self.configurations.current().member(peer).is_some()
         {
-            // A candidate's earlier request may have been lost with the last connection.
+            // A candidate's earlier request may have been lost with the previous connection.
             self.send_request_vote(peer);
         }
         if self.leader() == Some(peer) && was_restarted {
@@ -168,7 +171,7 @@ impl Raft {
         self.prune_connections();
     }
 
-    /// Forgets nodes that are neither members nor connected.
+    /// Removes the state of nodes that are neither members nor connected.
     pub(super) fn prune_connections(&mut self) {
         let configuration = self.configurations.current();
         self.connections.retain(|peer, connection| {
@@ -177,7 +180,7 @@ impl Raft {
     }
 }
 
-/// Why a message can't be from a member, if something in it is impossible.
+/// Returns a reason if the message is malformed, so that no correct member could have sent it.
 fn malformed_reason(message: &Message) -> Option<&'static str> {
     let has_future_term = |id: LogId| id.term > message.term;
     match &message.body {
@@ -207,7 +210,8 @@ fn is_malformed_chunk(chunk: &InstallSnapshot) -> bool {
         || end.is_none_or(|end| end > snapshot.bytes)
 }
 
-/// Entries must follow the one before them, and none may have a later term than the message.
+/// The entries must directly follow `prevLogIndex`, and none may have a later term than the
+/// message.
 fn is_malformed_append(term: Term, request: &AppendEntries) -> bool {
     let is_batch_valid = request.batch.as_ref().is_none_or(|batch| {
         let first = batch.first();

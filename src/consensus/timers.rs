@@ -1,15 +1,15 @@
-//! The deadlines of the core.
+//! The core's timers, stored as deadlines that are checked on each tick.
 
 use raft_model::Time;
 
-/// The events that a deadline can trigger.
+/// Identifies a timer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Timer {
-    /// Nothing was heard from a leader, or a candidate got no answer.
+    /// No message arrived from a leader, or a candidate got no response.
     Election,
     /// The leader sends heartbeats.
     Heartbeat,
-    /// The leader checks whether a quorum still answers.
+    /// The leader checks whether a quorum still responds.
     CheckQuorum,
     /// A leadership transfer has taken too long.
     Transfer,
@@ -30,7 +30,7 @@ impl Timers {
         self.0[timer as usize] = None;
     }
 
-    /// Whether `timer` is due. If it is, it is stopped.
+    /// Returns whether `timer` has expired, and stops it if so.
     pub(super) fn take_expired(&mut self, timer: Timer, now: Time) -> bool {
         let is_expired = self.0[timer as usize].is_some_and(|deadline| deadline <= now);
         if is_expired {

@@ -1,5 +1,5 @@
-//! The rights that requests for keys need, and which of them the audit reports. docs/permissions.md lists
-//! both.
+//! Authorization of key-value requests, and detection of reads of the whole keyspace, which are
+//! audited. docs/permissions.md documents both.
 
 use bytes::Bytes;
 use raft_commands::etcd::messages::{RangeRequest, TxnRequest};
@@ -16,10 +16,11 @@ use raft_wire::RequestBody;
 
 use super::executor;
 
-/// Kubernetes notes its compactions in this key. Whoever may write it may compact.
+/// The key in which Kubernetes records its compactions. Permission to write this key implies
+/// permission to compact.
 const COMPACTION_KEY: &[u8] = b"compact_rev_key";
 
-/// Decides about a command, a query or a watch.
+/// Checks that the requester may issue a command, query or watch.
 pub(super) fn check_request(
     requester: &Requester,
     request: &RequestBody,
@@ -42,7 +43,8 @@ pub(super) fn check_command(
     command: &[u8],
     state: &State,
 ) -> Result<(), AuthorizeError> {
-    // The keys of a request that needs execution aren't known yet. The executor checks each one that it uses.
+    // The keys of a Redis or etcd request aren't known yet. The executor checks each key that it
+    // accesses.
     let plain_command =
         if executor::needs_execution(command) { None } else { Some(Command::decode(command)?) };
     match &plain_command {
@@ -101,7 +103,8 @@ fn check_transaction(
     Ok(())
 }
 
-/// As in etcd, a transaction needs the rights for both of its branches.
+/// Authorizes an etcd request. As in etcd, a transaction needs the permissions for both of its
+/// branches.
 pub(super) fn check_etcd_request(
     requester: &Requester,
     request: &etcd::Request,
@@ -141,7 +144,8 @@ pub(super) fn check_etcd_request(
     Ok(())
 }
 
-/// Checks that the requester may attach a key to a lease. If the lease has an owner, only that user may.
+/// Checks that the requester may attach a key to a lease. A lease with an owner is restricted to
+/// that user.
 fn check_lease(requester: &Requester, name: &[u8], state: &State) -> Result<(), AuthorizeError> {
     if state.session_owner(name).is_some_and(|owner| requester.user() != Some(owner)) {
         return Err(AuthorizeError::Denied(Denial::ForeignSession));
@@ -155,7 +159,7 @@ fn check_operation(requester: &Requester, operation: &Operation<'_>) -> Result<(
         | Operation::PutFor { key, .. }
         | Operation::Delete { key }
         | Operation::SetLifetime { key, .. } => requester.check_key(AccessRight::Write, key),
-        // The answers to these reveal the value, so they also need the right to read.
+        // The responses to these operations reveal the value, so they also need read permission.
         Operation::CompareAndSwap { key, .. } | Operation::Increment { key, .. } => {
             requester.check_key(AccessRight::Write, key)?;
             requester.check_key(AccessRight::Read, key)
@@ -199,7 +203,7 @@ pub(super) fn check_query(
     }
 }
 
-/// Whether a query asks for the values of all keys, or for the first page of them.
+/// Whether a query reads the values of all keys, or the first page of them.
 pub(super) fn reads_all_keys(query: &[u8]) -> bool {
     let scans_all = |scan: &Scan<'_>| !scan.keys_only && covers_all_keys(&scan.range());
     if executor::is_etcd_request(query) {
@@ -222,7 +226,8 @@ pub(super) fn reads_all_keys(query: &[u8]) -> bool {
 }
 
 fn etcd_reads_all_keys(encoded: &[u8]) -> bool {
-    /// A request for all keys is shorter than this. Longer calls are skipped, to save decoding them twice.
+    /// A request for all keys is shorter than this. Longer requests are skipped, to avoid decoding
+    /// them twice.
     const MAX_REQUEST_BYTES: usize = 64;
     if encoded.len() > MAX_REQUEST_BYTES {
         return false;
@@ -236,14 +241,17 @@ fn etcd_reads_all_keys(encoded: &[u8]) -> bool {
     operations.filter_map(|operation| operation.request_range.as_ref()).any(reads_all)
 }
 
-/// Whether a range has all keys. No key is empty, so etcd's clients begin at the byte 0.
+/// Whether a range covers the whole keyspace. Keys are never empty, so etcd clients start such a
+/// range at the byte 0.
 pub(super) fn covers_all_keys(keys: &KeyRange) -> bool {
     keys.covers(&KeyRange::between(&[0], b""))
 }
 
-/// Checks that the requester may use a session's name, and has `right` for each key of the session.
+/// Checks that the requester may use the session name, and has `right` on every key attached to the
+/// session.
 ///
-/// A command needs [`AccessRight::Write`] here, because any command of a session can end it, which deletes its keys.
+/// A command needs [`AccessRight::Write`] here, because any command in a session can close the
+/// session, which deletes its keys.
 fn check_session(
     requester: &Requester,
     right: AccessRight,
@@ -253,7 +261,8 @@ fn check_session(
     requester.check_session_name(name, state)?;
     let mut start_key = Some(Vec::new());
     while let Some(key) = start_key.and_then(|start_key| state.next_session_key(name, &start_key)) {
-        // The check returns a whole range that is permitted. Continue after it, and skip the keys within it.
+        // The check returns the whole permitted range around the key, so skip to the end of that
+        // range.
         start_key = requester.check_session_key(right, key)?.end().map(<[u8]>::to_vec);
     }
     Ok(())

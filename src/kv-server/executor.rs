@@ -1,9 +1,10 @@
-//! Executes batches of Redis commands and calls of etcd for the driver. It checks the rights of their users,
-//! and encodes the replies.
+//! Executes Redis command batches and etcd requests for the driver, checks their users'
+//! permissions, and encodes the replies.
 //!
-//! A read is first tried on the event loop. If it is too much work there, it runs again as a *job* on the
-//! executor thread. Writes always run as a job, on a clone of the state. Each becomes an entry with its
-//! effects, and a reply that the driver holds back until that entry is applied.
+//! A read is first tried inline, on the event loop. If it is too expensive, it is rerun as a *job*
+//! on the executor thread. Writes always run as a job, on a clone of the state. Each write produces
+//! a log entry that holds its effects, and a reply that the driver withholds until that entry is
+//! applied.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, LazyLock, Mutex};
@@ -29,20 +30,21 @@ use raft_wire::{encode_read_reply, encode_write_reply, start_read_part};
 
 use super::{PreparedStores, StoreService, authorize};
 
-/// A longer query isn't even decoded on the event loop.
+/// Larger queries aren't even decoded on the event loop.
 const MAX_INLINE_QUERY_BYTES: usize = 512 << 10;
 
-/// A longer answer is sent in parts of this size.
+/// Larger responses are sent in parts of this size.
 const RESPONSE_PART_BYTES: usize = 4 << 20;
 
-/// A job of writes ends once its results hold this part of its allowance. So each request gets nearly all of it.
+/// A write job stops once its results exceed `memory budget / RESULT_BUDGET_DIVISOR`, so that each
+/// request can use nearly the whole budget.
 const RESULT_BUDGET_DIVISOR: usize = 8;
 
-/// What a script that may write can take even on a full node. Libraries empty a queue with one script, which first
-/// fetches the ids of all jobs. This is enough for 100,000.
+/// The memory that a script that may write can use even on a full node. Job queue libraries drain a
+/// queue with one script, which first fetches all job ids. This amount is enough for 100,000 ids.
 const MIN_SCRIPT_MEMORY_BYTES: usize = 72 << 20;
 
-/// The executor thread locks it during a job.
+/// The script engine, which the executor thread locks for the duration of a job.
 pub(super) type SharedScriptEngine = Arc<Mutex<dyn ScriptEngine>>;
 
 pub(super) fn new_script_engine() -> SharedScriptEngine {
@@ -52,7 +54,7 @@ pub(super) fn new_script_engine() -> SharedScriptEngine {
     Arc::new(Mutex::new(()))
 }
 
-/// Whether a command or a query needs execution: it is a batch of Redis commands, or a call of etcd.
+/// Whether an encoded command or query needs execution: it is a Redis batch or an etcd request.
 pub(super) fn needs_execution(bytes: &[u8]) -> bool {
     bytes.first() == Some(&EXECUTE) || is_etcd_request(bytes)
 }
@@ -61,7 +63,7 @@ pub(super) fn is_etcd_request(bytes: &[u8]) -> bool {
     bytes.first() == Some(&EXECUTE_ETCD)
 }
 
-/// The session of a write, and where its batch begins.
+/// Decodes the session header of a write. Also returns the offset at which the request body starts.
 pub(super) fn decode_session(
     command: &[u8],
 ) -> Result<(Option<SessionHeader<'_>>, usize), DecodeError> {
@@ -70,7 +72,8 @@ pub(super) fn decode_session(
     Ok((SessionHeader::decode(&mut reader)?, reader.offset()))
 }
 
-/// The clock for `SLOWLOG`. It is read only for gates that ask for slow calls, which simulated ones don't.
+/// The clock for `SLOWLOG`. It is only read for gates that request slow-command reports, which
+/// simulated gates don't.
 fn slowlog_clock() -> Duration {
     static START: LazyLock<Instant> = LazyLock::new(Instant::now);
     START.elapsed()
@@ -186,20 +189,22 @@ impl Executor for StoreService {
     }
 }
 
-/// The client as the users and roles of this state know it; `None` if it may do everything.
+/// Resolves the request's identity against the users and roles in `state`. Returns `None` if the
+/// client is unrestricted.
 fn resolve_requester(request: &ExecutorRequest, state: &State) -> Option<Requester> {
     let identity = request.identity.as_ref().filter(|_| state.permissions().is_enabled())?;
     Some(Requester::new(identity, state.permissions()))
 }
 
-/// The answer to a read.
+/// The response to a read, either fully encoded or produced part by part.
 enum ReadPayload {
     Complete(Vec<u8>),
     Streamed(Box<dyn ResponseParts>),
 }
 
 impl ReadPayload {
-    /// Refuses the read for now if earlier replies leave no room for this one.
+    /// Rejects the read with a retryable error if pending replies leave too little memory for this
+    /// one.
     fn check_memory_budget(self, budget: MemoryBudget) -> Result<ReadPayload, ExecuteReadError> {
         let bytes = match &self {
             ReadPayload::Complete(response) => response.len(),
@@ -212,10 +217,10 @@ impl ReadPayload {
     }
 }
 
-/// Why a read gets no answer.
+/// The reason why a read produced no response.
 enum ExecuteReadError {
     Rejected(RequestError),
-    /// The driver will try it again.
+    /// The driver will retry the read.
     Deferred(ReadDeferredError),
 }
 
@@ -225,7 +230,7 @@ struct EtcdResponseParts(ChunkedRange);
 impl ResponseParts for EtcdResponseParts {
     fn encode_next(&mut self, out: &mut BytesMut) -> usize {
         self.0.write_next_chunk(out);
-        // The job has found the keys.
+        // There is no lookup work to report, since the job has already found the keys.
         0
     }
 
@@ -259,8 +264,8 @@ impl ResponseParts for RedisResponseParts {
     }
 }
 
-/// Answers a read: a call of etcd, a batch of Redis commands, or a scan that was too slow for the event loop.
-/// `scripts` is `None` on the event loop, where a read may take only about a millisecond.
+/// Executes a read: an etcd request, a Redis batch, or a scan that was too slow for the event loop.
+/// `scripts` is `None` on the event loop, where a read may only take about a millisecond.
 fn execute_read(
     state: &State,
     read: &ExecutorRead,
@@ -305,12 +310,12 @@ fn execute_read(
     Ok(ReadOutput { reply: ReadReply::Frames(frames), denial })
 }
 
-/// A query without its first byte, which only tells its kind.
+/// Returns the query without its leading tag byte.
 fn query_body(read: &ExecutorRead) -> Bytes {
     read.request.bytes.slice(1..)
 }
 
-/// Answers a batch of Redis commands that was sent as a read.
+/// Executes a Redis batch that was sent as a read.
 fn execute_redis_read(
     state: &State,
     read: &ExecutorRead,
@@ -346,7 +351,7 @@ fn execute_redis_read(
     payload.check_memory_budget(read.memory_budget)
 }
 
-/// Answers a call of etcd that was sent as a read.
+/// Executes an etcd request that was sent as a read.
 fn execute_etcd_read(
     state: &State,
     read: &ExecutorRead,
@@ -360,7 +365,7 @@ fn execute_etcd_read(
     }
     let limits = ReadLimits { is_on_event_loop, memory_bytes: read.memory_budget.bytes };
     let outcome = if request.is_lease_query() {
-        // An admin sees the leases of all users, and any other user only their own.
+        // An admin sees the leases of all users. Other users only see their own.
         let non_admin = requester.filter(|requester| !requester.is_admin());
         let owner = non_admin.and_then(Requester::user);
         etcd::read_leases((state, read.log_time), &request, owner, limits)
@@ -384,7 +389,8 @@ fn execute_etcd_read(
     }
 }
 
-/// The refusal of a whole request that doesn't fit into its allowance.
+/// Returns the error for a request that exceeds its memory budget. It is retryable if the budget
+/// may grow.
 const fn out_of_memory_error(budget: MemoryBudget) -> RequestError {
     if budget.can_grow {
         RequestError::ReplyMemoryExhausted
@@ -398,7 +404,7 @@ fn take_denial(environment: &ExecutionEnv) -> Option<Denial> {
     environment.permission_denied.take().then_some(Denial::Partial { reason: redis::DENIAL_REASON })
 }
 
-/// Reads a call of etcd, and checks the rights for all that it may do.
+/// Decodes an etcd request, and checks the permissions for every operation that it may perform.
 fn decode_and_authorize_etcd(
     encoded: Bytes,
     requester: Option<&Requester>,
@@ -412,7 +418,7 @@ fn decode_and_authorize_etcd(
     }
 }
 
-/// Appends the frames for all parts of an answer but the last, and returns that.
+/// Appends a frame for each part of `response` except the last, and returns the last part.
 pub(super) fn encode_leading_parts<'a>(
     id: u64,
     (index, time): (Index, LogTime),
@@ -422,7 +428,7 @@ pub(super) fn encode_leading_parts<'a>(
     // A generous estimate, so that the buffer needn't grow again.
     let framing_bytes = response.len() / 1024 + 64;
     out.reserve(response.len() + framing_bytes);
-    // The pattern demands a rest that isn't empty, so the last part stays for the caller.
+    // The pattern requires a non-empty remainder, so the last part is left for the caller.
     while let Some((part, rest @ [_, ..])) = response.split_at_checked(RESPONSE_PART_BYTES) {
         let frame = start_read_part(id, index, time, None, out);
         out.extend_from_slice(part);
@@ -433,8 +439,8 @@ pub(super) fn encode_leading_parts<'a>(
     response
 }
 
-/// Runs a job of writes on a clone of the machine. Returns a result for each request that it has reached; it stops
-/// early after a request that was much work.
+/// Runs a write job on a clone of the state machine. Returns one result per processed request; the
+/// job stops early after an expensive request.
 fn execute_writes(
     mut state_machine: Machine,
     mut prepared: PreparedStores,
@@ -443,7 +449,7 @@ fn execute_writes(
     scripts: &mut (dyn ScriptEngine + 'static),
 ) -> Vec<ExecutionResult> {
     let free_slots = prepared.remaining_capacity();
-    // The new entries will follow the uncommitted ones, so the clone must apply those first.
+    // The new entries will follow the uncommitted entries, so apply those to the clone first.
     let mut response = BytesMut::new();
     for entry in writes.uncommitted.iter().flat_map(raft_model::Batch::iter) {
         response.clear();
@@ -452,7 +458,7 @@ fn execute_writes(
     }
     let mut state = state_machine.state;
     let mut results = Vec::new();
-    // The memory of the results so far.
+    // The memory held by the results so far.
     let mut result_bytes = 0;
     for request in &writes.requests {
         let id = LogId::new(writes.first_entry.term, state.applied().index.next());
@@ -472,7 +478,8 @@ fn execute_writes(
                 ExecutedWrite { result: ExecutionResult::Rejected(error), ends_job: false }
             }
         };
-        // The node keeps only a few prepared stores. It applies the effects of further entries again.
+        // The node keeps only a few prepared stores. For further entries, it reapplies the effects
+        // instead.
         if results.len() >= free_slots
             && let ExecutionResult::Entry { prepared, .. } = &mut result
         {
@@ -491,11 +498,12 @@ fn execute_writes(
 
 struct ExecutedWrite {
     result: ExecutionResult,
-    /// Whether the job must leave the remaining writes to the next one, as after much work.
+    /// Whether the remaining writes must be left to the next job, for example after an expensive
+    /// write.
     ends_job: bool,
 }
 
-/// Executes a write as the next entry, whose id and log time are `id_and_time`.
+/// Executes a write as the next log entry, with the given log id and log time.
 fn execute_write(
     state: &mut State,
     id_and_time: (LogId, LogTime),
@@ -514,7 +522,7 @@ fn execute_write(
     {
         return Err(RequestError::Denied(denial));
     }
-    // While permissions are in force, the entry names the user.
+    // While permissions are enabled, the entry records the user.
     let sender = requester.as_ref().and_then(|requester| requester.attach_user(&submitted.bytes));
     let execution = if is_etcd_request(&submitted.bytes) {
         let request = decode_and_authorize_etcd(
@@ -546,7 +554,8 @@ fn execute_write(
     };
     let response_bytes = execution.response.as_ref().map_or(0, Vec::len);
     if (execution.ran_out_of_memory && budget.can_grow) || budget.must_defer_reply(response_bytes) {
-        // The write gets no entry, so its client can repeat it. The job ends, since its state has that entry.
+        // The write isn't logged, so the client can retry it. The job must stop, because its clone
+        // of the state already includes the write.
         let result = ExecutionResult::Rejected(RequestError::ReplyMemoryExhausted);
         return Ok(ExecutedWrite { result, ends_job: true });
     }

@@ -1,7 +1,9 @@
-//! The gates that have announced themselves to this leader, in the order in which they become the master.
+//! The leader's registry of gates (`raft-gate` proxies) that emulate Redis Sentinel. A group's
+//! *roster* lists its gates in the order in which they take over as the Redis master.
 //!
-//! The list is only in memory, so it works with a full store, and no command can see or change it. Gates see
-//! only gates of their own user. So they need no privilege, and no other user can redirect their clients.
+//! The registry is only in memory, so it works even when the store is full, and no command can read
+//! or modify it. A gate only sees the gates of its own user. Gates therefore need no privileges,
+//! and no other user can redirect their clients.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -11,13 +13,16 @@ use raft_server::driver::{ClientId, ClientIdentity, Clients, StreamContext};
 use raft_state::machine::users::Permissions;
 use raft_wire::{GateAnnouncement, GateInfo, GateRoster};
 
-/// A gate that is silent for this long is dropped. A new leader waits as long for all gates to arrive.
+/// A gate that is silent for this long is removed. A new leader waits equally long for all gates to
+/// announce themselves.
 const GATE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The most gates of all groups. Further ones get their group's roster, but aren't in it.
+/// The maximum number of gates across all groups. Additional gates receive their group's roster,
+/// but aren't listed in it.
 const MAX_REGISTRATIONS: usize = 1024;
 
-/// The gates of all groups, by rank and then by arrival. A connection has at most one.
+/// The gates of all groups, ordered by rank and then by arrival. Each connection registers at most
+/// one gate.
 #[derive(Debug, Default)]
 pub(super) struct GateRegistry(Vec<Registration>);
 
@@ -31,7 +36,7 @@ struct GroupKey {
 struct Registration {
     client: ClientId,
     group: GroupKey,
-    /// Since when its group has had gates without interruption.
+    /// The time since which the group has continuously had gates.
     group_active_since: Time,
     rank: u8,
     last_seen: Time,
@@ -60,7 +65,7 @@ impl GateRegistry {
         let group_active_since =
             self.group_members(&group).next().map_or(now, |entry| entry.group_active_since);
         let is_complete = now.since(group_active_since) >= GATE_TIMEOUT;
-        // A master that returns must not take the clients back.
+        // A former master that reconnects must not take the clients back.
         let rank = if is_complete { GateAnnouncement::UNRANKED } else { announcement.rank };
         let gate = announcement.gate;
         self.upsert(Registration {
@@ -75,7 +80,7 @@ impl GateRegistry {
         GateRoster { is_complete, gates: members.map(|entry| entry.gate.clone()).collect() }
     }
 
-    /// A gate that is listed already keeps its position.
+    /// Inserts or refreshes a registration. A gate that is already registered keeps its position.
     fn upsert(&mut self, registration: Registration) {
         let is_same_gate = |entry: &Registration| {
             entry.gate.id == registration.gate.id && entry.group == registration.group
@@ -89,7 +94,7 @@ impl GateRegistry {
         }
     }
 
-    /// Notes that a gate is present, and returns the roster of its group.
+    /// Registers the announcing gate, and returns the roster of its group.
     pub(crate) fn handle_announcement(
         &mut self,
         host: &mut StreamContext<'_>,
@@ -111,7 +116,8 @@ impl GateRegistry {
     }
 }
 
-/// The name that a gate has proved. Without permissions, all clients are trusted, and share the empty name.
+/// Returns the user name that a gate has authenticated as. If permissions are disabled, all clients
+/// are trusted and share the empty name.
 fn gate_owner(
     clients: &mut Clients,
     permissions: &Permissions,
@@ -127,8 +133,8 @@ fn gate_owner(
     }
 }
 
-/// The host of a gate that calls from this address, unless it is useless on other hosts. One that calls over
-/// loopback has the leader's host.
+/// Returns the host under which other hosts can reach the gate that connects from `gate_address`,
+/// if there is one. A gate that connects over loopback is on the leader's host.
 fn public_host(gate_address: &str, leader_address: &str) -> Option<String> {
     let remote_ip = gate_address.parse::<SocketAddr>().ok()?.ip().to_canonical();
     if !remote_ip.is_loopback() {
@@ -140,7 +146,7 @@ fn public_host(gate_address: &str, leader_address: &str) -> Option<String> {
     (!is_loopback).then(|| host.to_owned())
 }
 
-/// Replaces the wildcard addresses of a gate.
+/// Replaces the gate's wildcard (empty) hosts with `host`.
 fn fill_in_hosts(gate: &mut GateInfo, host: &str) {
     for endpoint in [&mut gate.data, &mut gate.sentinel] {
         if endpoint.host.is_empty() {
@@ -174,7 +180,7 @@ mod tests {
         assert_eq!(announce(2, 8, 1), (false, vec![7, 8, 9]));
         assert_eq!(announce(3, 9, 2), (true, vec![8, 9]));
         assert_eq!(announce(4, 7, 0), (true, vec![8, 9, 7]));
-        // If all are silent, it was probably the leader that paused.
+        // If all gates were silent, it was probably the leader that paused.
         assert_eq!(announce(60, 7, 2), (false, vec![7]));
         assert_eq!(announce(60, 8, 0), (false, vec![8, 7]));
     }

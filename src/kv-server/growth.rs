@@ -1,5 +1,5 @@
-//! Classifies how a command may grow the store. While memory is short, the driver uses that to decide whether it
-//! accepts the command.
+//! Classifies how a command may grow the store. Under memory pressure, the driver uses the result
+//! to decide whether to admit the command.
 
 use raft_commands::redis::reserves::{MAX_COUNTER_BYTES, MAX_LOCK_BYTES, MAX_LOCK_TTL};
 use raft_server::driver::StateGrowth;
@@ -8,10 +8,10 @@ use raft_state::kv::{
 };
 use raft_state::machine::command::Envelope;
 
-/// How a command may make this state larger; `None` if it can't.
+/// Returns how `command` may grow `state`, or `None` if it can't.
 pub(super) fn classify(command: &[u8], state: &State) -> Option<StateGrowth> {
     if let Ok(Envelope::Open { id, .. }) = Envelope::decode(command) {
-        // Opening a session counts only if it grants a new lease of etcd.
+        // Opening a session only counts as growth if it grants a new etcd lease.
         let is_lease_grant =
             id.name.starts_with(LEASE_PREFIX) && state.sessions.opened_at(id.name).is_none();
         return is_lease_grant
@@ -25,7 +25,8 @@ pub(super) fn classify(command: &[u8], state: &State) -> Option<StateGrowth> {
     })
 }
 
-/// Whether an action may use the reserve for locks and leases. Other new keys would use it up.
+/// Whether an action may use the memory reserved for locks and leases. Other new keys are excluded,
+/// since they would exhaust the reserve.
 fn may_use_lock_reserve(action: &Action<'_>, state: &State) -> bool {
     let Some((key, new_len)) = written_key_and_len(action) else { return true };
     let existing = state.get(key);
@@ -35,15 +36,15 @@ fn may_use_lock_reserve(action: &Action<'_>, state: &State) -> bool {
     writes_short_lived_key(action) || existing.is_some_and(stays_small)
 }
 
-/// Whether an action sets no value, or replaces one of the same length. Then the data needs no more
-/// memory, nor does the allocator, which puts the new value in the place of the old one.
+/// Whether an action writes no value, or replaces a value with one of the same length. Neither the
+/// data nor the allocator then needs more memory, since the new value takes the old value's place.
 fn is_size_neutral(action: &Action<'_>, state: &State) -> bool {
     let Some((key, new_len)) = written_key_and_len(action) else { return true };
     let existing = state.get(key);
     existing.is_some_and(|existing| new_len == Some(existing.value.len()))
 }
 
-/// All actions of a command, also those of nested transactions.
+/// Returns all actions of a command, including those in nested transactions.
 fn flatten_actions(command: &[u8]) -> Vec<Action<'_>> {
     let mut actions = match Command::decode(command) {
         Ok(Command::Change { operation, .. }) => vec![Action::Change(operation)],
@@ -61,8 +62,8 @@ fn flatten_actions(command: &[u8]) -> Vec<Action<'_>> {
     actions
 }
 
-/// The key whose value an action sets, and the length of the new value. For an increment the length is `None`,
-/// since it depends on the old value.
+/// Returns the key that an action writes, and the length of the new value. For an increment the
+/// length is `None`, since it depends on the old value.
 #[deny(clippy::wildcard_enum_match_arm)]
 fn written_key_and_len<'a>(action: &Action<'a>) -> Option<(&'a [u8], Option<usize>)> {
     match action {
@@ -79,7 +80,8 @@ fn written_key_and_len<'a>(action: &Action<'a>) -> Option<(&'a [u8], Option<usiz
     }
 }
 
-/// Whether an action sets the value of a key that lives as long as a lock or a lease.
+/// Whether an action writes a key that looks like a lock or lease: it has a short TTL, or is
+/// attached to a session.
 fn writes_short_lived_key(action: &Action<'_>) -> bool {
     let (Action::Change(operation) | Action::Attempt(operation)) = action else {
         return matches!(action, Action::PutWithSession { .. });

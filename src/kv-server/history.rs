@@ -1,11 +1,12 @@
-//! The latest applied entries, with the [changes](Change) that they have made to keys.
+//! A bounded history of recently applied entries, with the [changes](Change) that they made to
+//! keys.
 //!
-//! Entries get here in two steps. [`ChangeHistory::apply`] applies one entry and collects its changes. After
-//! the last entry of a batch, [`ChangeHistory::append_and_evict`] adds the batch with these changes. Only then do
-//! watches, polls and the gates' links see them.
+//! Entries are added in two steps. [`ChangeHistory::apply`] applies one entry and collects its
+//! changes. After the last entry of a batch, [`ChangeHistory::append_and_evict`] adds the batch
+//! with these changes. Only then are they visible to watches, etcd polls and gate links.
 //!
-//! This costs little memory of its own: the entries share their buffers with the log in memory, and the
-//! changes point into the entries.
+//! The history needs little extra memory: the entries share their buffers with the in-memory log,
+//! and the changes point into the entries.
 
 use std::collections::VecDeque;
 
@@ -18,22 +19,23 @@ use raft_state::kv::{
 };
 use raft_state::machine::users::extract_command;
 
-/// The overhead of an [`AppliedBatch`] in memory, for the limit of the history.
+/// The fixed memory overhead of an [`AppliedBatch`], counted towards the history's size limit.
 const BATCH_OVERHEAD_BYTES: usize = 256;
 
-/// The latest applied entries.
+/// The most recently applied entries and their changes.
 #[derive(Debug)]
 pub(crate) struct ChangeHistory {
     batches: VecDeque<AppliedBatch>,
-    /// What `batches` take in memory, roughly.
+    /// The approximate memory usage of `batches`.
     memory_bytes: usize,
-    /// The last entry in `batches`, or the one after which the history begins.
+    /// The last entry in `batches`. If there is none, the entry after which the history starts.
     last_index: Index,
     /// The changes of the entries that are being applied. They aren't in `batches` yet.
     pending_changes: ChangeBuffer,
-    /// The answer to the last of these entries.
+    /// The response to the last applied entry.
     last_response: BytesMut,
-    /// The keyspace notifications that were on before the first of them; `None` between two batches.
+    /// The Redis keyspace notification setting before the batch that is being applied. `None`
+    /// between batches.
     notifications: Option<NotificationFlags>,
 }
 
@@ -42,12 +44,12 @@ pub(crate) struct ChangeHistory {
 pub(crate) struct AppliedBatch {
     entries: Batch,
     changes: BatchChanges,
-    /// The keyspace notifications that were on before its first entry.
+    /// The Redis keyspace notification setting before the first entry of the batch.
     pub(crate) notifications: NotificationFlags,
 }
 
 impl ChangeHistory {
-    /// An empty history that begins after the entry `last_index`.
+    /// Creates an empty history that starts after the entry `last_index`.
     pub(crate) fn starting_after(last_index: Index) -> ChangeHistory {
         ChangeHistory {
             batches: VecDeque::new(),
@@ -59,7 +61,7 @@ impl ChangeHistory {
         }
     }
 
-    /// Applies the next entry to `state_machine`, and takes over its changes.
+    /// Applies the next entry to `state_machine`, and collects its changes.
     #[inline(always)]
     pub(crate) fn apply(
         &mut self,
@@ -74,13 +76,13 @@ impl ChangeHistory {
         Ok(result)
     }
 
-    /// The answer to the last entry. Empty if the entry wasn't a command.
+    /// The response to the last applied entry. Empty if the entry wasn't a command.
     pub(crate) fn last_response(&self) -> &[u8] {
         &self.last_response
     }
 
-    /// Adds `entries`, which were all applied. Drops the oldest batches while the history takes
-    /// more than `max_bytes`, but always keeps the new one.
+    /// Adds `entries`, which must all have been applied. Evicts the oldest batches while the
+    /// history exceeds `max_bytes`, but always keeps the new batch.
     pub(crate) fn append_and_evict(&mut self, entries: &Batch, max_bytes: usize) {
         self.last_index = entries.last().index;
         let batch = AppliedBatch {
@@ -98,7 +100,7 @@ impl ChangeHistory {
         }
     }
 
-    /// What the history takes in memory, roughly.
+    /// The approximate memory usage of the history.
     pub(crate) const fn memory_bytes(&self) -> usize {
         self.memory_bytes
     }
@@ -142,7 +144,7 @@ impl AppliedBatch {
         self.entries.last().index
     }
 
-    /// What the batch takes in memory, roughly.
+    /// The approximate memory usage of the batch.
     pub(crate) fn memory_bytes(&self) -> usize {
         self.entries.bytes_len() + self.changes.memory_usage() + BATCH_OVERHEAD_BYTES
     }
@@ -176,11 +178,11 @@ impl AppliedBatch {
     }
 }
 
-/// Rearranges the changes of an executed command, of Redis or etcd, as docs/state-machine.md promises them to
-/// watches: sorted by key, and without a write that the same entry has deleted again.
+/// Rearranges the changes of a Redis or etcd command into the form that docs/state-machine.md
+/// guarantees to watches: sorted by key, and without writes that the same entry deleted again.
 ///
-/// The record itself has the changes of an etcd transaction in the order of its operations, because etcd's own
-/// watches expect that.
+/// The changes of an etcd transaction are recorded in operation order, because etcd watches expect
+/// that order.
 fn normalize_executed_changes(mut changes: Vec<Change<'_>>) -> Vec<Change<'_>> {
     changes.sort_by_key(EventOrder::from_change);
     let mut visible_changes: Vec<Change<'_>> = Vec::with_capacity(changes.len());
@@ -190,10 +192,10 @@ fn normalize_executed_changes(mut changes: Vec<Change<'_>>) -> Vec<Change<'_>> {
                 && previous.kind.is_write()
                 && previous.key == change.key
         };
-        // If this change deletes what the previous one has written, drop that write.
+        // If this change deletes the key that the previous change wrote, drop that write.
         let deleted_write =
             visible_changes.pop_if(is_deleted_by_change).and_then(|previous| previous.new_version);
-        // If that write has created the key, no client has seen the key, so drop the deletion, too.
+        // If that write created the key, no client has seen the key, so drop the deletion too.
         let is_visible = deleted_write.is_none_or(|write| write.version > 1);
         if is_visible {
             visible_changes.push(change);
@@ -202,7 +204,8 @@ fn normalize_executed_changes(mut changes: Vec<Change<'_>>) -> Vec<Change<'_>> {
     visible_changes
 }
 
-/// The sort key for the changes of an executed command: the derived order is the order of the events.
+/// The sort key for the changes of an executed command. The derived `Ord` is the order of the
+/// events.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum EventOrder<'a> {
     ExpiredBefore,

@@ -1,9 +1,11 @@
-//! Serves the key-value store in a node: what [`kv`](raft_state::kv) needs beyond
-//! [`StateMachine`](raft_state::machine::StateMachine). That is scans, watches, rights to keys, the
-//! accounting of memory, and the execution of Redis commands and of etcd's calls.
+//! Serves the key-value store inside a node. This crate adds what [`kv`](raft_state::kv) needs
+//! beyond [`StateMachine`](raft_state::machine::StateMachine): scans, watches, key permissions,
+//! memory accounting, and the execution of Redis commands and etcd requests, which arrive through
+//! gates (`raft-gate` proxies).
 //!
-//! The driver calls a `StoreService` through the trait `MachineService`, which says what each method must do.
-//! The service has three layers, each inside the one before:
+//! The driver, the node's request-handling layer, calls a `StoreService` through the
+//! `MachineService` trait, which documents the contract of each method. The service has three
+//! nested layers, from the outside in:
 //!
 //! | Type | What it adds |
 //! |---|---|
@@ -13,8 +15,8 @@
 //!
 //! # Guarantees
 //!
-//! - A scan returns the state at one log index, and a watch reports changes in log order. If either can't continue
-//!   without a gap, it ends with an error.
+//! - A scan returns the state at one log index, and a watch reports changes in log order. If either
+//!   can't continue without a gap, it fails with an error.
 //! - A command runs with the permissions of the user who sent it.
 
 mod authorize;
@@ -62,48 +64,49 @@ use self::streams::StreamBudget;
 pub use self::summary::describe;
 use self::watches::WatchRegistry;
 
-/// The key-value store, as the machine of a node.
+/// The state machine type of the key-value store.
 pub const KV_STORE: MachineType = MachineType::store::<StoreService>(describe);
 
-/// The feature level of clients that can read the answer to a nested transaction.
+/// The feature level that a client needs to decode the response to a nested transaction.
 const NESTED_RESPONSES_LEVEL: u32 = 3;
 
-/// The store of a driver that runs it.
+/// Returns the key-value state machine that `driver` runs.
 ///
 /// # Panics
 ///
-/// If the driver runs another machine.
+/// If the driver runs a different state machine.
 #[must_use]
 pub fn kv_state_machine(driver: &Driver) -> &Machine {
     driver.machine().expect("the driver runs the store")
 }
 
-/// The store with what this node keeps beside it. Only `machine` is replicated state.
+/// The key-value store, plus the node-local state needed to serve it. Only `state_machine` is
+/// replicated.
 pub struct StoreService {
     state_machine: Machine,
-    /// The latest entries that it applied, for watches.
+    /// The most recently applied entries, for watches.
     history: ChangeHistory,
     scans: ScanQueue,
     watches: WatchRegistry,
     polls: PollQueue,
     last_compaction: ObservedCompaction,
-    /// Redis' blocked clients and subscriptions. It is empty unless this node leads.
+    /// Blocked Redis clients and subscriptions. Empty unless this node is the leader.
     hub: NotificationHub,
-    /// The gates that offer themselves to Sentinel clients.
+    /// The gates that are advertised to Redis Sentinel clients.
     gate_registry: GateRegistry,
-    /// How much work the streams may still do in this turn.
+    /// The work that streams may still do in this event loop iteration.
     budget: StreamBudget,
-    /// What runs Lua scripts.
+    /// The Lua script engine.
     scripts: executor::SharedScriptEngine,
-    /// The keys that recent cursors of Redis' `SCAN` stand for.
+    /// Maps recent Redis `SCAN` cursors to keys.
     scan_cursors: CursorCache,
-    /// The large maps that the entries of this turn have dropped. Freeing them takes long, so they
-    /// are passed to the file thread.
+    /// Large maps that were removed by the entries applied in this iteration. Freeing them is slow,
+    /// so they are handed to the file thread.
     garbage: Vec<Value>,
     prepared_stores: PreparedStores,
 }
 
-/// The last compaction of the journal that the service has noticed.
+/// The latest compaction of the change journal, and when the service first observed it.
 #[derive(Default)]
 struct ObservedCompaction {
     revision: Index,
@@ -195,7 +198,7 @@ impl MachineService for StoreService {
 
     fn growth(&self, command: &[u8]) -> Option<StateGrowth> {
         if executor::needs_execution(command) {
-            // Only the execution shows how much it adds.
+            // The growth is only known after execution.
             return Some(StateGrowth::default());
         }
         growth::classify(command, &self.state_machine)
@@ -210,7 +213,8 @@ impl MachineService for StoreService {
     }
 
     fn apply(&mut self, entry: EntryRef<'_>) -> Result<(ApplyResult, usize), FatalError> {
-        // If the executor has already made the store that follows this entry, the machine adopts that.
+        // If the executor has already computed the store that results from this entry, the state
+        // machine adopts it.
         self.prepared_stores.stage_for_apply(entry.id(), &mut self.state_machine);
         match self.history.apply(&mut self.state_machine, entry) {
             Ok(result) => {
@@ -237,15 +241,16 @@ impl MachineService for StoreService {
         mem::swap(&mut self.state_machine, &mut loaded.state_machine);
         mem::swap(&mut self.prepared_stores, &mut loaded.prepared_stores);
         mem::swap(&mut self.history, &mut loaded.history);
-        // After the swaps, `loaded` has the state that was replaced. The new journal takes over its
-        // memory limit, and which keys it covers.
+        // After the swaps, `loaded` holds the old state. The new journal inherits the old journal's
+        // memory limit and key coverage.
         self.state_machine.store_mut().journal.inherit_from(&loaded.store().journal);
-        // The snapshot may have other users and roles.
+        // The snapshot may have different users and roles.
         self.polls.permissions_changed_at = self.history.last_index();
     }
 
     fn advance_to(self: Box<Self>, index: Index, time: LogTime) -> Box<dyn MachineService> {
-        // A restored cluster skips indexes, so that its revisions don't repeat those of the lost one.
+        // A restored cluster skips indexes, so that it doesn't reuse the revisions of the lost
+        // cluster.
         let State(mut state) = self.state_machine.state;
         state.common.applied.index = index;
         state.common.log_time = time;
@@ -254,7 +259,7 @@ impl MachineService for StoreService {
 
     fn replay(&mut self, entries: &Batch) -> Result<(), FatalError> {
         entries.iter().try_for_each(|entry| self.apply(entry).map(drop))?;
-        // Nobody watches yet, and the changes of a whole log may not fit into memory.
+        // There are no watches yet, and the changes of a whole log may not fit into memory.
         self.history = ChangeHistory::starting_after(entries.last().index);
         self.garbage.clear();
         Ok(())
@@ -273,8 +278,8 @@ impl MachineService for StoreService {
     }
 
     fn might_read_expired(&self, query: &[u8], now: LogTime) -> bool {
-        // An update of a gate's link reads no key. A read of etcd's API shows a revision, and so shows a
-        // key until the entry that deletes it, as etcd does.
+        // An update of a gate's link reads no keys. An etcd read reflects one revision, so, as in
+        // etcd, a key stays visible until the entry that deletes it.
         !LinkUpdate::matches_tag(query)
             && !executor::is_etcd_request(query)
             && self.state_machine.might_show_expired(query, now)
@@ -289,7 +294,8 @@ impl MachineService for StoreService {
     }
 
     fn defragment(&mut self, after_key: &[u8], max_bytes: usize) -> Option<Vec<u8>> {
-        // Copies of the values fill the allocator's pages densely, so it can return the old ones.
+        // Copying the values packs them densely into the allocator's pages, so that it can release
+        // the old pages.
         self.state_machine.relocate_values(after_key, max_bytes)
     }
 }

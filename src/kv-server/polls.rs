@@ -1,13 +1,15 @@
-//! Polls: a client asks for the changes from some entry on, and waits a moment if there is no such entry
-//! yet. The gate serves all watches of etcd's clients with a few of them.
+//! Long polls for changes. A client requests the changes from some log index on, and waits briefly
+//! if that entry doesn't exist yet. A gate (the `raft-gate` proxy) serves all of its etcd watches
+//! with a few such polls.
 //!
-//! A poll waits in a queue until its first entry is applied, or [`POLL_TIMEOUT`] has passed. Then it gets one
-//! answer, and the node forgets it. The answer says `through` which entry it has all changes, and the
-//! client's next poll begins after that one.
+//! A poll waits in a queue until its first entry is applied, or [`POLL_TIMEOUT`] has passed. It
+//! then gets one response and is removed. The response's `through` field is the last entry whose
+//! changes are all included, and the client's next poll starts after that entry.
 //!
-//! The changes come from one of two sources. The store's *journal* has old values, but only of keys that
-//! begin with the same byte as a key of etcd's clients. The [`ChangeHistory`] has all keys, but only
-//! the latest entries. An entry that neither can serve is reported as *compacted*.
+//! The changes come from one of two sources. The store's change *journal* has previous values, but
+//! only for keys that share their first byte with a key used by etcd clients. The [`ChangeHistory`]
+//! covers all keys, but only recent entries. An entry that neither can serve is reported as
+//! *compacted*.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -25,46 +27,50 @@ use raft_wire::encode_read_reply;
 use super::executor::encode_leading_parts;
 use super::history::ChangeHistory;
 
-/// The most polls that wait, of all clients together and of one. A client's only poll is always admitted, so
-/// others can't stop a gate's watches.
+/// The maximum number of pending polls across all clients. A client without a pending poll is
+/// always admitted, so other clients can't stall a gate's watches.
 const MAX_POLLS: usize = 4096;
 const MAX_POLLS_PER_CLIENT: usize = 256;
 
-/// How long a poll waits for an entry. After a second, its client would take the node for dead.
+/// How long a poll waits for an entry. After a second of silence, the client would consider the
+/// node dead.
 const POLL_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// Once the work for an answer exceeds this, the answer ends after the present entry. Work is measured in bytes of
-/// encoded events.
+/// Once the work for a response exceeds this, the response ends after the current entry. Work is
+/// measured in bytes of encoded events.
 const TARGET_RESPONSE_BYTES: usize = 1 << 20;
 
-/// An entry whose events take more counts as compacted: encoding them would hold up the event loop.
+/// An entry whose events exceed this size is reported as compacted, since encoding them would stall
+/// the event loop.
 const MAX_ENTRY_EVENT_BYTES: usize = 64 << 20;
 
-/// Looking at a change takes as long as encoding this many bytes.
+/// The cost of inspecting one change, expressed in encoded bytes.
 const WORK_PER_CHANGE: usize = 128;
 
 #[derive(Debug)]
 pub(super) struct PollQueue {
     pending: VecDeque<PendingPoll>,
-    /// Users and roles have been the same since this entry. Each answer reports it, so that the gate notices when
-    /// it must check the rights of its watches again.
+    /// The index since which users and roles have been unchanged. Every response includes it, so
+    /// that the gate knows when to reauthorize its watches.
     pub(super) permissions_changed_at: Index,
 }
 
-/// A [`PollRequest`] that isn't answered yet.
+/// A [`PollRequest`] that is waiting for its response.
 #[derive(Debug)]
 struct PendingPoll {
     client: ClientId,
     request_id: u64,
-    /// When it is answered even without a new entry.
+    /// When to respond even if there is no new entry.
     deadline: Time,
-    /// The first entry that it asks for. [`Index::ZERO`] means as far back as the node knows the changes.
+    /// The first requested entry. [`Index::ZERO`] means the oldest entry whose changes the node
+    /// retains.
     from: Index,
-    /// In order, and without overlap.
+    /// The polled key ranges, sorted and disjoint.
     ranges: Vec<KeyRange>,
-    /// Whether each event also has the key's previous value.
+    /// Whether each event includes the key's previous value.
     prev_kv: bool,
-    /// Whether the watches that it serves are up to date. Then compactions don't apply to it.
+    /// Whether the watches behind this poll are up to date. If so, compactions don't apply to the
+    /// poll.
     is_synced: bool,
 }
 
@@ -99,7 +105,7 @@ impl PollQueue {
         });
     }
 
-    /// The earliest time at which a poll can be answered. `last_applied` is the last applied entry.
+    /// Returns the earliest time at which any poll is ready for its response.
     pub(super) fn deadline(
         &self,
         clients: &Clients,
@@ -109,7 +115,8 @@ impl PollQueue {
         self.pending.iter().filter_map(|poll| poll.ready_at(clients, last_applied, now)).min()
     }
 
-    /// Answers the next poll that is due. Returns how much work that was, in bytes.
+    /// Responds to the next ready poll, and returns the work done in bytes. Returns `None` if no
+    /// poll is ready.
     pub(super) fn respond_to_next(
         &mut self,
         host: &mut StreamContext<'_>,
@@ -174,7 +181,8 @@ impl PollQueue {
 }
 
 impl PendingPoll {
-    /// When it can be answered; `None` while its client has earlier replies to read.
+    /// Returns when the poll is ready for its response, or `None` while its client has unread
+    /// replies.
     fn ready_at(&self, clients: &Clients, last_applied: Index, now: Time) -> Option<Time> {
         if clients.has_reply_backlog(self.client) {
             return None;
@@ -200,24 +208,26 @@ fn merge_ranges(mut ranges: Vec<KeyRange>) -> Vec<KeyRange> {
     merged
 }
 
-/// The events for a poll, as they are collected.
+/// Collects the events for one poll response.
 struct EventCollector<'a> {
     poll: &'a PendingPoll,
     store: &'a Store,
     /// `None` if the client may read everything.
     requester: Option<Arc<Requester>>,
     events: Vec<Event>,
-    /// The work so far: the bytes of the events, and [`WORK_PER_CHANGE`] for each change that was looked at.
+    /// The work so far: the encoded size of the events, plus [`WORK_PER_CHANGE`] for each inspected
+    /// change.
     work_bytes: usize,
-    /// The entry whose events have taken the work beyond [`MAX_ENTRY_EVENT_BYTES`]. Later events are ignored.
+    /// The entry whose events pushed the work beyond [`MAX_ENTRY_EVENT_BYTES`]. Later events are
+    /// ignored.
     oversized_entry: Option<Index>,
 }
 
 impl EventCollector<'_> {
-    /// The answer, without its header. `last_applied` is the last applied entry.
+    /// Builds the response, without its header.
     fn collect_changes(&mut self, history: &ChangeHistory, last_applied: Index) -> PollResponse {
         let journal = &self.store.journal;
-        // From this entry on, the journal has every change of all the ranges.
+        // From this entry on, the journal has every change in all polled ranges.
         let journaled_from =
             self.poll.ranges.iter().map(|range| journal.complete_from(range)).max();
         let journaled_from = journaled_from.unwrap_or(last_applied.next());
@@ -225,9 +235,10 @@ impl EventCollector<'_> {
         let mut first_available =
             journaled_from.min(history.first_index()).max(self.compaction_floor());
         let from = if self.poll.from == Index::ZERO { first_available } else { self.poll.from };
-        // Prefer the journal to the history. It is quicker, because it has fewer changes of other keys.
+        // Prefer the journal to the history. It is faster, because it has fewer changes to
+        // unrelated keys.
         let mut through = if from < first_available || from > last_applied {
-            // The entry is compacted, or not applied yet: the answer covers no entry.
+            // The entry is compacted or not applied yet, so the response covers no entries.
             from.previous()
         } else if from >= journaled_from {
             self.add_from_journal(from, last_applied)
@@ -235,8 +246,9 @@ impl EventCollector<'_> {
             self.add_from_history(history, from)
         };
         if let Some(oversized_entry) = self.oversized_entry {
-            // End the answer before that entry. The next poll begins with it, and then it has all the room. If it
-            // is the first entry already, it can never be sent, and counts as compacted.
+            // End the response before the oversized entry. The next poll starts with that entry,
+            // which then has the whole size limit to itself. If it is already the first entry, it
+            // can never be sent, and counts as compacted.
             through = oversized_entry.previous();
             self.events.retain(|event| event_index(event) <= through);
             if oversized_entry == from {
@@ -272,7 +284,7 @@ impl EventCollector<'_> {
         let mut current_index = from;
         for record in self.store.changes_in_ranges(&self.poll.ranges, from) {
             let index = record.id.index;
-            // A full answer ends only between two entries.
+            // A full response may only end at an entry boundary.
             if index > current_index && self.work_bytes >= TARGET_RESPONSE_BYTES {
                 return index.previous();
             }
@@ -333,11 +345,12 @@ impl EventCollector<'_> {
             let kv = Some(KeyValue { key, mod_revision, ..KeyValue::default() });
             return Some(Event { r#type: EventType::Delete.into(), kv, prev_kv });
         }
-        // A new expiry alone is no event.
+        // Changing only the expiry produces no event.
         let mut new_version = change.new_version?;
         if change.kind == ChangeKind::Replaced {
-            // The write has kept the key's lease, but its record doesn't say which one that is. Take it from the
-            // version before the write, or else from the store, if the key wasn't written again since.
+            // The write kept the key's lease, but the change doesn't record which lease that is.
+            // Take it from the previous version, or else from the store if the key hasn't been
+            // written since.
             let current = self.store.key_version(change.key);
             let unchanged = current.filter(|current| current.mod_index == change.id.index);
             new_version.expiry =
@@ -347,7 +360,7 @@ impl EventCollector<'_> {
     }
 }
 
-/// The entry that has made an event: a revision is an index.
+/// Returns the index of the entry that caused `event`. An etcd revision is a log index.
 fn event_index(event: &Event) -> Index {
     Index(event.kv.as_ref().map_or(0, |kv| kv.mod_revision.cast_unsigned()))
 }

@@ -1,27 +1,26 @@
-//! The stores that this node's executor has prepared for entries that aren't applied yet.
+//! Store states that the executor has precomputed for entries that aren't applied yet.
 //!
-//! The executor runs a write on a clone of the store. When the write's entry is applied, the leader adopts
-//! that clone, and so needn't apply the same effects a second time.
+//! The executor runs each write on a clone of the store. When the write's entry is applied, the
+//! leader adopts that clone instead of applying the same effects a second time.
 
 use std::collections::VecDeque;
 
 use raft_model::LogId;
 use raft_state::kv::{Machine, PreparedStore};
 
-/// The most stores that are kept, since each holds its own copy of what its entry has changed. An entry without a
-/// prepared store has its effects applied as on a follower.
+/// The limit is low because each prepared store holds its own copy of the data that its entry
+/// changed. An entry without a prepared store has its effects applied as on a follower.
 const MAX_PREPARED_STORES: usize = 8;
 
-/// The prepared stores, each with the id of its entry, in the order of the log.
+/// The prepared stores in log order, each with the id of its entry.
 ///
-/// Index and term identify an entry and all entries before it. So a store stays valid for its entry even if the
-/// leader changes. But once an entry of a later term is applied, the remaining entries were replaced, and their
-/// stores are dropped.
+/// Index and term identify an entry and all entries before it, so a store stays valid for its entry
+/// even across a leader change. Once an entry of a later term is applied, however, the remaining
+/// entries have been overwritten, and their stores are dropped.
 #[derive(Clone, Debug, Default)]
 pub(super) struct PreparedStores(VecDeque<(LogId, PreparedStore)>);
 
 impl PreparedStores {
-    /// How many more may be added.
     pub(super) fn remaining_capacity(&self) -> usize {
         MAX_PREPARED_STORES.saturating_sub(self.0.len())
     }
@@ -31,16 +30,19 @@ impl PreparedStores {
         self.0.front().is_some_and(|(entry_id, _)| *entry_id == id)
     }
 
-    /// Adds the store for the last entry of the log, or for a heavy entry that is applied next.
+    /// Adds the store for the last log entry, or for an expensive entry that is about to be
+    /// applied.
     pub(super) fn insert(&mut self, id: LogId, prepared: PreparedStore) {
         let position = self.0.partition_point(|(entry_id, _)| entry_id.index < id.index);
         self.0.insert(position, (id, prepared));
     }
 
-    /// Lets the machine adopt the store for the entry that it applies next, if there is one.
+    /// Hands the prepared store for the entry `id`, if any, to the state machine, which applies
+    /// that entry next.
     #[inline]
     pub(super) fn stage_for_apply(&mut self, id: LogId, state_machine: &mut Machine) {
-        // Those of a leader are all of one term: it executes only once it has applied an entry of its own.
+        // A leader's prepared stores all have the same term, since it only executes writes after
+        // applying an entry of its own term.
         if self.0.front().is_some_and(|(entry_id, _)| entry_id.term < id.term) {
             self.0.clear();
         }

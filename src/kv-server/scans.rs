@@ -1,12 +1,13 @@
-//! Scans with many replies. All pages show the state at the same index. Each page is produced when
-//! the client has read the ones before it.
+//! Paginated scans. All pages of a scan reflect the state at the same log index, and each page is
+//! produced once the client has read the previous ones.
 //!
-//! [`ScanQueue::start`] sends the first page. If there are more, the scan keeps a copy-on-write clone of
-//! the state, and [`ScanQueue::send_next_page`] continues from there. While such a clone exists, writes must copy
-//! what they change. So [`ScanQueue::expire`] ends scans that take too long or cost too much memory.
+//! [`ScanQueue::start`] sends the first page. If there are more, the scan keeps a copy-on-write
+//! clone of the state, from which [`ScanQueue::send_next_page`] continues. While such a clone
+//! exists, writes must copy the data that they modify, so [`ScanQueue::expire`] aborts scans that
+//! take too long or retain too much memory.
 //!
-//! There are three kinds of scans: a [`Scan`] of keys and values, an [`Inspection`] of several ranges and
-//! sessions, and a [`TypedScan`] that knows Redis' types.
+//! There are three kinds of scans: a [`Scan`] of keys and values, an [`Inspection`] of several
+//! ranges and sessions, and a [`TypedScan`], which is aware of Redis data types.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -21,36 +22,35 @@ use raft_state::kv::{
 };
 use raft_wire::start_read_part;
 
-/// The most scans that may be under way, of all clients together.
+/// The maximum number of active scans across all clients.
 const MAX_SCANS: usize = 64;
 
-/// The most scans of one client that may be under way.
 const MAX_SCANS_PER_CLIENT: usize = 8;
 
-/// The most bytes of a page. A single key and its value may be longer.
+/// The maximum size of a page, unless a single key-value pair is larger.
 const MAX_PAGE_BYTES: u32 = 256 << 10;
 
-/// How long a state is kept for a scan.
+/// How long a scan may retain its clone of the state.
 const MAX_STATE_AGE: Duration = Duration::from_secs(60);
 
-/// The states that are kept for scans may take as much memory as the present state and this much
-/// more.
+/// The clones retained by scans may use at most `size of the current state + EXTRA_STATE_BYTES` of
+/// memory.
 const EXTRA_STATE_BYTES: u64 = 256 << 20;
 
-/// Counting a key takes as long as copying this many bytes of a page.
+/// The cost of counting one key, expressed in bytes copied into a page.
 const WORK_PER_COUNTED_KEY: usize = 16;
 
-/// What a key takes in memory in addition to its own bytes and those of its value.
+/// The memory overhead per key, beyond the bytes of the key and its value.
 const KEY_OVERHEAD_BYTES: u64 = 128;
 
-/// The scans that are under way.
+/// The scans in progress.
 #[derive(Debug, Default)]
 pub(crate) struct ScanQueue {
-    /// The scans take turns: the front one gets the next page, and then moves to the back.
+    /// Served round-robin: the front scan gets the next page, and then moves to the back.
     active: VecDeque<ActiveScan>,
 }
 
-/// A scan that has more pages.
+/// A scan with pages left to send.
 #[derive(Debug)]
 struct ActiveScan {
     client: ClientId,
@@ -59,33 +59,34 @@ struct ActiveScan {
     cursor: ScanCursor,
     /// The clone that all pages are read from.
     state: State,
-    /// The log time and the age of the state when the scan began. Each page repeats both.
+    /// The log time when the scan started. Every page repeats it, along with
+    /// `since_leader_contact`.
     log_time: LogTime,
     since_leader_contact: Option<Duration>,
-    /// When the scan began.
     started_at: Time,
-    /// The value of [`StreamContext::copied_bytes`] when the scan began.
+    /// The value of [`StreamContext::copied_bytes`] when the scan started.
     copied_bytes_at_start: u64,
 }
 
-/// Where the next page of a scan begins.
+/// The position at which the next page of a scan starts.
 #[derive(Debug)]
 pub(super) enum ScanCursor {
     /// The position in a [`Scan`].
     Keys {
-        /// The cursor of the last page.
+        /// The cursor returned with the previous page.
         next_key: Vec<u8>,
         /// How many more keys the client wants.
         remaining: u32,
     },
     /// The position in an [`Inspection`].
     Inspection(InspectionPosition),
-    /// A [`TypedScan`] has its position in its query. After each page, the query is replaced by one for the rest.
+    /// A [`TypedScan`] keeps its position in its query, which is replaced after each page by a
+    /// query for the remainder.
     Typed,
 }
 
 impl ScanQueue {
-    /// Whether this client may begin another scan.
+    /// Whether `client` may start another scan.
     fn has_capacity(&self, client: ClientId) -> bool {
         let client_scan_count = self.active.iter().filter(|scan| scan.client == client).count();
         self.active.len() < MAX_SCANS && client_scan_count < MAX_SCANS_PER_CLIENT
@@ -96,27 +97,28 @@ impl ScanQueue {
         self.active.iter().any(|scan| clients.can_stream(scan.client))
     }
 
-    /// Takes the next scan whose client is ready for another page.
+    /// Removes and returns the next scan whose client is ready for another page.
     fn pop_ready(&mut self, clients: &Clients) -> Option<ActiveScan> {
         let position = self.active.iter().position(|scan| clients.can_stream(scan.client))?;
         self.active.remove(position)
     }
 
-    /// Whether any scan is under way, and so holds a view of an earlier state.
+    /// Whether any scan is in progress, and so retains an earlier state.
     pub(crate) fn has_active(&self) -> bool {
         !self.active.is_empty()
     }
 
-    /// When the state of a scan expires.
+    /// Returns when the oldest scan expires.
     pub(crate) fn deadline(&self) -> Option<Time> {
         self.active.iter().map(|scan| scan.started_at + MAX_STATE_AGE).min()
     }
 
-    /// An upper bound for the memory of the kept states. Two consecutive states differ by the bytes that writes
-    /// have copied in between, but at most by a whole state, which takes `state_bytes` bytes. `copied_bytes` is the present
-    /// value of [`StreamContext::copied_bytes`].
+    /// Returns an upper bound on the memory of the retained states. Two consecutive states differ
+    /// by the bytes that writes copied in between, but by at most `state_bytes`, the size of a
+    /// whole state. `copied_bytes` is the current value of [`StreamContext::copied_bytes`].
     fn retained_bytes(&self, copied_bytes: u64, state_bytes: u64) -> u64 {
-        // `StreamContext::copied_bytes` only grows, so the sorted values are in the order of the states.
+        // `StreamContext::copied_bytes` is monotonic, so sorting the values orders the states by
+        // age.
         let mut counters: Vec<u64> =
             self.active.iter().map(|scan| scan.copied_bytes_at_start).collect();
         counters.push(copied_bytes);
@@ -126,8 +128,8 @@ impl ScanQueue {
 }
 
 impl ActiveScan {
-    /// Appends the reply with the next page. For every kind of scan, the result says whether that was
-    /// the last page, and estimates the work that the page's length doesn't show, in keys.
+    /// Appends a reply with the next page. For every kind of scan, the result reports whether this
+    /// was the last page, and estimates the work, in keys, that the page's size doesn't reflect.
     fn encode_page(&mut self, out: &mut BytesMut) -> InspectionProgress {
         let read_index = self.state.applied().index;
         let frame = start_read_part(
@@ -137,7 +139,8 @@ impl ActiveScan {
             self.since_leader_contact,
             out,
         );
-        // The page may step over hidden keys, which is work that its length doesn't show. Assume the worst.
+        // The scan may skip hidden keys (expired, but not deleted yet), which is work that the
+        // page's size doesn't reflect. Assume the worst case.
         let hidden_keys =
             if self.state.live_view().has_hidden_keys() { HIDDEN_SKIP_LIMIT } else { 0 };
         let page = match &mut self.cursor {
@@ -147,7 +150,7 @@ impl ActiveScan {
                 };
                 let max_bytes = query.max_bytes.min(MAX_PAGE_BYTES);
                 let scan = Scan { limit: *remaining, max_bytes, ..query.next_page(next_key) };
-                // The client waits for further pages anyway, so a page without keys does no harm.
+                // The client waits for further pages anyway, so an empty page is harmless.
                 let page_end = self.state.live_view().scan(&scan, EmptyPagePolicy::Allowed, out);
                 *remaining -= page_end.keys;
                 *next_key = page_end.cursor.unwrap_or_default().to_vec();
@@ -179,10 +182,10 @@ impl ActiveScan {
     }
 }
 
-/// Why the query of a scan can be decoded.
+/// The panic message for a scan query that fails to decode after it was validated.
 const VALIDATED_ON_ARRIVAL: &str = "the query was checked when it came";
 
-/// Where the first page of a scan begins. Fails if that can't be the query of a scan.
+/// Returns the cursor for the first page. Fails if `query` isn't a valid scan query.
 pub(super) fn initial_cursor(query: &[u8]) -> Result<ScanCursor, RequestError> {
     if Inspection::matches_tag(query) {
         return match Inspection::decode(query) {
@@ -204,8 +207,8 @@ pub(super) fn initial_cursor(query: &[u8]) -> Result<ScanCursor, RequestError> {
 }
 
 impl ScanQueue {
-    /// Answers a scan with its first page. If there are more pages, `state` is kept for them. Returns how
-    /// much work it was, in bytes of a reply.
+    /// Sends the first page of a scan, and retains `state` if there are more pages. Returns the
+    /// work done, in reply bytes.
     pub(super) fn start(
         &mut self,
         host: &mut StreamContext<'_>,
@@ -225,13 +228,14 @@ impl ScanQueue {
             copied_bytes_at_start: host.copied_bytes,
         };
         let has_capacity = self.has_capacity(read.client);
-        // If the client has disconnected, `tell` doesn't call the closure, and this ends the scan.
+        // If the client has disconnected, the closure below isn't called, and this initial value
+        // ends the scan.
         let mut page = InspectionProgress { is_last: true, counted: 0 };
         let reply_bytes = host.clients.send_stream_reply(read.client, |out| {
             let start = out.len();
             page = scan.encode_page(out);
-            // A scan of one page keeps no state, so it needs no room. For a longer one, replace the page with
-            // a refusal.
+            // A single-page scan retains no state, so the scan limits don't apply to it. For a
+            // longer scan over the limit, replace the page with a rejection.
             if !page.is_last && !has_capacity {
                 page.is_last = true;
                 out.truncate(start);
@@ -246,8 +250,8 @@ impl ScanQueue {
         reply_bytes + page.counted * WORK_PER_COUNTED_KEY
     }
 
-    /// Produces the next page of the scan whose turn it is. Returns how much work it was, in bytes of
-    /// a reply. `None` if no client is ready for another page.
+    /// Sends one page of the next ready scan, and returns the work done, in reply bytes. Returns
+    /// `None` if no client is ready for another page.
     pub(super) fn send_next_page(&mut self, host: &mut StreamContext<'_>) -> Option<usize> {
         let mut scan = self.pop_ready(host.clients)?;
         let mut page = InspectionProgress { is_last: true, counted: 0 };
@@ -262,7 +266,8 @@ impl ScanQueue {
         Some(reply_bytes + page.counted * WORK_PER_COUNTED_KEY)
     }
 
-    /// Ends the oldest scans while their states have expired, or the kept states take too much memory.
+    /// Aborts the oldest scan for as long as it is too old, or the retained states use too much
+    /// memory.
     pub(super) fn expire(
         &mut self,
         host: &mut StreamContext<'_>,
@@ -294,7 +299,8 @@ impl ScanQueue {
         }
     }
 
-    /// Calls `abort_reason` with the client and the query of each scan. If it returns a refusal, the scan ends with that.
+    /// Calls `abort_reason` with the client and query of each scan, and aborts the scan if it
+    /// returns an error.
     pub(super) fn abort_matching(
         &mut self,
         host: &mut StreamContext<'_>,

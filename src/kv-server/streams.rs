@@ -1,8 +1,10 @@
-//! Scans, watches, polls and the gates' links in each turn: when they begin, reply, and end.
+//! Dispatches and schedules *streams*: requests that outlive the event loop iteration in which they
+//! arrive. These are scans, watches, etcd polls, and the links over which gates (`raft-gate`
+//! proxies) receive Redis notifications.
 //!
-//! These are the *streams*: requests that outlive the turn in which they arrive. Each kind has its own
-//! file. This one passes the driver's calls on to them, and shares the work of a turn among them: `tick`
-//! refills a [`StreamBudget`], and `applied` and `work` use it up.
+//! Each kind of stream has its own module. This module forwards the driver's calls to them, and
+//! divides each iteration's work among them: every tick refills a [`StreamBudget`], which is then
+//! spent on newly applied entries and on pending replies.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,25 +23,25 @@ use super::executor::is_etcd_request;
 use super::hub::{HubContext, NotificationHub};
 use super::{ObservedCompaction, StoreService, authorize, scans};
 
-/// The most bytes of pages that open scans get in one turn. The last page may exceed this.
+/// The budget for scan pages in one iteration. The last page may overshoot it.
 const SCAN_BYTES_PER_ITERATION: usize = 1 << 20;
 
-/// How many comparisons of a key with a range are done in one turn for watches that lag. That takes
-/// half a millisecond. A single batch of the history may exceed this.
+/// The number of key-range comparisons spent on lagging watches in one iteration, which takes half
+/// a millisecond. A single batch of the history may overshoot it.
 const CATCH_UP_COMPARISONS_PER_ITERATION: usize = 1 << 16;
 
-/// The most bytes of events that are sent in one turn to watches that are up to date, and as many
-/// again to those that lag, and to polls. Each reply counts with an overhead.
+/// The budget for events in one iteration. Up-to-date watches, lagging watches and polls each get
+/// this much. Every reply is charged a fixed overhead.
 const EVENT_BYTES_PER_ITERATION: usize = 2 << 20;
 
-/// How long after a compaction the journal still keeps the compacted changes. A watch that is up to date may not
-/// have polled them yet.
+/// How long the change journal keeps compacted changes after a compaction. An up-to-date watch may
+/// not have polled them yet.
 const COMPACTION_DELAY: Duration = Duration::from_secs(5);
 
-/// After that delay, each turn drops this many of the compacted changes.
+/// The number of compacted changes that each iteration drops once `COMPACTION_DELAY` has passed.
 const TRIMMED_CHANGES_PER_ITERATION: usize = 2048;
 
-/// What is left of this turn's budgets.
+/// The remaining work budgets of the current event loop iteration.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct StreamBudget {
     scan_bytes: usize,
@@ -64,7 +66,7 @@ impl StreamService for StoreService {
             Ok(_) if !self.watches.has_capacity(client) => return reject(RequestError::Busy),
             Ok(query) => query,
         };
-        // A watch can begin only at an entry that the history still has.
+        // A watch can only start at an entry that is still in the history.
         let first_index = self.history.first_index();
         let last_index = self.history.last_index();
         let start_index = from.unwrap_or(last_index.next());
@@ -78,7 +80,7 @@ impl StreamService for StoreService {
     }
 
     fn validate_scan(&self, query: &[u8]) -> Result<(), RequestError> {
-        // A gate's updates of its link and its polls also arrive as scans. They are checked when they begin.
+        // A gate's link updates and polls also arrive as scans. They are validated when they start.
         if LinkUpdate::matches_tag(query) || is_etcd_request(query) {
             return Ok(());
         }
@@ -124,7 +126,8 @@ impl StreamService for StoreService {
     }
 
     fn recheck_permissions(&mut self, host: &mut StreamContext<'_>) {
-        // Users or roles have changed: end each stream whose client has lost the right to its keys.
+        // Users or roles have changed, so cancel every stream whose client has lost access to its
+        // keys.
         self.polls.permissions_changed_at = self.state_machine.applied().index;
         self.hub.reauthorize_links(host.clients, &self.state_machine);
         let permissions = self.state_machine.permissions();
@@ -165,7 +168,7 @@ impl StreamService for StoreService {
             return;
         }
         if is_isolated {
-            // A client can't tell a node that is cut off from one where nothing changes.
+            // A client can't distinguish an isolated node from one on which nothing changes.
             self.cancel_all_watches(host, &RequestError::Isolated)
         } else {
             self.watches.send_progress(host.now, self.history.last_index(), host.clients)
@@ -243,7 +246,7 @@ impl StreamService for StoreService {
         host: &mut StreamContext<'_>,
         disconnected_client: ClientId,
     ) {
-        // The client has disconnected, so it doesn't matter which refusal ends its streams.
+        // The client has disconnected, so it doesn't matter which error ends its streams.
         self.scans.abort_matching(host, |_, client, _| {
             (client == disconnected_client).then_some(RequestError::Stopping)
         });
@@ -272,7 +275,7 @@ impl StoreService {
         }
     }
 
-    /// Calls the hub with the parts of the node that it uses.
+    /// Calls `f` with the hub and the parts of the node that the hub uses.
     fn with_hub<T>(
         &mut self,
         host: &mut StreamContext<'_>,

@@ -1,6 +1,8 @@
-//! What the summary of a message says about the store's part of it: the command, and its first key.
+//! Adds the key-value fields to the message summaries of the wire trace: the command name and its
+//! first key.
 //!
-//! Values stay out. So do the names of sessions, since only its name protects a session without an owner.
+//! Values are omitted. So are session names, since a session without an owner is protected only by
+//! its name.
 
 use bytes::Bytes;
 use raft_commands::etcd::{self, messages::RequestOp};
@@ -15,10 +17,12 @@ use raft_wire::{DecodedFrame, MessageSummary, Reply, ReplyBody, RequestBody};
 
 use super::executor;
 
-/// The most memory for decoding a batch of Redis commands. Those of a larger one aren't named.
+/// The memory limit for decoding a Redis batch. The summary of a larger batch doesn't name its
+/// commands.
 const MAX_BATCH_DECODE_BYTES: usize = 4 << 20;
 
-/// Adds the store's fields. It adds none for bytes that are malformed, or those of another state machine.
+/// Adds the key-value fields to `summary`. Adds nothing if the payload is malformed or belongs to a
+/// different state machine.
 #[must_use]
 pub fn describe(summary: MessageSummary, message: &DecodedFrame) -> MessageSummary {
     match message {
@@ -50,7 +54,7 @@ fn with_command(summary: MessageSummary, command: &str, key: Option<&[u8]>) -> M
     summary.text("command", command).key(key)
 }
 
-/// A retry has the same number.
+/// Adds the write's session sequence number, if any. A retry has the same number.
 fn with_seq(summary: MessageSummary, session: Option<SessionHeader<'_>>) -> MessageSummary {
     match session {
         Some(session) => summary.number("number", session.number),
@@ -74,7 +78,8 @@ fn describe_command(summary: MessageSummary, bytes: &Bytes) -> MessageSummary {
     with_seq(with_command(summary, command.name(), key), session)
 }
 
-/// Skips the conditions, whose key may be the name of a session.
+/// Returns the first key among the actions. Conditions are skipped, since their key may be a
+/// session name.
 fn first_key(transaction: Transaction<'_>) -> Option<&[u8]> {
     let mut actions = transaction.actions(true).chain(transaction.actions(false));
     actions.find_map(|action| match action {
@@ -115,7 +120,7 @@ fn describe_query(summary: MessageSummary, query: &Bytes) -> MessageSummary {
     }
 }
 
-/// The batch of Redis commands or the call of etcd begins at offset `body_offset` of the request.
+/// Describes the Redis batch or etcd request that starts at `body_offset` in `request`.
 fn describe_executed(
     summary: MessageSummary,
     request: &Bytes,
@@ -137,7 +142,7 @@ fn describe_redis(summary: MessageSummary, body: &Bytes) -> MessageSummary {
     let Some(args) = batch.calls.iter().find_map(|call| call.commands.first()) else {
         return summary;
     };
-    // The words of an unknown or incomplete command may be anything, such as a password.
+    // The arguments of an unknown or incomplete command may contain anything, such as a password.
     let spec = args.first().and_then(|name| table::find_command(name));
     let Some(spec) = spec.filter(|spec| spec.accepts_arg_count(args.len())) else { return summary };
     let keys = spec.extract_keys(args);

@@ -7,16 +7,16 @@ use raft_state::kv::KeyRange;
 
 use super::watches::WatchId;
 
-/// The ranges of all watches, as an interval tree. It finds the watches of a key without checking
-/// each range.
+/// The key ranges of all watches, as an interval tree. It finds the watches on a key without
+/// checking every range.
 ///
-/// The ranges are sorted by their first key. The middle one is the root of the tree, and the ranges
-/// before and after it are the two subtrees. Each node knows which range of its subtree ends last,
-/// so a search skips subtrees that end before the key.
+/// The tree is implicit in a vector sorted by start key. The middle range is the root, and the
+/// ranges before and after it are the two subtrees. Each node records which range in its subtree
+/// ends last, so a search can skip subtrees that end before the key.
 #[derive(Debug, Default)]
 pub(crate) struct WatchIndex {
     ranges: Vec<WatchedRange>,
-    /// Whether the ranges are sorted and each [`WatchedRange::max_end_pos`] is right.
+    /// Whether the ranges are sorted and each [`WatchedRange::max_end_pos`] is up to date.
     is_sorted: bool,
 }
 
@@ -24,7 +24,7 @@ pub(crate) struct WatchIndex {
 struct WatchedRange {
     keys: Arc<KeyRange>,
     id: WatchId,
-    /// The position of the range that ends last in the subtree whose root this one is.
+    /// The position of the range that ends last in the subtree rooted at this range.
     max_end_pos: usize,
 }
 
@@ -40,7 +40,7 @@ impl WatchIndex {
         self.is_sorted = false;
     }
 
-    /// Builds the tree again if ranges were added or removed. Call this before
+    /// Rebuilds the tree if ranges were added or removed. Call this before
     /// [`WatchIndex::for_each_match`].
     pub(crate) fn rebuild_if_needed(&mut self) {
         if !self.is_sorted {
@@ -50,7 +50,7 @@ impl WatchIndex {
         }
     }
 
-    /// Calls `on_match` with every watch whose range holds `key`.
+    /// Calls `on_match` for every watch whose range contains `key`.
     pub(crate) fn for_each_match(&self, key: &[u8], on_match: &mut impl FnMut(WatchId)) {
         debug_assert!(self.is_sorted, "the ranges must be sorted");
         self.search_subtree(0..self.ranges.len(), key, on_match);
@@ -83,7 +83,7 @@ impl WatchIndex {
         self.ranges[position].keys.end().is_none_or(|to| key < to)
     }
 
-    /// Notes for each range which one ends last in its subtree. Returns the one for `subtree`.
+    /// Sets `max_end_pos` for every range in `subtree`, and returns the value for its root.
     fn compute_max_end(&mut self, subtree: Range<usize>) -> Option<usize> {
         if subtree.is_empty() {
             return None;
@@ -102,7 +102,7 @@ impl WatchIndex {
     }
 }
 
-/// Splits a subtree into the ranges before its root, the root, and the ranges after it.
+/// Splits a subtree into its left subtree, root and right subtree.
 const fn split_subtree(subtree: Range<usize>) -> (Range<usize>, usize, Range<usize>) {
     let root = subtree.start + (subtree.end - subtree.start) / 2;
     (subtree.start..root, root, root + 1..subtree.end)

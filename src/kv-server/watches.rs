@@ -1,8 +1,8 @@
-//! Watches: which keys each client watches, and up to which entry it has received their changes.
+//! Tracks which keys each client watches, and up to which log index it has received their changes.
 //!
-//! No events are queued. A watch that has caught up gets the events of each batch of entries when the
-//! batch is applied. A watch that begins in the past, or whose client doesn't read its replies, is a
-//! position in the [`ChangeHistory`] and catches up from there.
+//! Events are never queued. A *synced* watch, one that has caught up, gets the events of each batch
+//! of entries as the batch is applied. A watch that starts in the past, or whose client doesn't
+//! read its replies, is just a position in the [`ChangeHistory`], and catches up from there.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter::Peekable;
@@ -18,25 +18,24 @@ use raft_wire::{Reply, ReplyBody, start_events_reply};
 use super::history::ChangeHistory;
 use super::watch_index::WatchIndex;
 
-/// The most watches of all clients together, and of one client.
+/// The maximum number of watches across all clients.
 const MAX_WATCHES: usize = 16_384;
 const MAX_WATCHES_PER_CLIENT: usize = 1024;
 
-/// The most bytes of events in one reply, unless one event alone has more.
+/// The maximum size of the events in one reply, unless a single event is larger.
 const MAX_REPLY_BYTES: usize = 64 << 10;
 
-/// The cost of a reply, in addition to its bytes: writing it to a socket takes as long as encoding
-/// this many.
+/// The fixed cost of a reply: writing it to a socket takes as long as encoding this many bytes.
 const REPLY_OVERHEAD_BYTES: usize = 8 << 10;
 
 /// How often watches get the current index, even if none of their keys has changed.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The most pairs of a change and a watch that are sorted at once. With more, the watches read the
-/// changes from the history, a part at a time.
+/// The maximum number of (watch, event) pairs that are sorted at once. Beyond this, the watches
+/// catch up incrementally from the history.
 const MAX_MATCHES: usize = 1 << 16;
 
-/// Unpacking the changes of an entry takes as long as comparing a key with this many ranges.
+/// The cost of decoding an entry's changes, expressed in key-range comparisons.
 const COMPARISONS_PER_ENTRY: usize = 8;
 
 /// The id of a watch: its client, and a number that is never reused.
@@ -46,14 +45,14 @@ pub(crate) type WatchId = (ClientId, u64);
 pub(crate) struct WatchRegistry {
     active: BTreeMap<WatchId, Watch>,
     range_index: WatchIndex,
-    /// The watches that have to catch up and can, by the next entry that each needs.
+    /// The unsynced watches that are ready to catch up, ordered by the next entry that each needs.
     lagging: BTreeSet<(Index, WatchId)>,
-    /// The watches that have to catch up, but whose clients must read some replies first.
+    /// The unsynced watches that must wait until their clients have read some replies.
     blocked: BTreeSet<WatchId>,
     last_id: u64,
-    /// When the next progress notification is due, which tells all watches the current index.
+    /// When to send the next progress notification, which reports the current index to all watches.
     progress_deadline: Time,
-    /// The bytes of the entries that were applied since the last progress notification.
+    /// The total size of the entries applied since the last progress notification.
     bytes_since_progress: usize,
 }
 
@@ -62,24 +61,24 @@ struct Watch {
     request_id: u64,
     keys: Arc<KeyRange>,
     is_detailed: bool,
-    /// The first entry whose events weren't all sent. If the watch has caught up, this may be an earlier
-    /// entry that didn't change its keys.
+    /// The first entry whose events haven't all been sent. For a synced watch, this may be an
+    /// earlier entry that didn't change the watched keys.
     next_index: Index,
-    /// How many events of that entry were sent.
+    /// How many events of the entry at `next_index` have been sent.
     events_sent_at_next: usize,
-    /// The index in its last reply: all changes up to there were sent.
+    /// The index reported in the last reply. All changes up to this index have been sent.
     sent_through: Index,
     is_synced: bool,
 }
 
-/// How many of the available events were sent to a watch.
+/// The outcome of sending the available events to a watch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum SendOutcome {
-    /// All of them.
+    /// All events were sent.
     Complete,
-    /// Some. The client must read some replies first.
+    /// Events remain, but the client must read some replies first.
     ClientBlocked,
-    /// Some. The budget of this turn is used up.
+    /// Events remain, but the budget of this event loop iteration is used up.
     BudgetExhausted,
 }
 
@@ -94,7 +93,7 @@ impl WatchRegistry {
         self.active.is_empty()
     }
 
-    /// Opens a watch of these keys, from the entry `next_index` on. `last_applied` is the last applied entry.
+    /// Opens a watch that starts at the entry `next_index`.
     pub(crate) fn open(
         &mut self,
         (client, request_id): (ClientId, u64),
@@ -124,8 +123,8 @@ impl WatchRegistry {
         self.active.insert(id, watch);
     }
 
-    /// Sends the changes that were just applied to the watches that have caught up, until `byte_budget` is used
-    /// up. The rest fall behind.
+    /// Sends the events of the batch that was just applied to the synced watches, until
+    /// `byte_budget` is used up. Watches that don't get all their events become unsynced.
     pub(crate) fn send_latest_batch(
         &mut self,
         history: &ChangeHistory,
@@ -135,13 +134,14 @@ impl WatchRegistry {
         let Some(batch) = history.latest_batch().filter(|_| !self.is_empty()) else { return };
         self.range_index.rebuild_if_needed();
         let events = batch.events_from(Index::ZERO);
-        // Each pair is a watch, and the position in `events` of an event for it.
+        // Each pair is a watch and the position of a matching event in `events`.
         let mut matches: Vec<(WatchId, usize)> = Vec::new();
         for (position, event) in events.iter().enumerate() {
             self.range_index
                 .for_each_match(event.event.key, &mut |id| matches.push((id, position)));
             if matches.len() > MAX_MATCHES {
-                // That is too much for one turn. Let all watches catch up from the history instead.
+                // This is too much work for one iteration. Let all watches catch up from the
+                // history instead.
                 self.bytes_since_progress += batch.memory_bytes();
                 return self.mark_all_unsynced(batch.first_index().previous());
             }
@@ -164,7 +164,8 @@ impl WatchRegistry {
         self.bytes_since_progress += batch.memory_bytes();
     }
 
-    /// Queues a watch that hasn't caught up: until its client has read some replies, or for the next batch.
+    /// Queues an unsynced watch: in `blocked` if its client must read some replies first, and
+    /// otherwise in `lagging`.
     fn enqueue_unsynced(&mut self, id: WatchId, outcome: SendOutcome) {
         match outcome {
             SendOutcome::ClientBlocked => {
@@ -183,9 +184,10 @@ impl WatchRegistry {
         !self.lagging.is_empty()
     }
 
-    /// Takes the watch that is furthest behind through the next batch of the history, together with all
-    /// others that need the same batch. Stops when `byte_budget` or `max_comparisons` comparisons of a key with a range
-    /// are used up. Returns the number of comparisons, or `None` if no watch is behind.
+    /// Sends the next batch of the history to the watch that is furthest behind, and to all other
+    /// watches that need the same batch. Stops when `byte_budget` or `max_comparisons` key-range
+    /// comparisons are used up. Returns the number of comparisons, or `None` if no watch is
+    /// lagging.
     pub(crate) fn catch_up(
         &mut self,
         history: &ChangeHistory,
@@ -221,9 +223,9 @@ impl WatchRegistry {
         Some(comparisons)
     }
 
-    /// The entry `next_index`, which a watch needs, isn't in the history. Either it hasn't been applied yet,
-    /// and the watch has caught up, or the history no longer has it, and the watch ends. Returns how
-    /// many comparisons that counts as.
+    /// Handles a watch whose next entry isn't in the history. If the entry hasn't been applied yet,
+    /// the watch is now synced. If the entry was evicted, the watch is cancelled. Returns the cost
+    /// in comparisons.
     fn handle_missing_entry(
         &mut self,
         id: WatchId,
@@ -239,13 +241,13 @@ impl WatchRegistry {
         let reply =
             Reply { id: watch.request_id, body: ReplyBody::Gone { first: history.first_index() } };
         clients.send_stream_reply(id.0, |out| reply.encode(out));
-        // Ending a watch looks at all open ones.
+        // Removing a watch iterates over all active watches.
         let comparisons = self.active.len();
         self.remove(&[id].into());
         comparisons
     }
 
-    /// The client has read some replies, so its watches may continue.
+    /// Unblocks the watches of a client that has read some replies.
     pub(crate) fn resume(&mut self, client: ClientId, clients: &Clients) {
         if self.blocked.is_empty() || !clients.can_stream(client) {
             return;
@@ -260,9 +262,9 @@ impl WatchRegistry {
         }
     }
 
-    /// Whether all watches should get the current index now. That is after a second, or once entries of
-    /// half the history's limit, `max_history_bytes`, were applied. The latter keeps the index from which a client would
-    /// resume within the history.
+    /// Whether a progress notification is due: after `PROGRESS_INTERVAL`, or once the entries
+    /// applied since the last one exceed `max_history_bytes / 2`. The second condition keeps a
+    /// client's resume index within the history.
     pub(crate) fn is_progress_due(&self, now: Time, max_history_bytes: usize) -> bool {
         !self.is_empty()
             && (self.progress_deadline <= now || self.bytes_since_progress > max_history_bytes / 2)
@@ -273,7 +275,7 @@ impl WatchRegistry {
         (!self.is_empty()).then_some(self.progress_deadline)
     }
 
-    /// Tells the watches that have caught up that they have received all changes up to `last_index`.
+    /// Notifies the synced watches that they have received all changes up to `last_index`.
     pub(crate) fn send_progress(&mut self, now: Time, last_index: Index, clients: &mut Clients) {
         self.progress_deadline = now + PROGRESS_INTERVAL;
         self.bytes_since_progress = 0;
@@ -289,8 +291,8 @@ impl WatchRegistry {
         }
     }
 
-    /// The history restarts, or can't serve all watches at once. Those that have caught up have received
-    /// all changes up to `last_index`, and continue from there.
+    /// Makes all synced watches, which have received all changes up to `last_index`, catch up from
+    /// there. Used when the history is reset, or when a batch has too many matches to send at once.
     pub(crate) fn mark_all_unsynced(&mut self, last_index: Index) {
         for (id, watch) in &mut self.active {
             if watch.is_synced {
@@ -301,7 +303,7 @@ impl WatchRegistry {
         }
     }
 
-    /// The client has disconnected.
+    /// Removes the watches of a client that has disconnected.
     pub(crate) fn remove_client(&mut self, client: ClientId) {
         if self.active.range((client, 0)..=(client, u64::MAX)).next().is_some() {
             self.active.retain(|id, _| id.0 != client);
@@ -311,13 +313,13 @@ impl WatchRegistry {
         }
     }
 
-    /// All watches, with their requests and keys.
+    /// Returns the id, request id and key range of every watch.
     pub(crate) fn list(&self) -> Vec<(WatchId, u64, Arc<KeyRange>)> {
         let watches = self.active.iter();
         watches.map(|(id, watch)| (*id, watch.request_id, Arc::clone(&watch.keys))).collect()
     }
 
-    /// Ends these watches. That takes as long for one as for many.
+    /// Removes the given watches. Removing one costs as much as removing many.
     pub(crate) fn remove(&mut self, ids: &BTreeSet<WatchId>) {
         if !ids.is_empty() {
             self.active.retain(|id, _| !ids.contains(id));
@@ -326,7 +328,7 @@ impl WatchRegistry {
         }
     }
 
-    /// Ends all watches, and returns their clients and requests.
+    /// Removes all watches, and returns their clients and request ids.
     pub(crate) fn take_all(&mut self) -> Vec<(ClientId, u64)> {
         let old_registry = std::mem::take(self);
         self.last_id = old_registry.last_id;
@@ -339,8 +341,8 @@ impl WatchRegistry {
 }
 
 impl Watch {
-    /// Sends events, as many as the client accepts and `byte_budget` allows. `events` has all events for this
-    /// watch up to the entry `last_index`, including those that were sent before.
+    /// Sends as many events as the client accepts and `byte_budget` allows. `events` must yield all
+    /// events for this watch up to `last_index`, including those that were already sent.
     fn send_events<'e, 'a: 'e>(
         &mut self,
         client: ClientId,
@@ -371,7 +373,7 @@ impl Watch {
         SendOutcome::Complete
     }
 
-    /// Continues with this entry, of which no event was sent yet.
+    /// Advances to the entry `next_index`, none of whose events have been sent yet.
     fn advance_to(&mut self, next_index: Index) {
         self.next_index = next_index;
         self.events_sent_at_next = 0;

@@ -1,40 +1,41 @@
-//! Refused requests and failed logins, as nodes and gates log them.
+//! Audit records of denied requests and failed logins, as logged by nodes and by `raft-gate`.
 
 use super::{ByteReader, DecodeError, PutBytes};
 
-/// The longest text of an incident, in bytes.
+/// The maximum length of each string in an audit record, in bytes.
 const MAX_TEXT_BYTES: u8 = 255;
 
-/// What a client was refused.
+/// The kind of operation that was denied.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum AuditKind {
-    /// A request, for lack of a permission.
+    /// A request was denied for lack of a permission.
     Request = 0,
-    /// Its token or certificate.
+    /// The client's token or certificate was rejected.
     Login = 1,
 }
 
-/// The client that has done something. What isn't known is empty.
+/// The client that performed an audited operation. Unknown fields are empty.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct AuditActor {
-    /// The user that it is, or claims to be.
+    /// The client's authenticated or claimed user name.
     pub user: String,
-    /// Its host and port.
+    /// The client's host and port.
     pub address: String,
-    /// `USER@ADDRESS` of the gate or admin that acts for it.
+    /// `USER@ADDRESS` of the gate or admin that acts on the client's behalf.
     pub via: String,
 }
 
-/// Refusals of one client, for one reason. No text has a key, a value or a token.
+/// One or more denials of the same client for the same reason. A record never contains a key, a
+/// value or a token.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AuditRecord {
-    /// What was refused.
+    /// The kind of operation that was denied.
     pub kind: AuditKind,
-    /// The client that was refused.
+    /// The client that was denied.
     pub actor: AuditActor,
-    /// Why, in words for the operator.
+    /// A human-readable reason.
     pub reason: String,
-    /// How many refusals this stands for.
+    /// The number of denials that this record represents.
     pub count: u32,
 }
 
@@ -49,9 +50,9 @@ impl AuditRecord {
         }
     }
 
-    /// Reads what [`AuditRecord::encode`] wrote.
+    /// Decodes the output of [`AuditRecord::encode`].
     pub fn decode(reader: &mut ByteReader<'_>) -> Result<AuditRecord, DecodeError> {
-        // The two kinds are 0 and 1, so reading a `bool` also refuses any other byte.
+        // The two kinds are 0 and 1, so reading a `bool` also rejects any other byte.
         let is_login = reader.bool("kind")?;
         let kind = if is_login { AuditKind::Login } else { AuditKind::Request };
         let count = reader.u32("count")?;
@@ -67,7 +68,7 @@ impl AuditRecord {
     }
 }
 
-/// Cuts a text to [`MAX_TEXT_BYTES`], between two characters.
+/// Truncates `text` to [`MAX_TEXT_BYTES`], at a character boundary.
 fn truncate_text(text: &str) -> &str {
     let max_end = text.len().min(MAX_TEXT_BYTES.into());
     let end = (0..=max_end).rfind(|end| text.is_char_boundary(*end)).unwrap_or(0);

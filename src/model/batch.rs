@@ -1,4 +1,4 @@
-//! A run of consecutive entries in one shared buffer.
+//! Batches of consecutive log entries, encoded in one shared buffer.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use bytes::{Bytes, BytesMut};
 use super::entry::write_checksum;
 use super::{ENTRY_HEADER_BYTES, EntryError, EntryHeader, EntryKind, EntryRef, Index, LogId};
 
-/// What a [`Batch`] knows of an entry without reading its bytes.
+/// The metadata of an entry in a [`Batch`], available without decoding the entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct EntryMeta {
     /// The entry's term and index.
@@ -21,28 +21,29 @@ pub struct EntryMeta {
 
 /// One or more consecutive entries, encoded one after the other in a shared buffer.
 ///
-/// A batch is made once and then shared: the log thread copies it into the segment, the sockets
-/// send it to the peers, and the state machine reads from it. Cloning and slicing copy no entry.
-/// The checksum of every entry was verified or computed when the batch was made.
+/// A batch is built once and then shared: the log thread copies it into a segment file, the sockets
+/// send it to peers, and the state machine reads from it. Cloning and slicing don't copy the
+/// entries. Every entry's checksum is verified or computed when the batch is built.
 #[derive(Clone)]
 pub struct Batch {
     buffer: Bytes,
     metadata: Arc<[EntryMeta]>,
+    /// The part of `metadata` that this batch covers.
     range: Range<usize>,
 }
 
-/// Why bytes can't be read as a batch.
+/// An error from parsing a [`Batch`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum BatchError {
     /// The buffer is empty.
     #[error("no entry")]
     Empty,
-    /// An entry can't be read.
+    /// An entry can't be decoded.
     #[error("entry at offset {offset}: {error}")]
     Entry {
         /// Offset of the entry's first byte.
         offset: usize,
-        /// Why it can't be read.
+        /// The underlying error.
         error: EntryError,
     },
     /// An entry doesn't follow the one before it: its index isn't the next one, or its term is
@@ -51,16 +52,16 @@ pub enum BatchError {
     Sequence {
         /// Offset of the entry's first byte.
         offset: usize,
-        /// The entry before it.
+        /// The preceding entry.
         previous: LogId,
-        /// The entry that doesn't follow.
+        /// The entry that is out of sequence.
         found: LogId,
     },
 }
 
 impl Batch {
-    /// Reads entries from `buffer`, which must hold nothing else. Verifies every checksum, and that
-    /// indexes are consecutive and terms never fall.
+    /// Parses the entries in `buffer`, which must contain nothing else. Verifies every checksum,
+    /// and that indexes are consecutive and terms never decrease.
     pub fn parse(buffer: Bytes) -> Result<Batch, BatchError> {
         let mut metadata: Vec<EntryMeta> = Vec::new();
         let mut offset = 0;
@@ -115,7 +116,7 @@ impl Batch {
     ///
     /// # Panics
     ///
-    /// If there is no such position.
+    /// If `position` is out of bounds.
     #[must_use]
     pub fn entry_bytes(&self, position: usize) -> usize {
         assert!(position < self.len(), "position {position} of {}", self.len());
@@ -123,7 +124,7 @@ impl Batch {
         self.metadata[slot].end_offset as usize - self.start_offset(slot)
     }
 
-    /// The encoding of all entries. It shares the buffer.
+    /// The encoded entries, without copying them.
     #[must_use]
     pub fn bytes(&self) -> Bytes {
         self.buffer.slice(self.start_offset(self.range.start)..self.start_offset(self.range.end))
@@ -135,8 +136,8 @@ impl Batch {
         self.start_offset(self.range.end) - self.start_offset(self.range.start)
     }
 
-    /// The entries from `first` to `last`, both included. They share the buffer. `None` if the
-    /// batch holds none of them.
+    /// Returns the entries in `first..=last` without copying them, or `None` if the batch contains
+    /// none of them.
     #[must_use]
     pub fn slice(&self, first: Index, last: Index) -> Option<Batch> {
         let batch_first = self.first().index;
@@ -150,7 +151,7 @@ impl Batch {
         Some(Batch { buffer: self.buffer.clone(), metadata: self.metadata.clone(), range })
     }
 
-    /// The same entries in a buffer of exactly their length.
+    /// Copies the entries into a new buffer of exactly their size.
     pub fn deep_copy(&self) -> Batch {
         let start = self.start_offset(self.range.start) as u32;
         let metadata = self
@@ -184,7 +185,7 @@ impl Batch {
         Some(EntryRef::read_unchecked(bytes).expect("the batch was verified when it was made"))
     }
 
-    /// The offset at which entry number `slot` of all marks begins in the buffer.
+    /// The buffer offset at which the entry `self.metadata[slot]` starts.
     fn start_offset(&self, slot: usize) -> usize {
         if slot == 0 { 0 } else { self.metadata[slot - 1].end_offset as usize }
     }
@@ -209,7 +210,7 @@ fn is_consecutive(previous: LogId, next: LogId) -> bool {
     previous.index.0.checked_add(1) == Some(next.index.0) && previous.term <= next.term
 }
 
-/// Encodes entries one after the other and makes a [`Batch`] of them.
+/// Builds a [`Batch`] by encoding entries one at a time.
 ///
 /// ```
 /// use raft_model::{BatchBuilder, EntryHeader, EntryKind, Index, LogId, LogTime, Term};
@@ -226,20 +227,22 @@ fn is_consecutive(previous: LogId, next: LogId) -> bool {
 pub struct BatchBuilder {
     buffer: BytesMut,
     metadata: Vec<EntryMeta>,
-    /// The unused rest of a shared buffer, while a long entry has a buffer of its own.
+    /// The unused remainder of the shared buffer, saved while a large entry uses a dedicated
+    /// buffer.
     spare_buffer: BytesMut,
 }
 
 /// How much memory is allocated at a time: enough for one batch, or for many small ones.
 const SHARED_BUFFER_BYTES: usize = 256 << 10;
 
-/// A longer entry that doesn't fit gets a buffer of exactly its length. So less than this stays unused at the end of
-/// a shared buffer, which is in memory for as long as any of its entries.
+/// An entry above this size that doesn't fit gets a dedicated buffer of exactly its size. This
+/// bounds the space wasted at the end of a shared buffer, which stays allocated as long as any of
+/// its entries is alive.
 const LARGE_ENTRY_BYTES: usize = SHARED_BUFFER_BYTES / 8;
 
 impl BatchBuilder {
-    /// Whether one more entry with this payload fits without moving the entries that were pushed so
-    /// far. If not, it is cheaper to [`take`](BatchBuilder::take) those first.
+    /// Whether another entry with this payload fits without moving the entries pushed so far. If
+    /// not, it is cheaper to call [`take`](BatchBuilder::take) first.
     #[inline]
     #[must_use]
     pub fn has_capacity_for(&self, payload: &[u8]) -> bool {
@@ -265,7 +268,7 @@ impl BatchBuilder {
         self.metadata.push(EntryMeta { id: header.id, kind: header.kind, end_offset });
     }
 
-    /// Replaces the empty buffer with one that has room for so many bytes.
+    /// Replaces the empty buffer with one that has a capacity of at least `needed` bytes.
     fn switch_buffer(&mut self, needed: usize) {
         if needed > LARGE_ENTRY_BYTES {
             let old_buffer = std::mem::replace(&mut self.buffer, BytesMut::with_capacity(needed));
@@ -297,7 +300,8 @@ impl BatchBuilder {
         if self.metadata.is_empty() {
             return None;
         }
-        // Right after `push`, each checksum would wait until the processor has stored the entry.
+        // Checksums are computed here rather than in `push`, where each would stall on the CPU's
+        // pending stores of the entry.
         let mut start = 0;
         for meta in &self.metadata {
             write_checksum(&mut self.buffer[start..meta.end_offset as usize]);

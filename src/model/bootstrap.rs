@@ -1,4 +1,5 @@
-//! The first entry of a cluster.
+//! The bootstrap entry: the first entry of a cluster's log, which defines the cluster's identity,
+//! initial members and settings.
 
 use std::sync::Arc;
 
@@ -11,16 +12,17 @@ use super::{
 /// The payload of the first entry in a log. All initial members store the same bytes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Bootstrap {
-    /// The cluster's identity, chosen at random by the founder.
+    /// The cluster id, chosen at random by the bootstrap node.
     pub cluster: ClusterId,
     /// The cluster's epoch, see [`Epoch`].
     pub epoch: Epoch,
-    /// The node that made this entry. If two nodes have bootstrapped a cluster and neither log has
-    /// grown since, the entry of the lower node number wins.
+    /// The bootstrap node, which created this entry. If two nodes have each bootstrapped a cluster
+    /// and neither log has grown since, the entry with the lower node id wins.
+    #[doc(alias = "bootstrap_node")]
     pub founder: NodeId,
     /// The cluster's name, from raft.ini.
     pub name: String,
-    /// The members with which the cluster starts.
+    /// The initial members.
     pub configuration: Configuration,
     /// The state machine's initial settings, in its own encoding.
     pub settings: Vec<u8>,
@@ -29,12 +31,13 @@ pub struct Bootstrap {
     pub restored: Option<SnapshotId>,
 }
 
-/// The longest encoding of the settings, in bytes.
+/// The maximum size of the encoded settings, in bytes.
 const MAX_SETTINGS_BYTES: u32 = 4096;
 
 impl Bootstrap {
-    /// Appends the encoding to `out`: cluster id (16), epoch (8), founder (2), name (1 + length),
-    /// configuration, settings (4 + length). For a restored cluster the snapshot's id follows.
+    /// Appends the encoding to `out`: cluster id (16 bytes), epoch (8), bootstrap node (2), name
+    /// (1 + length), configuration, settings (4 + length). For a restored cluster, the snapshot id
+    /// follows.
     pub fn encode(&self, out: &mut impl PutBytes) {
         out.put_u128_le(self.cluster.0);
         out.put_u64_le(self.epoch.0);
@@ -47,7 +50,7 @@ impl Bootstrap {
         }
     }
 
-    /// Reads what [`Bootstrap::encode`] wrote. No bytes may follow.
+    /// Decodes the output of [`Bootstrap::encode`]. Trailing bytes are an error.
     pub fn decode(payload: &[u8]) -> Result<Bootstrap, DecodeError> {
         let mut reader = ByteReader::new(payload);
         let cluster = ClusterId(reader.u128("cluster id")?);
@@ -64,8 +67,8 @@ impl Bootstrap {
     }
 }
 
-/// The first entry of a cluster. All nodes keep the same bytes of it for good, in the log or in the
-/// snapshots that cover it, so a node that missed it can get it from any other.
+/// The first entry of a cluster's log. Every node keeps an identical copy forever, in its log or in
+/// the snapshots that cover it, so a node that missed it can fetch it from any peer.
 ///
 /// Clones share the entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -79,22 +82,24 @@ struct BootstrapEntryInner {
     bootstrap: Bootstrap,
 }
 
-/// What tells two clusters apart, even if raft.ini gives them the same name and id.
+/// Identifies a cluster by its bootstrap entry. This distinguishes two clusters even if raft.ini
+/// gives them the same name and id.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct HistoryId {
-    /// The hash of the bootstrap entry, which has the random incarnations of the initial members.
+    /// The hash of the bootstrap entry, which includes the random incarnations of the initial
+    /// members.
     pub hash: u128,
-    /// When the cluster was formed, by the founder's clock.
+    /// When the cluster was bootstrapped, according to the bootstrap node's clock.
     pub created_at: LogTime,
-    /// The backup from which it was restored.
+    /// The backup from which the cluster was restored, if any.
     pub restored: Option<SnapshotId>,
 }
 
 impl BootstrapEntry {
-    /// The id of every bootstrap entry. Its term is zero, since it was made before any election.
+    /// The id of every bootstrap entry. Its term is zero because it precedes the first election.
     pub const ID: LogId = LogId::new(Term::ZERO, Index(1));
 
-    /// Makes the entry with this payload and log time.
+    /// Builds the entry from its payload and log time.
     #[must_use]
     pub fn make(bootstrap: Bootstrap, time: LogTime) -> BootstrapEntry {
         let mut payload = Vec::new();
@@ -106,7 +111,7 @@ impl BootstrapEntry {
         BootstrapEntry { inner: Arc::new(BootstrapEntryInner { batch, bootstrap }) }
     }
 
-    /// Reads the only entry of `batch`.
+    /// Decodes the only entry of `batch`.
     ///
     /// # Errors
     ///
@@ -142,14 +147,14 @@ impl BootstrapEntry {
         &self.inner.bootstrap
     }
 
-    /// The history that begins with this entry.
+    /// The id of the history that starts with this entry.
     #[must_use]
     pub fn history_id(&self) -> HistoryId {
         let hash = Hash128::new().bytes(&self.batch().bytes()).finish();
         HistoryId { hash, created_at: self.time(), restored: self.bootstrap().restored }
     }
 
-    /// The log time at which the entry was made.
+    /// The log time at which the entry was created.
     #[must_use]
     pub fn time(&self) -> LogTime {
         self.inner.batch.iter().next().map_or(LogTime(0), |entry| entry.time())

@@ -1,29 +1,30 @@
-//! The dates of entries.
+//! Maps the log time of entries to wall-clock time.
 //!
-//! Log time stands still while nobody leads, so it isn't a date. But while a leader works, it advances
-//! with the wall clock. So the log records only their difference, whenever that changes.
+//! Log time pauses while there is no leader, so it differs from wall-clock time. While a leader is
+//! active, both advance at the same rate. The log therefore records only their difference, whenever
+//! it changes.
 
 use super::{ByteReader, DecodeError, Index, LogTime, PutBytes};
 
-/// How far a leader's wall clock is ahead of log time. It is the payload of a
-/// [`FAKE_CLOCK_SOURCE`](super::EntryKind::CLOCK) entry, and holds for entries of that entry's term.
+/// How far a leader's wall clock is ahead of log time. This is the payload of a
+/// [`FAKE_CLOCK_SOURCE`](super::EntryKind::CLOCK) entry, and applies to entries of the same term.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct ClockOffset {
-    /// The first entry for which it holds.
+    /// The first entry to which the offset applies.
     pub first_index: Index,
     /// The wall clock minus log time.
     pub nanos: i64,
 }
 
 impl ClockOffset {
-    /// The offset of the entry `first_index`, which was made at this log time and date.
+    /// Computes the offset from the log time and wall-clock time of the entry at `first_index`.
     #[must_use]
     pub const fn new(first_index: Index, time: LogTime, unix_nanos: u64) -> ClockOffset {
         ClockOffset { first_index, nanos: unix_nanos.wrapping_sub(time.0).cast_signed() }
     }
 
-    /// The date at a log time, in nanoseconds since 1970.
+    /// Converts a log time to wall-clock time, in nanoseconds since the Unix epoch.
     #[must_use]
     pub const fn to_unix_nanos(self, time: LogTime) -> u64 {
         time.0.wrapping_add_signed(self.nanos)
@@ -35,7 +36,7 @@ impl ClockOffset {
         out.put_i64_le(self.nanos);
     }
 
-    /// Reads what [`ClockOffset::encode`] wrote; nothing may follow it.
+    /// Decodes the output of [`ClockOffset::encode`]. Trailing bytes are an error.
     pub fn decode(bytes: &[u8]) -> Result<ClockOffset, DecodeError> {
         let mut reader = ByteReader::new(bytes);
         let first_index = Index(reader.u64("first entry")?);
@@ -44,7 +45,7 @@ impl ClockOffset {
         Ok(ClockOffset { first_index, nanos })
     }
 
-    /// The offset that may follow the one byte of flags in a checkpoint's payload.
+    /// Decodes the optional offset that follows the flags byte in a checkpoint's payload.
     pub fn from_checkpoint(payload: &[u8]) -> Result<Option<ClockOffset>, DecodeError> {
         match payload {
             [] | [_] => Ok(None),

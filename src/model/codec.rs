@@ -3,7 +3,7 @@
 use byteorder::{ByteOrder, LittleEndian};
 use bytes::{BufMut, BytesMut};
 
-/// Bytes that don't have the expected layout.
+/// An error from decoding malformed bytes.
 ///
 /// `field` is the field's name on the format's page in docs/. `offset` counts from the first byte
 /// that the [`ByteReader`] was given.
@@ -12,16 +12,16 @@ pub enum DecodeError {
     /// The bytes end inside a field.
     #[error("{field} at offset {offset}: needs {needed} bytes, {left} are left")]
     Short {
-        /// The field that is cut off.
+        /// The truncated field.
         field: &'static str,
         /// Offset of its first byte.
         offset: usize,
         /// Its length in bytes.
         needed: usize,
-        /// How many bytes there are from `offset` on.
+        /// The number of bytes remaining at `offset`.
         left: usize,
     },
-    /// A length or count above its bound.
+    /// A length or count exceeds its limit.
     #[error("{field} at offset {offset}: {found} is above the bound of {bound}")]
     TooLarge {
         /// The field that holds the length or count.
@@ -30,10 +30,10 @@ pub enum DecodeError {
         offset: usize,
         /// Its value.
         found: u64,
-        /// The highest value that is allowed.
+        /// The maximum allowed value.
         bound: u64,
     },
-    /// A value that the field can't have.
+    /// A field has an invalid value.
     #[error("{field} at offset {offset}: {found} is not a value of this field")]
     Invalid {
         /// The field that holds the value.
@@ -46,15 +46,15 @@ pub enum DecodeError {
     /// Bytes after the last field.
     #[error("{left} unexpected bytes after the last field, from offset {offset}")]
     Trailing {
-        /// Offset of the first of them.
+        /// Offset of the first trailing byte.
         offset: usize,
-        /// How many there are.
+        /// The number of trailing bytes.
         left: usize,
     },
 }
 
 impl DecodeError {
-    /// The same error with `delta` added to its offset.
+    /// Returns the error with `delta` added to its offset.
     #[must_use]
     pub const fn shifted(mut self, delta: usize) -> DecodeError {
         match &mut self {
@@ -80,7 +80,6 @@ impl DecodeError {
 #[derive(Clone, Debug)]
 pub struct ByteReader<'a> {
     unread: &'a [u8],
-    /// The length of all bytes.
     total_len: usize,
 }
 
@@ -97,13 +96,13 @@ impl<'a> ByteReader<'a> {
         self.total_len - self.unread.len()
     }
 
-    /// How many bytes are left.
+    /// The number of unread bytes.
     #[must_use]
     pub const fn remaining(&self) -> usize {
         self.unread.len()
     }
 
-    /// The next `length` bytes.
+    /// Reads the next `length` bytes.
     #[inline]
     pub fn take(&mut self, field: &'static str, length: usize) -> Result<&'a [u8], DecodeError> {
         let Some((taken, unread)) = self.unread.split_at_checked(length) else {
@@ -118,38 +117,38 @@ impl<'a> ByteReader<'a> {
         Ok(taken)
     }
 
-    /// All bytes that are left.
+    /// Reads all remaining bytes.
     pub fn rest(&mut self) -> &'a [u8] {
         let (rest, empty) = self.unread.split_at(self.remaining());
         self.unread = empty;
         rest
     }
 
-    /// One byte.
+    /// Reads a `u8`.
     #[inline]
     pub fn u8(&mut self, field: &'static str) -> Result<u8, DecodeError> {
         Ok(self.take(field, 1)?[0])
     }
 
-    /// Two bytes.
+    /// Reads a little-endian `u16`.
     #[inline]
     pub fn u16(&mut self, field: &'static str) -> Result<u16, DecodeError> {
         Ok(LittleEndian::read_u16(self.take(field, 2)?))
     }
 
-    /// Four bytes.
+    /// Reads a little-endian `u32`.
     #[inline]
     pub fn u32(&mut self, field: &'static str) -> Result<u32, DecodeError> {
         Ok(LittleEndian::read_u32(self.take(field, 4)?))
     }
 
-    /// Eight bytes.
+    /// Reads a little-endian `u64`.
     #[inline]
     pub fn u64(&mut self, field: &'static str) -> Result<u64, DecodeError> {
         Ok(LittleEndian::read_u64(self.take(field, 8)?))
     }
 
-    /// Eight bytes with a value of at most `bound`.
+    /// Reads a little-endian `u64`, which must be at most `bound`.
     #[inline]
     #[doc(hidden)]
     pub fn bounded_u64(&mut self, field: &'static str, bound: u64) -> Result<u64, DecodeError> {
@@ -158,12 +157,12 @@ impl<'a> ByteReader<'a> {
         Ok(found)
     }
 
-    /// Sixteen bytes.
+    /// Reads a little-endian `u128`.
     pub fn u128(&mut self, field: &'static str) -> Result<u128, DecodeError> {
         Ok(LittleEndian::read_u128(self.take(field, 16)?))
     }
 
-    /// One byte, 0 or 1.
+    /// Reads one byte, which must be 0 or 1.
     pub fn bool(&mut self, field: &'static str) -> Result<bool, DecodeError> {
         match self.u8(field)? {
             0 => Ok(false),
@@ -172,14 +171,14 @@ impl<'a> ByteReader<'a> {
         }
     }
 
-    /// Reads a one-byte length, which must be at most `bound`, and as many bytes.
+    /// Reads a byte string with a one-byte length prefix. The length must be at most `bound`.
     pub fn short_bytes(&mut self, field: &'static str, bound: u8) -> Result<&'a [u8], DecodeError> {
         let length = self.u8(field)?;
         self.check_bound(field, 1, u64::from(length), u64::from(bound))?;
         self.take(field, usize::from(length))
     }
 
-    /// Reads a four-byte length, which must be at most `bound`, and as many bytes.
+    /// Reads a byte string with a four-byte length prefix. The length must be at most `bound`.
     #[inline(always)]
     pub fn long_bytes(&mut self, field: &'static str, bound: u32) -> Result<&'a [u8], DecodeError> {
         let length = self.u32(field)?;
@@ -187,9 +186,9 @@ impl<'a> ByteReader<'a> {
         self.take(field, length as usize)
     }
 
-    /// Reads a four-byte count of elements, each at least `min_element_bytes` long. The count must be at
-    /// most `bound`, and that many elements must fit into the remaining bytes, so memory for them
-    /// may be allocated.
+    /// Reads a four-byte element count. The count must be at most `bound`, and that many elements
+    /// of `min_element_bytes` each must fit into the remaining bytes, so it is safe to allocate
+    /// memory for them.
     pub fn count(
         &mut self,
         field: &'static str,
@@ -206,20 +205,22 @@ impl<'a> ByteReader<'a> {
         Ok(count as usize)
     }
 
-    /// Reads a text with a one-byte length, which must be at most `bound`; see [`decode_printable`].
+    /// Reads a string with a one-byte length prefix. The length must be at most `bound`; see also
+    /// [`decode_printable`].
     pub fn short_text(&mut self, field: &'static str, bound: u8) -> Result<&'a str, DecodeError> {
         let start = self.offset() + 1;
         let bytes = self.short_bytes(field, bound)?;
         decode_printable(bytes, field, start)
     }
 
-    /// The error for a field of `width` bytes that was just read and can't have the value `found`.
+    /// Builds the error for the invalid value `found` in the field of `width` bytes that was just
+    /// read.
     #[must_use]
     pub const fn invalid(&self, field: &'static str, width: usize, found: u64) -> DecodeError {
         DecodeError::Invalid { field, offset: self.offset() - width, found }
     }
 
-    /// Ends reading. Bytes after the last field are an error.
+    /// Finishes reading. Trailing bytes are an error.
     #[inline]
     pub fn finish(self) -> Result<(), DecodeError> {
         match self.remaining() {
@@ -243,8 +244,8 @@ impl<'a> ByteReader<'a> {
     }
 }
 
-/// Reads `bytes`, which begin at offset `start`, as UTF-8 text. Control characters are refused,
-/// since texts end up in logs and on terminals.
+/// Decodes `bytes`, located at offset `start`, as UTF-8. Control characters are rejected, since the
+/// text ends up in logs and on terminals.
 pub fn decode_printable<'a>(
     bytes: &'a [u8],
     field: &'static str,

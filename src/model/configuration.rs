@@ -1,17 +1,17 @@
-//! The members of the cluster. Changes of members use joint consensus.
+//! The cluster configuration: its members and their roles. Membership changes use joint consensus.
 
 use super::{ByteReader, DecodeError, Incarnation, Member, NodeId, PutBytes};
 
-/// The most members that a configuration can have.
+/// The maximum number of members in a configuration.
 pub const MAX_MEMBERS: u32 = 64;
 
-/// The longest address in bytes: a host name of 253 and a port.
+/// The maximum length of an address in bytes: a host name of 253 bytes and a port.
 pub const MAX_ADDRESS_BYTES: u8 = 255;
 
-/// How many of the members that were removed last a configuration remembers.
+/// The maximum number of recently removed members that a configuration remembers.
 pub const MAX_REMOVED: u32 = 64;
 
-/// Whether a member votes, and what it becomes when the change of members is over.
+/// Whether a member votes, and what it becomes when the membership change completes.
 ///
 /// A change of voters is first *prepared* (`Joining`, `Leaving`, `Retiring`): it waits until the
 /// joining members have caught up. Then it is *joint* (paper, section 6; `Incoming`, `Outgoing`,
@@ -38,7 +38,7 @@ pub enum MemberRole {
 }
 
 impl MemberRole {
-    /// All roles, ordered by their number in the encoding.
+    /// All roles, ordered by their encoded value.
     pub const ALL: [MemberRole; 8] = [
         MemberRole::Learner,
         MemberRole::Voter,
@@ -50,13 +50,15 @@ impl MemberRole {
         MemberRole::Retiring,
     ];
 
-    /// Whether it votes in the outgoing set, which is the only one unless a change is joint.
+    /// Whether the member votes in the outgoing set (`C_old`), which is the only set unless the
+    /// configuration is joint.
     #[must_use]
     pub const fn votes_in_outgoing(self) -> bool {
         !matches!(self, MemberRole::Learner | MemberRole::Joining | MemberRole::Incoming)
     }
 
-    /// Whether it votes in the incoming set, which is the only one unless a change is joint.
+    /// Whether the member votes in the incoming set (`C_new`), which is the only set unless the
+    /// configuration is joint.
     #[must_use]
     pub const fn votes_in_incoming(self) -> bool {
         self.votes_in_all_sets() || matches!(self, MemberRole::Incoming)
@@ -73,7 +75,8 @@ impl MemberRole {
         matches!(self, MemberRole::Voter | MemberRole::Leaving | MemberRole::Retiring)
     }
 
-    /// The role once the change is over: `Voter`, `Learner`, or `None` if the member is removed.
+    /// The role after the membership change: `Voter`, `Learner`, or `None` if the member is
+    /// removed.
     #[must_use]
     pub const fn target_role(self) -> Option<MemberRole> {
         match self {
@@ -95,15 +98,16 @@ impl MemberRole {
 /// One member of a configuration: its identity, role and address.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MemberInfo {
-    /// The number of the node.
+    /// The node id.
     pub id: NodeId,
     /// The node's incarnation. `None` for a *vacancy*: an initial member that was absent at the
     /// bootstrap. It counts towards the size of the quorum, but has no vote until a leader has
     /// recorded its incarnation.
     pub incarnation: Option<Incarnation>,
     /// The member's role.
+    #[doc(alias = "role")]
     pub standing: MemberRole,
-    /// Where the node is reached, as `host:port`. This is a hint and doesn't identify the node.
+    /// The node's address, as `host:port`. This is a hint and doesn't identify the node.
     pub address: String,
 }
 
@@ -114,24 +118,24 @@ impl MemberInfo {
         self.incarnation.map(|incarnation| Member { id: self.id, incarnation })
     }
 
-    /// The member once the current change of members is over. `None` if it is removed.
+    /// The member as it will be after the current membership change, or `None` if it is removed.
     #[must_use]
     pub fn after_change(&self) -> Option<MemberInfo> {
         Some(MemberInfo { standing: self.standing.target_role()?, ..self.clone() })
     }
 }
 
-/// The members of the cluster. The latest configuration in the log is in force, whether it is
-/// committed or not (dissertation, section 4.1).
+/// The members of the cluster. A node always uses the latest configuration in its log, whether or
+/// not it is committed (dissertation, section 4.1).
 ///
 /// Members are ordered by id, then by incarnation. One id can be listed twice, with different
-/// incarnations. A configuration also remembers the [`MAX_REMOVED`] members that were removed last:
-/// a pair of id and incarnation is never used again, and a removed node can be told that it was
-/// removed.
+/// incarnations. A configuration also remembers the [`MAX_REMOVED`] most recently removed members,
+/// so that a pair of id and incarnation is never reused and a removed node can be notified of its
+/// removal.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Configuration {
     members: Vec<MemberInfo>,
-    /// The member that was removed last is at the end.
+    /// Recently removed members, oldest first.
     removed: Vec<Member>,
 }
 
@@ -156,7 +160,8 @@ impl Configuration {
         Configuration { members, removed: Vec::new() }
     }
 
-    /// The next configuration, with these members. It remembers the others as removed.
+    /// Returns the next configuration, which consists of `new_members`. Current members that are
+    /// not among them are recorded as removed.
     ///
     /// # Panics
     ///
@@ -193,19 +198,20 @@ impl Configuration {
         })
     }
 
-    /// The members that were removed last, the latest at the end.
+    /// The recently removed members, oldest first.
     #[must_use]
     pub fn removed(&self) -> &[Member] {
         &self.removed
     }
 
-    /// Whether `member` is among those that were removed last.
+    /// Whether `member` is one of the recently removed members.
     #[must_use]
     pub fn was_removed(&self, member: Member) -> bool {
         self.removed.contains(&member)
     }
 
-    /// The members after the current change, or the present ones if there is none.
+    /// The members after the current membership change, or the current members if no change is in
+    /// progress.
     #[must_use]
     pub fn target_members(&self) -> Vec<MemberInfo> {
         self.members.iter().filter_map(MemberInfo::after_change).collect()
@@ -260,7 +266,7 @@ impl Configuration {
         }
     }
 
-    /// Reads what [`Configuration::encode`] wrote.
+    /// Decodes the output of [`Configuration::encode`].
     pub fn decode(reader: &mut ByteReader<'_>) -> Result<Configuration, DecodeError> {
         let member_count = decode_count(reader, "members", MAX_MEMBERS)?;
         let removed_count = decode_count(reader, "removed members", MAX_REMOVED)?;
@@ -284,7 +290,7 @@ impl Configuration {
     }
 }
 
-/// Reads a count of at most `bound`, so memory for as many elements may be allocated.
+/// Reads a count of at most `bound`, so it is safe to allocate memory for that many elements.
 fn decode_count(
     reader: &mut ByteReader<'_>,
     field: &'static str,

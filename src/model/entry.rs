@@ -4,7 +4,7 @@ use bytes::{BufMut, BytesMut};
 
 use super::{ByteReader, DecodeError, Index, LogId, LogTime, Term};
 
-/// The longest encoded entry, header included: 8 MiB.
+/// The maximum size of an encoded entry, including its header: 8 MiB.
 ///
 /// This is a constant of the protocol, so every node can store and forward what another node
 /// accepted. Client requests have a lower limit, which is checked when they arrive.
@@ -19,7 +19,7 @@ pub const ENTRY_FORMAT: u8 = 1;
 /// Offset of the first byte that the checksum covers, after the length and the checksum itself.
 const CHECKSUMMED_START: usize = 8;
 
-/// What an entry is for. The number is stored in the entry.
+/// The type of an entry, as stored in its header.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct EntryKind(pub u8);
 
@@ -29,7 +29,7 @@ impl EntryKind {
     pub const NOOP: EntryKind = EntryKind(0);
     /// The first entry of a cluster: a [`Bootstrap`](super::Bootstrap).
     pub const BOOTSTRAP: EntryKind = EntryKind(1);
-    /// A [`Configuration`](super::Configuration). It is in force from the moment it is stored.
+    /// A [`Configuration`](super::Configuration). It takes effect as soon as it is stored.
     pub const CONFIGURATION: EntryKind = EntryKind(2);
     /// A client's command for the state machine.
     pub const COMMAND: EntryKind = EntryKind(3);
@@ -39,11 +39,12 @@ impl EntryKind {
     pub const CHECKPOINT: EntryKind = EntryKind(5);
     /// Raises the cluster's feature level.
     pub const FEATURE_LEVEL: EntryKind = EntryKind(6);
-    /// A client's change of the users and roles.
+    /// A client's update to users and roles.
     pub const PERMISSIONS: EntryKind = EntryKind(7);
-    /// A client's command, with the user who has sent it.
+    /// A client's command, together with the user who sent it.
     pub const USER_COMMAND: EntryKind = EntryKind(8);
-    /// A [`ClockOffset`](super::ClockOffset), which dates the entries around it.
+    /// A [`ClockOffset`](super::ClockOffset), which gives the surrounding entries a wall-clock
+    /// time.
     pub const CLOCK: EntryKind = EntryKind(9);
 
     /// The name that `raft-ctl log` shows. `None` for a kind that a newer version added.
@@ -68,11 +69,11 @@ impl EntryKind {
 /// The fields of an entry before its payload.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct EntryHeader {
-    /// What the entry is for.
+    /// The type of the entry.
     pub kind: EntryKind,
     /// The entry's term and index.
     pub id: LogId,
-    /// The log time at which the leader made the entry.
+    /// The log time at which the leader created the entry.
     pub time: LogTime,
 }
 
@@ -107,7 +108,7 @@ impl EntryHeader {
     pub(super) fn encode_without_checksum(&self, payload: &[u8], out: &mut BytesMut) {
         let length = ENTRY_HEADER_BYTES + payload.len();
         assert!(length <= MAX_ENTRY_BYTES, "an entry of {length} bytes is too long");
-        // In an array, the fields need no checks of capacity.
+        // Writing into a fixed-size array avoids a capacity check for each field.
         let mut header = [0; ENTRY_HEADER_BYTES];
         let mut fields = &mut header[..];
         fields.put_u32_le(length as u32);
@@ -128,18 +129,18 @@ pub(super) fn write_checksum(entry: &mut [u8]) {
     entry[4..CHECKSUMMED_START].copy_from_slice(&crc.to_le_bytes());
 }
 
-/// Why an entry can't be read.
+/// An error from decoding an entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum EntryError {
-    /// It doesn't have the layout of an entry.
+    /// The bytes don't have the layout of an entry.
     #[error(transparent)]
     Malformed(#[from] DecodeError),
     /// The checksum doesn't match: the bytes have changed since they were written.
     #[error("checksum {found:08x} found, {computed:08x} computed")]
     Checksum {
-        /// The checksum in the entry.
+        /// The checksum stored in the entry.
         found: u32,
-        /// The checksum of the bytes as they are.
+        /// The checksum computed from the bytes.
         computed: u32,
     },
     /// The checksum matches, but a field has a value that no version writes.
@@ -158,8 +159,8 @@ pub struct EntryRef<'a> {
 }
 
 impl<'a> EntryRef<'a> {
-    /// Reads the entry at the start of `bytes` and verifies its checksum. Bytes after the entry are
-    /// ignored; [`EntryRef::bytes`] has the entry's own length.
+    /// Reads the entry at the start of `bytes` and verifies its checksum. Trailing bytes are
+    /// ignored, and [`EntryRef::bytes`] excludes them.
     pub fn read(bytes: &'a [u8]) -> Result<EntryRef<'a>, EntryError> {
         let entry = EntryRef::read_unchecked(bytes)?;
         let found = entry.checksum();
@@ -182,7 +183,8 @@ impl<'a> EntryRef<'a> {
         Ok(entry)
     }
 
-    /// The length and the index that the start of `bytes` has, if it is an entry. Nothing is verified.
+    /// Returns the length and index of the entry at the start of `bytes`, if it looks like one. The
+    /// entry is not verified.
     pub fn peek(bytes: &[u8]) -> Option<(usize, Index)> {
         let mut reader = ByteReader::new(bytes);
         let length = reader.u32("length").ok()? as usize;
@@ -227,13 +229,13 @@ impl<'a> EntryRef<'a> {
         self.header.id
     }
 
-    /// What the entry is for.
+    /// The type of the entry.
     #[must_use]
     pub const fn kind(&self) -> EntryKind {
         self.header.kind
     }
 
-    /// The log time at which the leader made the entry.
+    /// The log time at which the leader created the entry.
     #[must_use]
     pub const fn time(&self) -> LogTime {
         self.header.time

@@ -1,5 +1,7 @@
-//! What follows a snapshot in a file of `etcdctl snapshot save`. That program accepts only whole sectors that
-//! are followed by their SHA-256. So the gate appends zeros, a mark with the snapshot's length, and the hash.
+//! The trailer that follows a snapshot in a file written by `etcdctl snapshot save`.
+//!
+//! `etcdctl` accepts only whole sectors followed by their SHA-256. The proxy, `raft-gate`,
+//! therefore appends zero padding, a marker with the snapshot's length, and the hash.
 
 const SECTOR_BYTES: u64 = 512;
 
@@ -7,10 +9,10 @@ const SHA256_BYTES: u64 = 32;
 
 const MAGIC: [u8; 8] = *b"RAFTETCD";
 
-/// The magic bytes and the length.
+/// The size of the marker: the magic bytes and the snapshot's length.
 pub const MARKER_BYTES: usize = 16;
 
-/// The zeros and the mark that follow a snapshot of this length.
+/// Returns the zero padding and the marker that follow a snapshot of this length.
 #[must_use]
 pub fn padding(snapshot_bytes: u64) -> Vec<u8> {
     let used = snapshot_bytes + MARKER_BYTES as u64;
@@ -18,14 +20,16 @@ pub fn padding(snapshot_bytes: u64) -> Vec<u8> {
     [&zeros[..], &MAGIC, &snapshot_bytes.to_le_bytes()].concat()
 }
 
-/// Where a file of this length has the mark, if it can have one.
+/// The offset of the marker in a file of this length, or `None` if such a file can't have a
+/// trailer.
 #[must_use]
 pub fn marker_offset(file_bytes: u64) -> Option<u64> {
     let offset = file_bytes.checked_sub(SHA256_BYTES + MARKER_BYTES as u64)?;
     (file_bytes % SECTOR_BYTES == SHA256_BYTES).then_some(offset)
 }
 
-/// The snapshot's length, if these bytes are a mark. A bare snapshot has its number of chunks there.
+/// Returns the snapshot's length, or `None` if the bytes are not a marker. A snapshot without a
+/// trailer has its chunk count at this position.
 #[must_use]
 pub fn parse_marker(marker: &[u8; MARKER_BYTES]) -> Option<u64> {
     marker.strip_prefix(&MAGIC)?.first_chunk().copied().map(u64::from_le_bytes)

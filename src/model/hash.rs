@@ -1,4 +1,4 @@
-//! The hash by which replicas compare elements of the state and files of snapshots.
+//! The hash with which replicas compare state elements and snapshot files.
 
 use byteorder::{ByteOrder, LittleEndian};
 
@@ -19,7 +19,7 @@ const C2: u64 = 0x4cf5_ad43_2745_937f;
 pub struct Hash128 {
     h1: u64,
     h2: u64,
-    /// The bytes after the last whole block, the first one lowest.
+    /// The bytes after the last full block, in little-endian order.
     tail: u128,
     length: u64,
 }
@@ -31,27 +31,27 @@ impl Default for Hash128 {
 }
 
 impl Hash128 {
-    /// The hash of no bytes yet.
+    /// Creates a hasher with no input.
     #[must_use]
     pub const fn new() -> Hash128 {
         Hash128 { h1: 0, h2: 0, tail: 0, length: 0 }
     }
 
-    /// Starts the hash of a state element. `tag` is its first byte and tells the kind of the
+    /// Starts hashing a state element. `tag` is the first input byte and identifies the kind of
     /// element.
     #[must_use]
     pub const fn element(tag: u8) -> Hash128 {
         Hash128 { h1: 0, h2: 0, tail: tag as u128, length: 1 }
     }
 
-    /// Feeds a number of 4 bytes.
+    /// Feeds a little-endian `u32`.
     #[must_use]
     #[inline]
     pub fn u32(self, number: u32) -> Hash128 {
         self.feed(number.into(), 4)
     }
 
-    /// Feeds a number of 8 bytes.
+    /// Feeds a little-endian `u64`.
     #[must_use]
     #[inline]
     pub fn u64(self, number: u64) -> Hash128 {
@@ -65,7 +65,8 @@ impl Hash128 {
         let (Some(first), Some(last)) = (bytes.first_chunk(), bytes.last_chunk()) else {
             return self.feed(read_uint_le(bytes), bytes.len());
         };
-        // The first bytes complete the block that has begun. Whole blocks then need no buffer.
+        // The first bytes complete the partial block, so the full blocks that follow need no
+        // buffering.
         let filled = (self.length % 16) as usize;
         self.mix(self.tail | u128::from_le_bytes(*first) << (8 * filled));
         let (blocks, rest) = bytes[16 - filled..].as_chunks::<16>();
@@ -81,7 +82,7 @@ impl Hash128 {
     #[must_use]
     #[inline]
     pub fn finish(mut self) -> u128 {
-        // Zero bytes change nothing here.
+        // Mixing in zero is a no-op, so a short tail needs no special case.
         self.h2 ^= mix_k2((self.tail >> 64) as u64);
         self.h1 ^= mix_k1(self.tail as u64);
         let mut h1 = self.h1 ^ self.length;
@@ -95,7 +96,8 @@ impl Hash128 {
         u128::from(h1) | u128::from(h2) << 64
     }
 
-    /// Feeds fewer than 16 bytes, as a number. In registers, short parts cost far less than in memory.
+    /// Feeds fewer than 16 bytes, passed as an integer. Short inputs are much cheaper to handle in
+    /// registers than in memory.
     #[inline]
     fn feed(mut self, bytes: u128, count: usize) -> Hash128 {
         let filled = (self.length % 16) as usize;
@@ -119,7 +121,7 @@ impl Hash128 {
     }
 }
 
-/// At most 16 bytes as a number, the first one lowest. The two reads may overlap.
+/// Reads up to 16 bytes as a little-endian integer, using two loads that may overlap.
 #[inline(always)]
 pub fn read_uint_le(bytes: &[u8]) -> u128 {
     match bytes.len() {
@@ -155,7 +157,7 @@ const fn avalanche(mut word: u64) -> u64 {
 mod tests {
     use super::*;
 
-    /// The hash as two numbers of 64 bits, the first one first.
+    /// Formats the hash as two 64-bit hexadecimal numbers, low half first.
     fn hex_digest(text: &str) -> String {
         let (first, rest) = text.as_bytes().split_first().unwrap();
         let hash = Hash128::element(*first).bytes(rest).finish();

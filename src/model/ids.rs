@@ -1,18 +1,18 @@
-//! Identifiers and numbers of the protocol, each with its own type.
+//! Newtypes for the protocol's identifiers and counters.
 
 use std::fmt;
 use std::num::NonZeroU16;
 use std::ops::Add;
 
-/// The number of a node, from 1: its position `N` in the `NodeN` lines of raft.ini.
+/// The id of a node, starting at 1: the `N` of its `NodeN` line in raft.ini.
 ///
-/// An id names a place in the cluster. Votes and quorums count a [`Member`]: the id together with
+/// An id names a slot in the cluster. Votes and quorums count a [`Member`]: the id together with
 /// its [`Incarnation`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(NonZeroU16);
 
 impl NodeId {
-    /// The id `number`, or `None` for 0, which names no node.
+    /// Creates a node id. Returns `None` for 0, which is not a valid id.
     ///
     /// ```
     /// # mod raft_node { pub use raft_model as model; }
@@ -28,7 +28,7 @@ impl NodeId {
         }
     }
 
-    /// The number, at least 1.
+    /// The id as an integer, at least 1.
     #[must_use]
     pub const fn number(self) -> u16 {
         self.0.get()
@@ -47,7 +47,7 @@ impl fmt::Debug for NodeId {
     }
 }
 
-/// Declares a newtype over 128 random bits, shown as 32 hexadecimal digits.
+/// Declares a newtype over 128 random bits, formatted as 32 hexadecimal digits.
 macro_rules! random_id {
     ($(#[$doc:meta])* $name:ident) => {
         $(#[$doc])*
@@ -69,16 +69,15 @@ macro_rules! random_id {
 }
 
 random_id! {
-    /// Identifies a cluster: 128 random bits, chosen once by the founder.
+    /// Identifies a cluster: 128 random bits, chosen once at bootstrap.
     ClusterId
 }
 
 random_id! {
     /// Identifies a data directory: 128 random bits, chosen when the directory is formatted.
     ///
-    /// After its disk was wiped or replaced, a node has another incarnation. So the promises of the
-    /// old directory, such as votes and acknowledgements, are never taken for promises of the new
-    /// one.
+    /// A node whose disk is wiped or replaced gets a new incarnation. Promises made from the old
+    /// directory, such as votes and acknowledgements, are thus never attributed to the new one.
     Incarnation
 }
 
@@ -90,15 +89,15 @@ macro_rules! counter {
         pub struct $name(pub u64);
 
         impl $name {
-            /// The number before the first one.
+            /// The initial value.
             pub const ZERO: $name = $name(0);
 
-            /// The number after this one.
+            /// Returns the value plus one.
             ///
             /// # Panics
             ///
-            /// At `u64::MAX`. No counter of a running cluster gets there, and numbers from outside
-            /// have a lower limit, which is checked when they are read.
+            /// At `u64::MAX`. No counter of a running cluster gets that far, and external input is
+            /// checked against a smaller limit when it is decoded.
             #[must_use]
             pub const fn next(self) -> $name {
                 match self.0.checked_add(1) {
@@ -107,7 +106,7 @@ macro_rules! counter {
                 }
             }
 
-            /// The number before this one; 0 stays 0.
+            /// Returns the value minus one, saturating at 0.
             #[must_use]
             pub const fn previous(self) -> $name {
                 $name(self.0.saturating_sub(1))
@@ -139,30 +138,30 @@ counter! {
 }
 
 counter! {
-    /// The number of a write given to the log thread. Completion is cumulative: when a write is
-    /// durable, so are all before it.
+    /// The sequence number of a write submitted to the log thread. Completion is cumulative: once a
+    /// write is durable, so are all earlier ones.
     WriteSeq
 }
 
 counter! {
-    /// The number of a heartbeat round. By a round a leader confirms that it still leads.
+    /// The sequence number of a heartbeat round, with which a leader confirms its leadership.
     Round
 }
 
 counter! {
-    /// How many times a data directory was started. The number is raised, durably, before a node
-    /// sends its first message.
+    /// The boot count: how many times a node has started on its data directory. It is durably
+    /// incremented before the node sends its first message.
     Boot
 }
 
 counter! {
-    /// The cluster's generation. It is raised only when an operator gives up a lost quorum.
+    /// The cluster's generation. It is incremented only when an operator abandons a lost quorum.
     Epoch
 }
 
 counter! {
-    /// A random number chosen at each start. Two of them with the same [`Boot`] show that a data
-    /// directory was copied and runs twice.
+    /// A random nonce chosen at each process start. Two different nonces with the same [`Boot`]
+    /// show that a data directory was copied and both copies are running.
     StartNumber
 }
 
@@ -188,7 +187,7 @@ impl Add<u64> for Index {
 /// ```
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct LogId {
-    /// The term in which a leader made the entry.
+    /// The term in which a leader created the entry.
     pub term: Term,
     /// The entry's position.
     pub index: Index,
@@ -220,9 +219,9 @@ impl fmt::Debug for LogId {
 /// A member of the cluster: a node id with one of its incarnations.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Member {
-    /// The node's number.
+    /// The node id.
     pub id: NodeId,
-    /// Tells its data directories apart.
+    /// Identifies the node's data directory.
     pub incarnation: Incarnation,
 }
 

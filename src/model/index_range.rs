@@ -11,7 +11,7 @@ pub struct TermRun {
     pub first: Index,
 }
 
-/// A range of consecutive indexes, both ends included.
+/// An inclusive range of log indexes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct IndexRange {
     /// The first index.

@@ -1,8 +1,9 @@
-//! What a node has on its disk when it starts.
+//! The persistent state that a node recovers at startup.
 
 use super::{Boot, Configuration, HardState, Index, LogId, LogTime, SnapshotId, TermRun};
 
-/// What the disk held at the start. All of it is durable. Storage finds it, and the core begins with it.
+/// The state that storage recovers from disk at startup and passes to the Raft core. All of it is
+/// durable.
 #[derive(Clone, Debug)]
 pub struct InitialState {
     /// Term, vote and lease grant.
@@ -20,12 +21,11 @@ pub struct InitialState {
     pub configurations: Vec<(Index, Configuration)>,
     /// The last index that the state machine has applied: the end of the newest snapshot, or zero.
     pub applied: Index,
-    /// The undamaged snapshots, the newest first. The log holds the last entry of each, or begins
-    /// right after it.
+    /// The intact snapshots, newest first. The log contains the last entry of each, or starts right
+    /// after it.
     pub snapshots: Vec<SnapshotId>,
-    /// A partly received snapshot that was left by an interrupted transfer, and how many bytes of
-    /// it there are.
+    /// A partial snapshot left by an interrupted transfer, and the number of bytes stored.
     pub receiving: Option<(SnapshotId, u64)>,
-    /// How many times this data directory was started, this start included.
+    /// The boot count of the data directory, including this start.
     pub boot: Boot,
 }

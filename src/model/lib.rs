@@ -67,16 +67,21 @@ pub use snapshot::{MAX_CHUNK_BYTES, SnapshotId, SnapshotSource};
 pub use splitmix::SplitMix64;
 pub use time::{LogTime, Time};
 
-/// What a node must remember across restarts: its term and its vote in that term (paper, figure 2),
-/// and how long a leader may rely on that vote.
+/// The persistent state of a node: its current term, its vote in that term (paper, figure 2), and
+/// its maximum lease grant.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct HardState {
-    /// The latest term that the node has seen.
+    /// The paper's `currentTerm`: the latest term that the node has seen.
+    #[doc(alias("currentTerm", "current_term"))]
     pub term: Term,
-    /// The candidate that got the node's vote in `term`, if there was one.
+    /// The paper's `votedFor`: the candidate that received the node's vote in `term`, if any.
+    #[doc(alias("votedFor", "voted_for"))]
     pub vote: Option<Member>,
-    /// The longest lease grant that the node may have given in any of its runs: a promise to vote
-    /// for nobody but the current leader, counted from that leader's last message. After a restart
-    /// the node doesn't know when that came, so it keeps the promise for this long from its start.
+    /// The longest lease grant that the node may have issued, including before a restart.
+    ///
+    /// A lease grant is a promise to vote for no one but the current leader, measured from that
+    /// leader's last message. A restarted node doesn't know when that message arrived, so it keeps
+    /// the promise for this long after startup.
+    #[doc(alias = "lease_grant")]
     pub pledge: Duration,
 }

@@ -1,14 +1,15 @@
 //! The *lineage* of a log: which entries belong to which term, and how far they are committed.
 //!
-//! Raft never commits two entries at one index. But a majority that includes an old copy of a directory does, and may
-//! even elect a second leader for a term. The logs have then *forked*, and their lineages show where.
+//! Raft never commits two different entries at one index. But a majority that includes a stale copy
+//! of a data directory can, and may even elect a second leader for a term. The logs have then
+//! *forked*, and comparing their lineages shows where.
 
 use super::{ByteReader, DecodeError, Index, LogId, PutBytes, StartNumber, Term};
 
-/// How many terms a lineage remembers, also beyond the beginning of its log.
+/// The maximum number of terms in a lineage, including terms before the start of its log.
 pub(super) const MAX_TERMS: usize = 32;
 
-/// Entries that are known to have one term. The term may have begun earlier.
+/// A range of entries that are known to have the same term. The term may have started earlier.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct TermSpan {
     pub(super) term: Term,
@@ -18,11 +19,12 @@ pub(super) struct TermSpan {
     pub(super) leader: Option<StartNumber>,
 }
 
-/// The latest terms of a log.
+/// The most recent terms of a log, and its last committed entry.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Lineage {
     pub(super) committed: LogId,
-    /// A term by which that entry was committed, so that the leaders from then on must have it.
+    /// A term by which `committed` was committed. The leaders of that term and all later terms must
+    /// have the entry.
     pub commit_term: Option<Term>,
     pub(super) spans: Vec<TermSpan>,
 }
@@ -32,12 +34,13 @@ impl TermSpan {
         TermSpan { term: id.term, first: id.index, last: id.index, leader: None }
     }
 
-    /// The part up to this index, if there is one.
+    /// The part of the span up to and including `last`, or `None` if that part is empty.
     fn truncated_to(self, last: Index) -> Option<TermSpan> {
         (self.first <= last).then(|| TermSpan { last: self.last.min(last), ..self })
     }
 
-    /// An index at which two logs with these spans differ. Terms never fall within one log.
+    /// Returns an index at which two logs with these spans must differ, given that terms never
+    /// decrease within a log.
     fn find_conflict(self, other: TermSpan) -> Option<Index> {
         let (earlier, later) = if self.term < other.term { (self, other) } else { (other, self) };
         (earlier.term < later.term && earlier.last >= later.first).then_some(later.first)
@@ -51,7 +54,8 @@ impl Lineage {
         self.committed
     }
 
-    /// The terms of a log. `term_starts` has its base, and the first entry of each term after it.
+    /// Builds the lineage of a log. `term_starts` yields the log's base, then the first entry of
+    /// each term after it.
     pub fn from_log(term_starts: impl Iterator<Item = LogId>, last: Index) -> Lineage {
         let mut spans: Vec<TermSpan> = term_starts.map(TermSpan::from_log_id).collect();
         spans.dedup_by_key(|span| span.term);
@@ -64,7 +68,7 @@ impl Lineage {
         Lineage { spans, ..Lineage::default() }
     }
 
-    /// Names the process that has made the entries of `term`, if the log has some.
+    /// Records the process that created the entries of `term`, if the log has any.
     pub fn with_leader(mut self, term: Term, leader: StartNumber) -> Lineage {
         if let Some(span) = self.spans.iter_mut().find(|span| span.term == term) {
             span.leader = Some(leader);
@@ -72,20 +76,23 @@ impl Lineage {
         self
     }
 
-    /// Where this log has forked from that of the process `leader`, if another one has made its entries of `term`.
+    /// Returns the index at which this log forked from the log of the process `leader`, if a
+    /// different process created this log's entries of `term`.
     pub fn find_fork_by_leader(&self, term: Term, leader: StartNumber) -> Option<Index> {
         let span = self.find_span(term)?;
         (span.leader? != leader).then_some(span.first)
     }
 
-    /// Where this log has forked from that of a current leader, if the leader's entry `id` contradicts a committed one.
+    /// Returns the index at which this log forked from a current leader's log, if the leader's
+    /// entry `id` contradicts a committed entry.
     pub fn find_fork_by_entry(&self, id: LogId) -> Option<Index> {
-        // If the term of the commit is unknown, this may be a leader that was deposed before it.
+        // If the commit term is unknown, the leader may simply have been deposed before the commit.
         self.commit_term?;
         self.committed_spans().find_map(|local| local.find_conflict(TermSpan::from_log_id(id)))
     }
 
-    /// The first index at which the logs differ, if Raft can't have produced both. They may be from different times.
+    /// Returns the first index at which the logs differ, if Raft can't have produced both. The
+    /// lineages may have been captured at different times.
     #[must_use]
     pub fn find_fork(&self, other: &Lineage) -> Option<Index> {
         let spans = other.spans.iter();
@@ -134,7 +141,7 @@ impl Lineage {
         }
     }
 
-    /// Reads what [`Lineage::encode`] wrote.
+    /// Decodes the output of [`Lineage::encode`].
     pub fn decode(reader: &mut ByteReader<'_>) -> Result<Lineage, DecodeError> {
         let term = Term(reader.u64("committed term")?);
         let index = Index(reader.u64("committed index")?);
@@ -150,7 +157,7 @@ impl Lineage {
         Ok(Lineage { committed: LogId::new(term, index), commit_term: None, spans })
     }
 
-    /// The encoding, followed by the term of the commit.
+    /// Encodes the lineage, followed by its commit term.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
@@ -159,14 +166,15 @@ impl Lineage {
         bytes
     }
 
-    /// Reads what [`Lineage::to_bytes`] wrote, and ignores what follows.
+    /// Decodes the output of [`Lineage::to_bytes`], ignoring trailing bytes.
     pub fn from_bytes(bytes: &[u8]) -> Result<Lineage, DecodeError> {
         let mut reader = ByteReader::new(bytes);
         let lineage = Lineage::decode(&mut reader)?;
         Ok(Lineage { commit_term: Lineage::decode_commit_term(&mut reader)?, ..lineage })
     }
 
-    /// Release 0.10 doesn't know this field, so it has an encoding of its own.
+    /// Appends the commit term to `out`. It is encoded separately because release 0.10 doesn't know
+    /// this field.
     pub fn encode_commit_term(&self, out: &mut impl PutBytes) {
         out.put_u64_le(self.commit_term.unwrap_or_default().0);
     }
@@ -184,7 +192,7 @@ pub(super) mod tests {
 
     use super::*;
 
-    /// The ids of a log from the origin on, in which the term rises by these steps.
+    /// The entry ids of a log that starts at the origin, with one entry for each term increment.
     pub(crate) fn build_log(term_increments: &[u64]) -> Vec<LogId> {
         let mut log = vec![LogId::ORIGIN];
         for increment in term_increments {

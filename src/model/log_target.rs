@@ -1,5 +1,5 @@
-//! The targets of log records. `--log` and the loggers of embedding programs filter by them, so they don't follow the
-//! names of the inner crates.
+//! The targets of diagnostic log records. `--log` and the loggers of embedding programs filter by
+//! target, so the targets are independent of the inner crates' names.
 
 #![allow(missing_docs, reason = "each constant is named after its value")]
 

@@ -1,4 +1,5 @@
-//! Messages between members.
+//! Raft's RPCs, as one-way messages between members: RequestVote, AppendEntries, InstallSnapshot,
+//! and the extensions from Ongaro's dissertation.
 
 use std::time::Duration;
 
@@ -9,12 +10,14 @@ use super::{Batch, Boot, Index, LogId, LogTime, Member, Round, SnapshotId, Term}
 /// A message between two members. Messages may be lost, duplicated, delayed and reordered.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Message {
-    /// The sender.
+    /// The sender. This is the paper's `candidateId` in RequestVote, and `leaderId` in
+    /// AppendEntries and InstallSnapshot.
+    #[doc(alias("candidateId", "candidate_id", "leaderId", "leader_id"))]
     pub from: Member,
-    /// The receiver. A node drops messages for another incarnation of itself before it looks at
-    /// their term.
+    /// The recipient. A node drops messages addressed to another incarnation of itself before it
+    /// checks their term.
     pub to: Member,
-    /// The sender's term. It is durable before the message is sent.
+    /// The sender's `currentTerm`. It is durable before the message is sent.
     pub term: Term,
     /// The content of the message.
     pub body: MessageBody,
@@ -23,127 +26,142 @@ pub struct Message {
 /// The content of a [`Message`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum MessageBody {
-    /// Asks whether the receiver would vote for the sender in `candidate_term`. The answer promises
-    /// nothing (dissertation, section 9.6).
+    /// A PreVote request: whether the recipient would vote for the sender in `candidate_term`. The
+    /// response is not binding (dissertation, section 9.6).
     PreVote {
-        /// The term in which the sender would stand for election.
+        /// The term in which the sender would campaign.
         candidate_term: Term,
         /// The last entry of the sender's log.
         last: LogId,
     },
-    /// The answer to a [`MessageBody::PreVote`].
+    /// The response to a [`MessageBody::PreVote`].
     PreVoteReply {
-        /// The term that was asked about.
+        /// The term from the request.
         candidate_term: Term,
-        /// Whether the sender of this answer would grant the vote.
+        /// Whether the responder would grant its vote.
         granted: bool,
     },
-    /// The sender stands for election in the message's term.
+    /// The RequestVote RPC (paper, figure 2): the sender campaigns in the message's term.
+    #[doc(alias("RequestVote", "request_vote"))]
     Vote {
-        /// The last entry of the candidate's log.
+        /// The paper's `lastLogIndex` and `lastLogTerm`: the last entry of the candidate's log.
+        #[doc(alias("lastLogIndex", "last_log_index", "lastLogTerm", "last_log_term"))]
         last: LogId,
-        /// Whether the leader asked for this election, as part of a leadership transfer. Voters
-        /// then grant the vote even if they heard from a leader recently (dissertation, section
-        /// 4.2.3).
+        /// Whether the election is part of a leadership transfer. Voters then grant their vote even
+        /// if they have had recent contact with a leader (dissertation, section 4.2.3).
         transfer: bool,
     },
-    /// The answer to a [`MessageBody::Vote`], in the voter's term.
+    /// The response to RequestVote ([`MessageBody::Vote`]), in the voter's term.
+    #[doc(alias = "RequestVoteReply")]
     VoteReply {
-        /// Whether the vote is granted. A granted vote is durable.
+        /// The paper's `voteGranted`. A granted vote is durable before it is sent.
+        #[doc(alias("voteGranted", "vote_granted"))]
         granted: bool,
     },
-    /// Entries of the leader's log, or a probe without entries.
+    /// The AppendEntries RPC (paper, figure 2): entries of the leader's log, or a probe without
+    /// entries.
     Append(AppendEntries),
-    /// The answer to a [`MessageBody::Append`]. A follower also sends it when more of its log has become
-    /// durable.
+    /// The response to AppendEntries ([`MessageBody::Append`]). A follower also sends it when more
+    /// of its log has become durable.
     AppendReply(AppendEntriesReply),
-    /// Tells followers that the leader is alive. A quorum of answers also confirms reads.
+    /// Notifies followers that the leader is alive, in place of the paper's empty AppendEntries. A
+    /// quorum of responses also confirms reads.
     Heartbeat {
-        /// The number of the round. It grows with each round of a leader.
+        /// The sequence number of this leader's heartbeat round.
         round: Round,
-        /// The leader's commit index.
+        /// The paper's `leaderCommit`: the leader's commit index.
         commit: Index,
-        /// The log time that an entry of the leader would carry now.
+        /// The leader's current log time.
         log_time: LogTime,
-        /// What the leader knows of each member. Empty in rounds that only confirm reads.
+        /// The match index and boot count of each member. Empty in rounds that only confirm reads.
+        #[doc(alias = "peer_matches")]
         levels: Vec<PeerMatch>,
     },
-    /// The answer to a [`MessageBody::Heartbeat`]: the sender follows the leader of this term, or has a
-    /// later term than the heartbeat.
+    /// The response to a [`MessageBody::Heartbeat`]: the sender follows the leader of this term, or
+    /// has a later term than the heartbeat.
     HeartbeatReply {
-        /// The round that is answered. Zero if the heartbeat was of an earlier term.
+        /// The acknowledged round. Zero if the heartbeat had a stale term.
         round: Round,
         /// As in [`AppendEntriesReply::Accepted`]. Zero if nothing has matched in this term yet.
         matched: Index,
         /// As in [`AppendEntriesReply::Accepted`]. Zero if nothing has matched in this term yet.
         durable: Index,
-        /// How long from now on the sender votes for no other candidate, even if it restarts.
-        /// Candidates that the leader itself asked to take over are exempt. Zero promises nothing.
+        /// The lease grant: for this long from now, the sender won't vote for another candidate,
+        /// even if it restarts. The target of a leadership transfer is exempt. Zero grants no
+        /// lease.
+        #[doc(alias = "lease_grant")]
         pledge: Duration,
     },
-    /// Tells the receiver to stand for election at once (dissertation, section 3.10).
+    /// Instructs the recipient to campaign immediately (dissertation, section 3.10).
     TimeoutNow,
-    /// Bytes of a snapshot, for a member that needs entries which the leader's log no longer holds
-    /// (paper, section 7).
+    /// The InstallSnapshot RPC (paper, section 7): a snapshot chunk, for a member that needs
+    /// entries that the leader's log no longer contains.
+    #[doc(alias = "InstallSnapshot")]
     Piece(InstallSnapshot),
-    /// The answer to a [`MessageBody::Piece`]. A follower also sends it when it has stored or loaded more
-    /// of the snapshot.
+    /// The response to InstallSnapshot ([`MessageBody::Piece`]). A follower also sends it when it
+    /// has stored or loaded more of the snapshot.
+    #[doc(alias = "InstallSnapshotReply")]
     PieceReply(InstallSnapshotReply),
-    /// A follower with waiting reads asks for the index that is committed by now (dissertation,
+    /// A follower with pending reads requests the leader's current commit index (dissertation,
     /// section 6.4).
     ReadIndex(ReadIndexId),
-    /// The answer to a [`MessageBody::ReadIndex`].
+    /// The response to a [`MessageBody::ReadIndex`].
     ReadIndexReply {
-        /// The question that is answered.
+        /// The id of the request.
+        #[doc(alias = "request_id")]
         question: ReadIndexId,
-        /// The leader's commit index, confirmed by a quorum after the question arrived, and the log
-        /// time that an entry would carry now. `None` if the leader couldn't confirm it.
+        /// The leader's commit index, confirmed by a quorum after the request arrived, and the
+        /// leader's current log time. `None` if the leader couldn't confirm the index.
         confirmed: Option<(Index, LogTime)>,
     },
 }
 
-/// Identifies a [`MessageBody::ReadIndex`]. A member never uses the same one twice.
+/// Identifies a [`MessageBody::ReadIndex`] request. A member never reuses an id.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReadIndexId {
-    /// The boot number of the node that asks.
+    /// The boot count of the requesting node.
     pub boot: Boot,
-    /// Grows with each question since that node was started.
+    /// The sequence number, which increases with each request since that node started.
     pub number: u64,
 }
 
-/// A part of the leader's log.
+/// The arguments of the AppendEntries RPC (paper, figure 2).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AppendEntries {
-    /// The id of the entry before the first one sent.
+    /// The paper's `prevLogIndex` and `prevLogTerm`: the entry immediately before the new ones.
+    #[doc(alias("prevLogIndex", "prev_log_index", "prevLogTerm", "prev_log_term"))]
     pub prev: LogId,
-    /// The leader's commit index.
+    /// The paper's `leaderCommit`: the leader's commit index.
+    #[doc(alias("leaderCommit", "leader_commit"))]
     pub commit: Index,
-    /// The entries after `prev`. `None` only asks whether the follower's log holds `prev`.
+    /// The paper's `entries[]`, which follow `prev`. `None` is a probe, which only checks whether
+    /// the follower's log contains `prev`.
+    #[doc(alias = "entries")]
     pub batch: Option<Batch>,
 }
 
-/// A follower's answer to an [`AppendEntries`].
+/// A follower's response to an [`AppendEntries`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AppendEntriesReply {
-    /// The follower's log equals the leader's up to `matched`.
+    /// The paper's `success = true`: the follower's log matches the leader's up to `matched`.
     Accepted {
-        /// The last index up to which the log is known to equal the leader's in this term.
+        /// The highest index at which the log is known to match the leader's in this term.
         matched: Index,
-        /// The last index up to which that part is durable, so at most `matched`. Only this counts
-        /// towards a commit.
+        /// The highest matching index that is also durable, so at most `matched`. Only this index
+        /// counts towards a commit.
         durable: Index,
     },
-    /// The follower's log doesn't hold [`AppendEntries::prev`].
+    /// The paper's `success = false`: the follower's log doesn't contain [`AppendEntries::prev`].
     Conflict {
-        /// The index of the [`AppendEntries::prev`] that is answered.
+        /// The index of [`AppendEntries::prev`] in the rejected request.
         rejected: Index,
         /// The follower's last entry at or below `rejected` whose term isn't above the term of the
         /// rejected entry. The logs can't match between this entry and `rejected`.
         hint: LogId,
     },
-    /// Too much of the follower's log isn't durable yet, so it dropped the entries. The leader
-    /// sends them again, from after `matched`, when the follower's durable index rises or a
-    /// heartbeat interval has passed.
+    /// Backpressure: the follower dropped the entries because too much of its log isn't durable
+    /// yet. The leader resends the entries after `matched` when the follower's durable index
+    /// advances or a heartbeat interval has elapsed.
     Busy {
         /// As in [`AppendEntriesReply::Accepted`].
         matched: Index,
@@ -152,46 +170,47 @@ pub enum AppendEntriesReply {
     },
 }
 
-/// Some bytes of a snapshot file.
+/// The arguments of the InstallSnapshot RPC (paper, figure 13): one chunk of a snapshot file.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct InstallSnapshot {
     /// The snapshot that the bytes belong to.
     pub snapshot: SnapshotId,
     /// The offset of the first byte in the file.
     pub offset: u64,
-    /// At most [`MAX_CHUNK_BYTES`](super::MAX_CHUNK_BYTES). Without bytes, the message asks how
-    /// much of the snapshot the receiver has.
+    /// The paper's `data[]`, at most [`MAX_CHUNK_BYTES`](super::MAX_CHUNK_BYTES). An empty chunk is
+    /// a probe, which queries how much of the snapshot the recipient has.
     pub bytes: Bytes,
 }
 
-/// A follower's answer to a [`InstallSnapshot`].
+/// A follower's response to an [`InstallSnapshot`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct InstallSnapshotReply {
     /// The snapshot that the follower is receiving or has received.
     pub snapshot: SnapshotId,
-    /// How much of it the follower has.
+    /// How much of the snapshot the follower has.
     pub receipt: SnapshotProgress,
 }
 
 /// How much of a snapshot a follower has received.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SnapshotProgress {
-    /// The follower has the bytes before this offset and wants the next ones. The offset can fall
-    /// when some of the received bytes turn out to be damaged.
+    /// The follower has stored the bytes before this offset and expects the next ones. The offset
+    /// can decrease if received bytes turn out to be corrupt.
     Has(u64),
-    /// The follower's log is durable up to the snapshot's last entry, by this snapshot or without
-    /// it, and equals the leader's up to there. The leader continues with entries.
+    /// The follower's log is durable and matches the leader's up to the snapshot's last entry,
+    /// whether or not it needed the snapshot for that. The leader resumes sending entries.
     Done,
 }
 
-/// What the leader knows of a member. Each heartbeat tells it to all members, so they can recognise
-/// a node that has lost acknowledged data.
+/// A member's replication progress as the leader sees it. Heartbeats carry it to all members, so
+/// that they can detect a node that has lost acknowledged data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PeerMatch {
     /// The member.
     pub member: Member,
-    /// The last index up to which the member's log equals the leader's and is durable.
+    /// The match index: the highest index up to which the member's log matches the leader's and is
+    /// durable.
     pub matched: Index,
-    /// The highest boot number under which the member was heard.
+    /// The highest boot count seen from the member.
     pub boot: Boot,
 }

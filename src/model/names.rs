@@ -1,10 +1,12 @@
-//! The names of users and roles.
+//! Validation of user and role names.
 
-/// The longest name of a user or role, in bytes. It must fit into a DNS label of a certificate.
+/// The maximum length of a user or role name, in bytes. A name must fit into a DNS label in a
+/// certificate.
 pub const MAX_NAME_BYTES: u8 = 58;
 
-/// Whether a user or role may have this name: lower-case letters, digits, `-` and `_`, but no `-` at
-/// either end. Without `.`, `/` and `@`, it is only one part of a name in a certificate.
+/// Whether `text` is a valid user or role name: lower-case letters, digits, `-` and `_`, with no
+/// `-` at either end. Excluding `.`, `/` and `@` ensures that it is a single component of a
+/// certificate name.
 #[must_use]
 pub fn is_valid_name(text: &str) -> bool {
     let is_allowed =

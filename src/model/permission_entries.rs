@@ -1,22 +1,22 @@
-//! Where the log changes users and roles.
+//! Tracks the log entries that modify users and roles.
 
 use super::Index;
 
-/// The entries of a log that change users and roles, as far as a node has to know them before it has
-/// applied them.
+/// Upper bounds on the indexes of the entries that modify users and roles. A node needs them before
+/// it has applied those entries.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct PermissionEntries {
-    /// No later entry changes users and roles.
+    /// No entry after this index modifies users or roles.
     pub last: Index,
-    /// No later entry turns permissions on.
+    /// No entry after this index enables permissions.
     pub last_enabling: Index,
 }
 
 impl PermissionEntries {
-    /// How the payload of such an entry begins if it turns permissions on.
+    /// The payload prefix of an entry that enables permissions.
     pub const ENABLE_PREFIX: [u8; 2] = [9, 7];
 
-    /// The log has got such an entry, with this payload, at its end.
+    /// Records that a permissions entry with this payload was appended at `index`.
     pub fn add(&mut self, index: Index, payload: &[u8]) {
         self.last = index;
         if payload.starts_with(&PermissionEntries::ENABLE_PREFIX) {
@@ -24,13 +24,13 @@ impl PermissionEntries {
         }
     }
 
-    /// The log has got more entries at its end, with these among them.
+    /// Merges in the bounds for newly appended entries.
     pub fn append(&mut self, added: PermissionEntries) {
         self.last = self.last.max(added.last);
         self.last_enabling = self.last_enabling.max(added.last_enabling);
     }
 
-    /// The log no longer has the entries after `last_kept`.
+    /// Records that the entries after `last_kept` were truncated.
     pub fn truncate(&mut self, last_kept: Index) {
         self.last = self.last.min(last_kept);
         self.last_enabling = self.last_enabling.min(last_kept);

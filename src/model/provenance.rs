@@ -1,45 +1,53 @@
-//! The durable evidence with which a node detects forks and remembers a rollback.
+//! The durable record with which a node detects forks and remembers a rollback.
+//!
+//! A *rollback* replaces a data directory with a stale copy, and a *fork* is the divergence of logs
+//! that can result. A node with evidence that it has lost state is *in doubt*. See
+//! docs/rollback-protocol.md.
 
 use std::collections::BTreeMap;
 
 use super::lineage::{MAX_TERMS, TermSpan};
 use super::{ByteReader, DecodeError, Index, Lineage, LogId, PutBytes, StartNumber, Term};
 
-/// The terms of the log, and those of two leaders that replace them. They fit into the hard state's page.
+/// Enough for the terms of the log and of two leaders' logs that overwrite it. This many fit into
+/// the hard state's page.
 const MAX_STORED_TERMS: usize = 3 * MAX_TERMS;
 
-/// Where a log comes from, and what it may lack. It is stored with the hard state.
+/// Which terms and leaders produced a log, and whether it may have lost entries. Stored with the
+/// hard state.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct Provenance {
-    /// A term is recorded before its first entry is written. Each names its predecessor, so the last entry alone
-    /// selects the lineage, whichever writes a crash has interrupted.
+    /// A term is recorded before its first entry is written. Each term links to its predecessor, so
+    /// the log's last entry alone determines the lineage, no matter which writes a crash
+    /// interrupted.
     terms: BTreeMap<Term, TermStart>,
     /// The last entry that is known to be committed.
     pub committed: LogId,
-    /// The term in which that became known, if it was recorded.
+    /// The term in which that commit became known, if it was recorded.
     pub commit_term: Option<Term>,
-    /// The node votes for no log that ends before this entry.
+    /// The node doesn't vote for a candidate whose log ends before this entry.
     pub election_floor: LogId,
-    /// Present from the first evidence of lost state until the node has caught up.
+    /// Set from the first evidence of lost state until the node has caught up.
     pub doubt: Option<DoubtReason>,
-    /// During the doubt after a quarantine, the index of the fork. A shorter log may not know the voters.
+    /// The index of the fork, while the node is in doubt after a quarantine. A log that ends
+    /// earlier may not have the current voters.
     pub fork_index: Index,
 }
 
-/// Why a node can't trust its own disk. The variants are named after their events.
+/// Why a node can't trust its own disk. The variants are named after the events that report them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DoubtReason {
-    /// A peer has seen it acknowledge entries or terms that it lacks.
+    /// A peer has seen this node acknowledge entries or terms that it no longer has.
     Regressed,
-    /// Another process has used its identity, or it has quarantined its log.
+    /// Another process has used this node's identity, or this node has quarantined its log.
     Suspended,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct TermStart {
     first: Index,
-    /// The term of the entry before `first`. If it is unknown, the term may have begun earlier.
+    /// The term of the entry before `first`. If it is unknown, this term may have started earlier.
     prev_term: Option<Term>,
     leader: Option<StartNumber>,
 }
@@ -66,7 +74,7 @@ impl Provenance {
         Lineage { committed: self.committed, commit_term: self.commit_term, spans }
     }
 
-    /// The latest entry that this record names, for a log whose end is unreadable.
+    /// The latest entry that this record refers to. Used when the end of the log is unreadable.
     pub fn last_known_entry(&self) -> LogId {
         let latest = self.terms.last_key_value();
         latest
@@ -102,7 +110,7 @@ impl Provenance {
         })
     }
 
-    /// Forgets the terms, and the commit, that aren't in the log that ends with `last`.
+    /// Removes the terms and the committed entry that aren't part of the log that ends with `last`.
     pub fn prune_to_log(&mut self, last: LogId) {
         let lineage = self.lineage(last);
         self.terms.retain(|term, _| lineage.find_span(*term).is_some());
@@ -114,7 +122,8 @@ impl Provenance {
         }
     }
 
-    /// Adds what the unsynced file `lineage` knows. Release 0.10 stored its terms only there.
+    /// Merges in the contents of the unsynced `lineage` file. Release 0.10 stored its terms only
+    /// there.
     pub fn merge_hint(&mut self, hint: &Lineage) {
         if self.terms.is_empty() {
             self.record_terms(hint);
@@ -142,8 +151,8 @@ impl Provenance {
         }
     }
 
-    /// Reads what [`Provenance::encode`] wrote, or the zeros of an earlier release. `is_in_doubt` is stored where
-    /// release 0.10 looks for it.
+    /// Decodes the output of [`Provenance::encode`], or the zeros written by an earlier release.
+    /// `is_in_doubt` is stored separately, where release 0.10 expects it.
     pub fn decode(
         reader: &mut ByteReader<'_>,
         is_in_doubt: bool,

@@ -1,4 +1,5 @@
-//! The identity of a snapshot, which is the same on every node.
+//! Snapshot ids, which are the same on every node, and the trait that supplies a snapshot's
+//! payload.
 
 use std::fmt;
 use std::fmt::Debug;
@@ -7,15 +8,16 @@ use bytes::BytesMut;
 
 use super::{ByteReader, DecodeError, Index, LogId, PutBytes, Term};
 
-/// The most bytes of a snapshot file that are sent, stored or read at a time. With its header, such
-/// a chunk fits into a frame of 64 KiB. It is a whole number of pages.
+/// The maximum number of snapshot bytes that are sent, stored or read at a time. It is a multiple
+/// of the page size, and a chunk with its header fits into a 64 KiB frame.
 pub const MAX_CHUNK_BYTES: usize = 60 << 10;
 
-/// Identifies a snapshot file. Replicas that take a snapshot after the same entry make the same
-/// bytes, so any node with that snapshot can continue a snapshot transfer.
+/// Identifies a snapshot file. Replicas that take a snapshot after the same entry produce identical
+/// bytes, so any node with that snapshot can resume a transfer.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct SnapshotId {
-    /// The last entry that the snapshot covers.
+    /// The paper's `lastIncludedIndex` and `lastIncludedTerm`: the last entry that the snapshot
+    /// covers.
     pub last: LogId,
     /// The length of the file in bytes.
     pub bytes: u64,
@@ -23,7 +25,7 @@ pub struct SnapshotId {
     pub hash: u128,
 }
 
-/// Higher terms, indexes and lengths are refused.
+/// The maximum term, index and length that decoding accepts.
 const MAX_COUNTER: u64 = 1 << 62;
 
 impl SnapshotId {
@@ -35,7 +37,7 @@ impl SnapshotId {
         out.put_u128_le(self.hash);
     }
 
-    /// Reads what [`SnapshotId::encode`] wrote.
+    /// Decodes the output of [`SnapshotId::encode`].
     pub fn decode(reader: &mut ByteReader<'_>) -> Result<SnapshotId, DecodeError> {
         let term = Term(reader.bounded_u64("snapshot term", MAX_COUNTER)?);
         let index = Index(reader.bounded_u64("snapshot index", MAX_COUNTER)?);
@@ -51,24 +53,24 @@ impl fmt::Display for SnapshotId {
     }
 }
 
-/// The content of a snapshot: an image of the state, which doesn't change any more.
+/// Produces the payload of a snapshot from an immutable image of the state.
 pub trait SnapshotSource: Send + Debug {
-    /// Appends about `max_bytes` more bytes of the payload to `out`. Returns whether there are
-    /// more. The payload doesn't depend on how it is divided. A source that has nothing ready appends
-    /// nothing, which ends the step.
+    /// Appends about `max_bytes` more bytes of the payload to `out`, and returns whether more
+    /// remain. The payload doesn't depend on how it is split into chunks. A source that has nothing
+    /// ready appends nothing, which ends the caller's current step.
     fn next_chunk(&mut self, out: &mut BytesMut, max_bytes: usize) -> bool;
 
-    /// A lower bound for the length of the payload. If it doesn't fit on the disk, the snapshot
-    /// isn't begun.
+    /// A lower bound on the length of the payload. If that much doesn't fit on the disk, the
+    /// snapshot isn't started.
     fn min_bytes(&self) -> u64 {
         0
     }
 
-    /// Whether the payload, which has been read completely, is the state that the image was taken
-    /// of. If not, memory was damaged, and the snapshot doesn't count.
+    /// Whether the fully read payload matches the state from which the image was taken. If not,
+    /// memory was corrupted and the snapshot is invalid.
     fn is_intact(&self) -> bool;
 
-    /// Why the payload has ended early, if it has. The snapshot then doesn't count.
+    /// The error that ended the payload early, if any. The snapshot is then invalid.
     fn failure(&self) -> Option<&str> {
         None
     }

@@ -1,22 +1,23 @@
-//! The pseudo-random generator for everything that must follow from a seed.
+//! The pseudo-random number generator for everything that must be reproducible from a seed.
 
-/// The generator SplitMix64. It is small and fast, but not fit for secrets. A copy draws the same numbers.
+/// The SplitMix64 generator. It is small and fast, but not cryptographically secure. A copy
+/// produces the same sequence.
 #[derive(Clone, Copy, Debug)]
 pub struct SplitMix64 {
     state: u64,
 }
 
 impl SplitMix64 {
-    /// What each draw adds to the state: 2^64 divided by the golden ratio.
+    /// The state increment for each output: 2^64 divided by the golden ratio.
     pub const GAMMA: u64 = 0x9e37_79b9_7f4a_7c15;
 
-    /// Equal seeds give equal sequences.
+    /// Creates a generator. Equal seeds give equal sequences.
     #[must_use]
     pub const fn new(seed: u64) -> SplitMix64 {
         SplitMix64 { state: seed }
     }
 
-    /// Draws the next number.
+    /// Returns the next number.
     #[inline]
     pub const fn next_u64(&mut self) -> u64 {
         self.skip(1);
@@ -26,10 +27,10 @@ impl SplitMix64 {
         mixed ^ (mixed >> 31)
     }
 
-    /// Draws a number below `bound`, or zero if that is zero.
+    /// Returns a number in `0..bound`, or zero if `bound` is zero.
     #[inline]
     pub const fn next_below(&mut self, bound: u64) -> u64 {
-        // Scaling needs no division, unlike a remainder.
+        // Multiply-and-shift avoids the division that a modulo would need.
         ((self.next_u64() as u128 * bound as u128) >> u64::BITS) as u64
     }
 

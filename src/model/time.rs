@@ -1,13 +1,14 @@
-//! Two kinds of time that must not be mixed up.
+//! Process-local monotonic time and replicated log time, as separate types so that they can't be
+//! mixed up.
 
 use std::fmt;
 use std::ops::Add;
 use std::time::Duration;
 
-/// A point on the monotonic clock of one process, in nanoseconds from an origin of its own.
+/// An instant on the monotonic clock of one process, in nanoseconds since an arbitrary origin.
 ///
-/// Times of two processes can't be compared. The core gets the time as an argument: the node reads
-/// it from the system's monotonic clock, and the simulator makes it up.
+/// Times from different processes can't be compared. The Raft core takes the time as an argument: a
+/// real node reads the system's monotonic clock, and the simulator supplies virtual time.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Time(u64);
 
@@ -15,7 +16,7 @@ impl Time {
     /// The origin of the clock.
     pub const ZERO: Time = Time(0);
 
-    /// The point `nanoseconds` after the origin.
+    /// The instant `nanoseconds` after the origin.
     #[must_use]
     pub const fn from_nanos(nanoseconds: u64) -> Time {
         Time(nanoseconds)
@@ -37,7 +38,7 @@ impl Time {
 impl Add<Duration> for Time {
     type Output = Time;
 
-    /// The point `duration` later. The clock ends 584 years after its origin.
+    /// The instant `duration` later. Saturates 584 years after the origin.
     fn add(self, duration: Duration) -> Time {
         let nanoseconds = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
         Time(self.0.saturating_add(nanoseconds))
@@ -52,9 +53,9 @@ impl fmt::Debug for Time {
 
 /// The time that log entries carry, in nanoseconds since 1970-01-01 UTC.
 ///
-/// It starts as the founder's wall-clock time and advances with each leader's monotonic clock. So
-/// it never jumps, it never goes back, and every replica reads the same time from the same entry.
-/// It stands still while there is no leader.
+/// It starts at the bootstrap node's wall-clock time and advances with each leader's monotonic
+/// clock. It therefore never jumps or goes backwards, and every replica reads the same time from
+/// the same entry. It pauses while there is no leader.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct LogTime(pub u64);
 

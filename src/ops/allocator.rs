@@ -1,16 +1,17 @@
-//! The settings that keep `raft` and `raft-gate` within their limits of memory.
+//! Allocator settings that keep `raft` and `raft-gate` within their memory limits.
 //!
-//! mimalloc keeps memory that is freed in its arenas for a second. The buffers of long replies differ in size,
-//! so one rarely reuses the memory of another, and a few of them would take a process beyond its limit. Blocks
-//! outside of the arenas go back to the system at once. So this lowers the size of the largest block in an arena.
+//! mimalloc retains freed arena memory for a second. Large reply buffers differ in size, so they
+//! rarely reuse each other's memory, and a few of them would push a process over its limit. Blocks
+//! outside the arenas are returned to the OS immediately, so this module lowers the maximum size of
+//! an arena block.
 //!
-//! That needs `unsafe`, because the crate has no safe function for options, and the other ways don't work.
-//! mimalloc reads its environment variables before `main` could set them. A flag for the C compiler would need
-//! a configuration of cargo, which `cargo install --git` ignores.
+//! This needs `unsafe`, because the mimalloc crate has no safe API for options and the alternatives
+//! don't work: mimalloc reads its environment variables before `main` could set them, and a C
+//! compiler flag would need a cargo config file, which `cargo install --git` ignores.
 //!
-//! mimalloc also asks for transparent huge pages in its arenas, and assumes that they have 2 MiB. On Arm they
-//! have 32 MiB if the kernel's pages have 16 KiB, and 512 MiB if those have 64 KiB. The process would grow in
-//! such steps, so it turns huge pages off there.
+//! mimalloc also requests transparent huge pages for its arenas, and assumes that they are 2 MiB.
+//! On Arm they are 32 MiB with 16 KiB kernel pages, and 512 MiB with 64 KiB kernel pages. The
+//! process would grow in steps of that size, so huge pages are disabled on such hosts.
 
 use std::ffi::{c_int, c_long};
 use std::fs::File;
@@ -18,13 +19,13 @@ use std::io::Read;
 
 use mimalloc::MiMalloc;
 
-/// `mi_option_arena_max_object_size` in `mimalloc.h`. The crate has no name for it.
+/// `mi_option_arena_max_object_size` in `mimalloc.h`. The mimalloc crate has no constant for it.
 const ARENA_MAX_OBJECT_SIZE: c_int = 45;
 
 /// The largest block that may come from an arena: 16 MiB.
 const MAX_ARENA_BLOCK_KIB: c_long = 16 << 10;
 
-/// `MI_UNIX_LARGE_PAGE_SIZE` in mimalloc, and the size of ordinary pages that goes with it.
+/// `MI_UNIX_LARGE_PAGE_SIZE` in mimalloc, and the corresponding base page size.
 const EXPECTED_HUGE_PAGE_BYTES: u64 = 2 << 20;
 const EXPECTED_PAGE_BYTES: c_int = 4 << 10;
 
@@ -36,8 +37,8 @@ unsafe extern "C" {
     fn mi_option_set(option: c_int, value: c_long);
 }
 
-/// Makes the allocator return large blocks to the system when they are freed. `main` calls this before it
-/// starts a thread. The argument only shows that the program uses this allocator.
+/// Makes the allocator return large blocks to the OS when they are freed. `main` calls this before
+/// it spawns any thread. The argument only proves that the program uses mimalloc.
 // Inlined, so that a program without this allocator needn't link it.
 #[inline]
 pub fn limit_arena_block_size(_: &MiMalloc) {
@@ -51,13 +52,14 @@ pub fn limit_arena_block_size(_: &MiMalloc) {
     }
 }
 
-/// Makes a program call `limit_huge_pages` before `main`. Rust's runtime allocates earlier than `main` runs, and
-/// that could already take a huge page.
+/// Makes a program call `limit_huge_pages` before `main`. Rust's runtime allocates before `main`
+/// runs, which could already fault in a huge page.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! limit_huge_pages_at_start {
     () => {
-        // The section holds pointers to C functions. This one needs nothing of Rust's runtime.
+        // The section holds pointers to C functions. This function doesn't depend on Rust's
+        // runtime.
         #[used]
         #[unsafe(link_section = ".init_array")]
         static LIMIT_HUGE_PAGES: extern "C" fn() = $crate::allocator::limit_huge_pages;
@@ -71,7 +73,7 @@ pub extern "C" fn limit_huge_pages() {
         None => getpagesize() > EXPECTED_PAGE_BYTES,
     };
     if too_large {
-        // If a sandbox forbids this, the process only takes more memory.
+        // If a sandbox forbids this call, the only effect is higher memory use.
         let _ = rustix::thread::disable_transparent_huge_pages(true);
     }
 }

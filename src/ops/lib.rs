@@ -1,4 +1,5 @@
-//! What an operator configures and observes: raft.ini, logging, metrics, exit codes and the service manager.
+//! Operational support: the raft.ini configuration, logging, metrics, exit codes and systemd
+//! integration.
 //!
 //! # Guarantees
 //!

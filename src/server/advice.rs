@@ -1,11 +1,11 @@
-//! What an operator can do when a storage error stops a node.
+//! Advice for the operator when a storage error stops a node.
 
 use std::io;
 
 use raft_storage::{REJOIN_ADVICE, StorageError};
 use rustix::io::Errno;
 
-/// The error, what it means for a node that stops because of it, and what to do.
+/// Formats a fatal storage error, followed by its consequences and the remedy.
 pub(super) fn format_with_advice(error: &StorageError) -> String {
     let advice = match error {
         StorageError::Disk { source, .. } if source.kind() == io::ErrorKind::ReadOnlyFilesystem => {
@@ -45,7 +45,7 @@ fn is_out_of_descriptors(error: &io::Error) -> bool {
     matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
 }
 
-/// Whether an operation failed only because of the path that it was given. Then the disk is fine.
+/// Whether an operation failed because of the path that it was given, rather than a disk fault.
 pub(super) fn is_path_error(error: &io::Error) -> bool {
     use io::ErrorKind::{IsADirectory, NotADirectory, NotFound, PermissionDenied};
     matches!(error.kind(), NotFound | PermissionDenied | IsADirectory | NotADirectory)

@@ -1,11 +1,16 @@
-//! How a new cluster forms.
+//! Bootstrapping a new cluster.
 //!
-//! When all nodes of raft.ini are up and their directories are empty, the voter with the lowest id
-//! stores the bootstrap entry and offers it to the others. Each stores the same bytes before it
-//! takes part. With `--form` or `InMemoryStorage` a quorum is enough: the lowest voter that is up
-//! bootstraps the cluster, and the absent nodes get vacancies. A bootstrap entry after which
-//! nothing was committed binds no node, so if two nodes bootstrap a cluster at the same time, one
-//! gives way.
+//! When all nodes in raft.ini are up with empty data directories, the voter with the lowest id (the
+//! *founder*) stores the first log entry, the *bootstrap entry*, and offers it to the other nodes.
+//! Each node stores the same bytes before it participates.
+//!
+//! With `--form` or `InMemoryStorage` a quorum is enough: the lowest voter that is up bootstraps
+//! the cluster, and each absent node gets a *vacancy*, a member slot without an incarnation (the id
+//! of a data directory).
+//!
+//! A cluster is *undecided* until it commits an entry after the bootstrap entry, and until then a
+//! node may abandon it. So if two nodes bootstrap a cluster concurrently, one cluster yields to the
+//! other.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -19,96 +24,97 @@ use raft_ops::config::Address;
 use raft_state::machine::settings::Settings;
 use raft_wire::{HelloRejection, MissingNode};
 
-/// With `--form`: how long the set of connected nodes must stay the same before a quorum bootstraps
-/// the cluster. So nodes that are started together all become members with their incarnation.
+/// With `--form`, how long the set of connected nodes must be stable before a quorum bootstraps the
+/// cluster. The delay lets nodes that are started together all become members with their
+/// incarnation.
 const SETTLE_DELAY: Duration = Duration::from_secs(1);
 
 /// The first epoch of every cluster. 0 means none.
 const FIRST_EPOCH: Epoch = Epoch(1);
 
-/// Why a quorum hasn't bootstrapped the cluster. Shown of the lowest voter that is up: either this
-/// node is it and was started without `--form`, or this node was started with it and another one is
-/// lower.
+/// Explains why a quorum hasn't bootstrapped the cluster. Displayed next to the lowest voter that
+/// is up, in two cases: this node is that voter and was started without `--form`, or another node
+/// is that voter and this node was started with `--form`.
 const NEEDS_FORM_HINT: &str = "founds the cluster, as the lowest voter that is up; without the \
                                missing nodes it does so only if it was started with --form, which \
                                is safe only if they hold no data";
 
-/// All nodes are up and empty, and this one would have to found the cluster.
+/// Displayed when all nodes are up and empty, but this node is the founder and was started with
+/// `--join`.
 const LOCAL_JOIN_HINT: &str = "was started with --join, so it doesn't found the cluster, though \
                                all nodes of raft.ini are up and in no cluster: for a new cluster, \
                                start it without --join";
 
-/// All nodes are up and empty, and another one has to found the cluster. Its hello doesn't say
-/// whether it was started with `--join`.
+/// Displayed when all nodes are up and empty, and a peer is the founder. The peer's hello doesn't
+/// reveal whether it was started with `--join`.
 const PEER_JOIN_HINT: &str = "founds the cluster, now that all nodes are up; if it doesn't, it was \
                         started with --join: start it without";
 
 /// What a node does if its data directory is empty.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub enum BootstrapMode {
-    /// It forms a cluster together with all nodes of raft.ini. With `InMemoryStorage` a quorum of
-    /// them is enough.
+    /// Bootstrap a cluster once all nodes in raft.ini are up. With `InMemoryStorage`, a quorum is
+    /// enough.
     #[default]
     AllNodes,
-    /// It forms a cluster as soon as a quorum of the nodes of raft.ini is up.
+    /// Bootstrap a cluster as soon as a quorum of the nodes in raft.ini is up.
     Quorum,
-    /// It waits until an existing cluster adds it, and never bootstraps one. It finds the cluster
-    /// through the nodes of raft.ini and this address.
+    /// Never bootstrap, but wait to be added to an existing cluster. The cluster is discovered
+    /// through the nodes in raft.ini and this address.
     Join(Option<Address>),
 }
 
-/// A node of raft.ini.
+/// A node listed in raft.ini.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct InitialMember {
     pub(crate) id: NodeId,
-    /// The address at which it is reached, as `host:port`.
+    /// The advertised address, as `host:port`.
     pub(crate) address: String,
     pub(crate) is_voter: bool,
 }
 
-/// What raft.ini and the command line say about the new cluster.
+/// The parameters of the new cluster, from raft.ini and the command line.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct BootstrapPlan {
     pub(crate) cluster_name: String,
     /// The id that the cluster must have, if raft.ini sets one.
     pub(crate) cluster_id: Option<ClusterId>,
-    /// All nodes of raft.ini, ordered by id.
+    /// All nodes in raft.ini, ordered by id.
     pub(crate) initial_members: Vec<InitialMember>,
-    /// Whether a quorum of the voters may found the cluster.
+    /// Whether a quorum of the voters may bootstrap the cluster.
     pub(crate) quorum_suffices: bool,
-    /// Whether the node waits until a cluster adds it, and never bootstraps one.
+    /// Whether the node only waits to be added to a cluster, and never bootstraps one (`--join`).
     pub(crate) join_only: bool,
-    /// The state machine's first settings.
+    /// The state machine's initial settings, encoded.
     pub(crate) settings: Vec<u8>,
-    /// The snapshot that the new cluster is to restore.
+    /// The snapshot from which the new cluster is restored.
     pub(crate) restore_snapshot: Option<SnapshotId>,
 }
 
-/// A connected node.
 #[derive(Clone, Copy, Debug)]
 struct ConnectedPeer {
     incarnation: Incarnation,
-    /// Whether it is in a cluster.
+    /// Whether the peer already belongs to a cluster.
     is_bootstrapped: bool,
 }
 
-/// The state of a node that isn't in a cluster yet.
+/// Tracks the peers of a node that isn't in a cluster yet, and decides when to bootstrap one.
 #[derive(Debug)]
 pub(crate) struct Bootstrapper {
     local_member: Member,
     plan: BootstrapPlan,
-    /// The other nodes that are connected.
     connected: BTreeMap<NodeId, ConnectedPeer>,
-    /// Why the remaining nodes aren't.
+    /// Why each of the remaining peers isn't connected.
     absence_reasons: BTreeMap<NodeId, String>,
-    /// The members that refuse this node, and why. They keep calling it and then disconnect, which
-    /// says less than the refusal.
+    /// The members that reject this node, and why. Tracked separately because they keep dialing
+    /// this node and disconnecting, and the disconnect is less informative than the rejection.
     rejections: BTreeMap<NodeId, (HelloRejection, String)>,
-    /// The highest feature level of this node, and of each that was connected since its start.
+    /// The highest feature level supported by this node and by each peer that has connected since
+    /// startup.
     feature_levels: BTreeMap<NodeId, (Member, u32)>,
     /// When a node last connected or disconnected.
     peers_changed_at: Time,
-    /// Whether not even `--form` would let a quorum form the cluster.
+    /// Whether all nodes are required even with `--form`.
     needs_all_nodes: bool,
 }
 
@@ -130,7 +136,7 @@ impl Bootstrapper {
         }
     }
 
-    /// From now on, the cluster forms only when all nodes are up.
+    /// From now on, bootstraps the cluster only when all nodes are up.
     pub(crate) const fn require_all_nodes(&mut self) {
         self.plan.quorum_suffices = false;
         self.needs_all_nodes = true;
@@ -151,8 +157,8 @@ impl Bootstrapper {
         self.feature_levels.insert(member.id, (member, level));
     }
 
-    /// The highest feature level that all these initial members support; 0 if this node hasn't met
-    /// them all.
+    /// The highest feature level that all `initial_members` support, or 0 if the level of any of
+    /// them is unknown.
     pub(crate) fn common_feature_level(&self, initial_members: &Configuration) -> u32 {
         let level = |member: Member| match self.feature_levels.get(&member.id) {
             Some((known_member, level)) if *known_member == member => *level,
@@ -171,29 +177,30 @@ impl Bootstrapper {
     pub(crate) fn mark_missing(&mut self, id: NodeId, reason: String, now: Time) {
         match self.connected.remove(&id) {
             Some(_) => self.peers_changed_at = now,
-            // This node has called the other one, and that has failed for a new reason.
+            // The peer wasn't connected, so a dial has failed. That newer reason supersedes the
+            // rejection.
             None => drop(self.rejections.remove(&id)),
         }
         self.absence_reasons.insert(id, reason);
     }
 
-    /// Records that a member of a cluster refuses this node.
+    /// Records that a cluster member has rejected this node.
     pub(crate) fn on_rejected(&mut self, peer_id: NodeId, code: HelloRejection, reason: &str) {
         self.rejections.insert(peer_id, (code, reason.to_owned()));
     }
 
-    /// Records that a member has made this node an offer, so it no longer refuses it.
+    /// Records that a member has offered its bootstrap entry, and so no longer rejects this node.
     pub(crate) fn on_offer(&mut self, peer_id: NodeId) {
         self.rejections.remove(&peer_id);
     }
 
-    /// Whether this node's number belongs to a member with another data directory.
+    /// Whether this node's id belongs to a member with a different data directory.
     pub(crate) fn has_lost_data(&self) -> bool {
         self.rejections.values().any(|(code, _)| *code == HelloRejection::WIPED)
     }
 
-    /// Returns the bootstrap entry if this node has to make it now. `random` becomes the cluster's
-    /// id unless raft.ini sets one, and `wall_time` is the present wall time.
+    /// Returns the bootstrap entry if this node should create it now. `random` becomes the cluster
+    /// id unless raft.ini sets one.
     pub(crate) fn try_bootstrap(
         &self,
         now: Time,
@@ -219,15 +226,16 @@ impl Bootstrapper {
         Some(BootstrapEntry::make(bootstrap, wall_time))
     }
 
-    /// When [`Bootstrapper::try_bootstrap`] may return an entry although no node connects or disconnects.
+    /// The time at which [`Bootstrapper::try_bootstrap`] may return an entry even if no peer
+    /// connects or disconnects.
     pub(crate) fn deadline(&self) -> Option<Time> {
         let quorum_can_bootstrap = self.plan.quorum_suffices && !self.plan.join_only;
         (quorum_can_bootstrap && self.has_quorum() && self.is_lowest_voter())
             .then(|| self.peers_changed_at + SETTLE_DELAY)
     }
 
-    /// The nodes that this node waits for, and why. If the list is empty, it waits until a member
-    /// of a cluster offers it the bootstrap entry.
+    /// The nodes that this node is waiting for, and why. An empty list means that it is waiting for
+    /// a cluster member to offer the bootstrap entry.
     pub(crate) fn missing_nodes(&self) -> Vec<MissingNode> {
         let missing_node = |member: &InitialMember, reason: &str| MissingNode {
             id: member.id,
@@ -274,12 +282,13 @@ impl Bootstrapper {
         Ok(())
     }
 
-    /// Whether the node waits until a cluster adds it, and never bootstraps one.
+    /// Whether the node only waits to be added to a cluster, and never bootstraps one.
     pub(crate) const fn is_join_only(&self) -> bool {
         self.plan.join_only
     }
 
-    /// Whether it waits for a cluster that exists: it was told to, or has met one.
+    /// Whether the node is waiting for an existing cluster: it was started with `--join`, or a
+    /// member has rejected it.
     pub(crate) fn is_waiting_to_join(&self) -> bool {
         self.plan.join_only || !self.rejections.is_empty()
     }
@@ -294,7 +303,7 @@ impl Bootstrapper {
         all_connected || (self.plan.quorum_suffices && self.has_quorum() && is_settled)
     }
 
-    /// Why the lowest voter that is up may not have bootstrapped the cluster.
+    /// A likely reason why the lowest voter that is up hasn't bootstrapped the cluster.
     fn founder_hint(&self) -> Option<&'static str> {
         if self.connected.is_empty() || self.connected.values().any(|peer| peer.is_bootstrapped) {
             return None;
@@ -345,7 +354,7 @@ impl Bootstrapper {
     }
 }
 
-/// Checks that raft.ini doesn't name another cluster than the one that `bootstrap` begins.
+/// Checks that the cluster name and id in `bootstrap` match raft.ini.
 fn check_cluster_identity(plan: &BootstrapPlan, bootstrap: &Bootstrap) -> Result<(), String> {
     if bootstrap.name != plan.cluster_name {
         return Err(format!(
@@ -362,10 +371,11 @@ fn check_cluster_identity(plan: &BootstrapPlan, bootstrap: &Bootstrap) -> Result
     Ok(())
 }
 
-/// Checks whether `local_member` may give up its own bootstrap entry for `bootstrap`. Its initial members
-/// may. If the other cluster has committed entries after its bootstrap entry (`is_decided`), any
-/// node may: it may have been added since, and if it wasn't, the members refuse it. An undecided
-/// cluster might never form.
+/// Checks whether `local_member` may abandon its own bootstrap entry and adopt `bootstrap`.
+///
+/// The initial members of the offered cluster may. Any other node may only if that cluster has
+/// committed entries after its bootstrap entry (`is_decided`), because an undecided cluster might
+/// never form. Such a node may have been added since; if it wasn't, the members reject it.
 pub(crate) fn check_cluster_switch(
     local_member: Member,
     plan: &BootstrapPlan,
@@ -415,7 +425,7 @@ fn describe_restore_mismatch(offered: Option<SnapshotId>, local: Option<Snapshot
     }
 }
 
-/// A node's bootstrap entry, as compared with another node's.
+/// A node's bootstrap entry and last log term, which rank it against a competing bootstrap entry.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BootstrapClaim<'a> {
     pub(crate) bootstrap: &'a Bootstrap,
@@ -423,9 +433,9 @@ pub(crate) struct BootstrapClaim<'a> {
 }
 
 impl BootstrapClaim<'_> {
-    /// Whether this bootstrap entry is given up for the other one, while no entry after it is
-    /// committed. The bootstrap entry with the later election wins, as in a log, where a later
-    /// leader's entries replace earlier ones. In the same term, the one of the lower founder wins.
+    /// Whether this bootstrap entry must be abandoned for `other`, provided that no entry after it
+    /// is committed. The higher last term wins, just as a later leader's entries replace earlier
+    /// ones in a log. Ties go to the lower founder id, then to the lower cluster id.
     pub(crate) fn yields_to(&self, other: &BootstrapClaim<'_>) -> bool {
         let rank = |claim: &BootstrapClaim<'_>| {
             let Bootstrap { founder, cluster, .. } = claim.bootstrap;
@@ -447,7 +457,7 @@ impl BootstrapClaim<'_> {
     }
 }
 
-/// A warning for a cluster that forms without some of its voters.
+/// Returns a warning if the cluster is bootstrapped without some of its voters.
 pub(crate) fn absent_voters_warning(configuration: &Configuration) -> Option<String> {
     let voters: Vec<&MemberInfo> =
         configuration.members().iter().filter(|member| member.standing.votes()).collect();
@@ -513,8 +523,8 @@ fn format_node_list(ids: &[NodeId]) -> String {
     }
 }
 
-/// Whether a log with this last entry may contain nothing but elections after its bootstrap entry.
-/// Then each entry has a term of its own, so the index is at most the term plus one.
+/// Whether a log that ends at `last` may contain only election no-ops after its bootstrap entry. In
+/// such a log every entry has a different term, so `index <= term + 1`.
 pub const fn may_be_undecided(last: LogId) -> bool {
     last.index.0 <= last.term.0.saturating_add(1)
 }

@@ -1,4 +1,4 @@
-//! Why a node stops, and what it tells its operator.
+//! The reasons for which a node exits, with their messages and exit codes.
 
 use std::io;
 use std::time::Duration;
@@ -8,49 +8,49 @@ use raft_ops::daemon::exit;
 use super::connections::sockets::RESOLVE_TIMEOUT;
 use super::driver::FatalError;
 
-/// Why a node has stopped. The text is for its operator: what failed, what that means for the data,
-/// and what to do.
+/// Why a node has stopped. The message is for the operator: what failed, what that means for the
+/// data, and what to do.
 #[derive(Debug, thiserror::Error)]
 pub enum ExitReason {
-    /// The node was told to stop, and shut down cleanly.
+    /// The node shut down cleanly on request.
     #[error("shut down cleanly")]
     Clean,
-    /// The node was told to stop a second time, and stopped at once. That is as safe as a crash.
+    /// The node received a second stop signal and exited immediately. This is as safe as a crash.
     #[error("stopped at once by a second signal; what was acknowledged is on disk")]
     Forced { signal: i32 },
-    /// The other nodes know this node with another identity or newer data, so it must not take
-    /// part.
+    /// Peers know this node under a different identity or with newer data, so it must not
+    /// participate.
     #[error("{0}")]
     Rejected(String),
-    /// The node must open its directory again. `raft` then starts anew by itself; other programs leave that to their
-    /// service manager.
+    /// The node must reopen its data directory. `raft` restarts itself; other programs leave the
+    /// restart to their service manager.
     #[error("{0}; the node must start again")]
     Restart(String),
-    /// Another data directory has taken the place of the node's. It may be of another cluster, so a gate that is
-    /// bound to this node must start again too.
+    /// The data directory was replaced while the node ran. The new one may belong to another
+    /// cluster, so a gate that is bound to this node must restart too.
     #[error(
         "{0} was deleted or replaced while the node ran; start the node again on what is there now"
     )]
     DirectoryReplaced(String),
-    /// The data directory is damaged.
+    /// The data directory is corrupt.
     #[error("{0}")]
     Corrupt(String),
-    /// The node's state differs from that of the majority.
+    /// The node's state has diverged from the majority's.
     #[error("{0}")]
     StateDiverged(String),
-    /// The node's state was damaged in memory.
+    /// The node's state was corrupted in memory.
     #[error("{0}")]
     MemoryCorrupt(String),
     /// A disk operation failed.
     #[error("{0}")]
     Disk(String),
-    /// Another process uses the directory.
+    /// Another process is using the data directory.
     #[error("{0}")]
     DirectoryInUse(String),
-    /// The node can't listen on its address. `place` also has the host's name, if there is one.
+    /// The node can't listen on its address. `address` includes the host name, if there is one.
     #[error("cannot listen on {address}: {error}; nothing was changed: {}", bind_advice(error))]
     Listen { address: String, error: io::Error },
-    /// The name of the node's own host can't be looked up.
+    /// The node's own host name can't be resolved.
     #[error(
         "the node's own host \"{host}\" could not be looked up for {} s: {error}; nothing was \
          changed: correct the name in raft.ini, or DNS or /etc/hosts, or set Listen = 0.0.0.0, \
@@ -58,23 +58,23 @@ pub enum ExitReason {
         RESOLVE_TIMEOUT.as_secs()
     )]
     UnresolvedHost { host: String, error: io::Error },
-    /// The disk hasn't finished an operation for too long.
+    /// A disk operation has been pending for too long.
     #[error(
         "the disk has not finished an operation for {} s; what was acknowledged is on disk: look \
          at the disk of the data directory, then start the node again",
         .0.as_secs()
     )]
     DiskStalled(Duration),
-    /// The configuration is wrong, or doesn't fit the data directory.
+    /// The configuration is invalid, or doesn't match the data directory.
     #[error("{0}")]
     Configuration(String),
-    /// The data, or an entry of the log, needs a newer version of the program.
+    /// The stored data or a log entry requires a newer version of the program.
     #[error("{0}")]
     UpgradeRequired(String),
     /// The state machine has panicked, or can't encode its state.
     #[error("{0}")]
     Panic(String),
-    /// The system refuses a resource that every process needs: memory, threads, file descriptors.
+    /// The operating system denied a basic resource: memory, threads or file descriptors.
     #[error(
         "the system refuses {resource}: {error}; nothing was lost: free some of it, then start the \
          node again"

@@ -1,8 +1,8 @@
 //! What the server needs from the operating system: sockets, clocks, random numbers and the disk
 //! threads.
 //!
-//! The server reaches them only through the trait [`Io`]. The event loop implements it with
-//! the operating system, the simulator with a simulated one.
+//! The server accesses them only through the [`Io`] trait. The event loop implements it on top of
+//! the operating system, and the simulator provides a simulated implementation.
 
 use std::fmt;
 use std::io::{self, Read, Write};
@@ -18,51 +18,52 @@ use raft_wire::AdminRequest;
 use super::connections::connection::{ConnectionId, DialTarget};
 use super::driver::{Job, JobReport};
 
-/// The operating system as the server uses it. No method blocks.
+/// The server's interface to the operating system. No method blocks.
 pub trait Io {
-    /// A connection in both directions. Reads and writes return `WouldBlock` instead of waiting. A
-    /// read that doesn't fill the buffer has taken all available data; later data is reported as
-    /// [`Readiness`].
+    /// A bidirectional, non-blocking connection: reads and writes return `WouldBlock` instead of
+    /// waiting. A read that doesn't fill the buffer has drained all available data; later data is
+    /// signalled by [`Readiness`].
     type Stream: Read + Write;
 
-    /// The time since some moment before the start, by a clock that never goes back.
+    /// The monotonic time, measured from an arbitrary instant before startup.
     fn now(&self) -> Time;
 
-    /// The wall time, from which log time is derived.
+    /// The wall-clock time, from which log time is derived.
     fn wall_time(&self) -> LogTime;
 
-    /// What the calling thread has done since its start, if the system says so.
+    /// The calling thread's cumulative scheduler statistics, if the system provides them.
     fn thread_time(&mut self) -> Option<ThreadTime> {
         None
     }
 
     fn random(&mut self) -> u128;
 
-    /// The highest feature level that the node supports. The simulator also runs nodes of earlier
-    /// versions, which support less.
+    /// The highest feature level that the node supports. The simulator overrides it to run nodes of
+    /// earlier versions.
     fn feature_level(&self) -> u32 {
         FEATURE_LEVEL
     }
 
-    /// Whether the node handles small snapshots and entries as it does large ones. Otherwise the
-    /// simulator, whose data is small, would never run that code.
+    /// Whether small snapshots and entries take the code paths for large ones. Without this, the
+    /// simulator's small data would never exercise those paths.
     fn treats_data_as_large(&self) -> bool {
         false
     }
 
-    /// Answers a question about the process, or says why it can't.
+    /// Responds to an admin request about the process, or returns the reason why it can't.
     fn handle_admin_request(&mut self, request: &AdminRequest) -> Result<Vec<u8>, String> {
         Err(format!("this node can't answer {request:?}"))
     }
 
-    /// Looks up an address. Returns `None` if that takes time; then a [`WorkerReport::Resolved`]
-    /// follows.
+    /// Resolves an address. Returns `None` if that would block; the result then arrives as a
+    /// [`WorkerReport::Resolved`].
     fn resolve(&mut self, target: DialTarget, address: &Address) -> Option<SocketAddr>;
 
-    /// Starts to connect. The connection ends if sent data stays unacknowledged for `ack_timeout`.
+    /// Starts connecting. The connection is dropped if sent data stays unacknowledged for
+    /// `ack_timeout`.
     fn connect(&mut self, address: SocketAddr, ack_timeout: Duration) -> io::Result<Self::Stream>;
 
-    /// Whether a started connection is established.
+    /// Whether a pending outbound connection has been established.
     fn is_connected(&mut self, stream: &Self::Stream) -> io::Result<bool>;
 
     /// Accepts the next incoming connection.
@@ -71,41 +72,43 @@ pub trait Io {
     /// Sets how long sent data may stay unacknowledged on an accepted connection.
     fn set_ack_timeout(&mut self, stream: &Self::Stream, ack_timeout: Duration) -> io::Result<()>;
 
-    /// Reports events of the stream under this id from now on.
+    /// Registers the stream for readiness events, which will carry `id`.
     fn register(&mut self, stream: &mut Self::Stream, id: ConnectionId) -> io::Result<()>;
 
-    /// Closes the sending direction. The other side may still send.
+    /// Shuts down the write half of the stream. The remote side may still send.
     fn shutdown_write(&mut self, stream: &mut Self::Stream) -> io::Result<()>;
 
-    /// Stops reporting events of the stream, which is about to be closed.
+    /// Stops readiness events for a stream that is about to be closed.
     fn deregister(&mut self, stream: &mut Self::Stream);
 
     /// Starts the disk threads. Called once, when the node has a log.
     fn start_disk_threads(&mut self, workers: DiskWorkers) -> io::Result<()>;
 
-    /// Gives work to the idle log thread. A [`WorkerReport::Log`] follows.
+    /// Submits work to the log thread, which must be idle. A [`WorkerReport::Log`] follows.
     fn submit_log_work(&mut self, work: LogWork);
 
-    /// Gives work to the idle file thread. A [`WorkerReport::File`] follows.
+    /// Submits work to the file thread, which must be idle. A [`WorkerReport::File`] follows.
     fn submit_file_work(&mut self, work: FileWork);
 
-    /// Gives a job to the idle executor thread. A [`WorkerReport::Executed`] follows.
+    /// Submits a job to the executor thread, which must be idle. A [`WorkerReport::Executed`]
+    /// follows.
     fn submit_executor_job(&mut self, job: Job);
 
-    /// Gives a job to the idle snapshot thread. A [`WorkerReport::SnapshotJob`] follows.
+    /// Submits a job to the snapshot thread, which must be idle. A [`WorkerReport::SnapshotJob`]
+    /// follows.
     fn submit_snapshot_job(&mut self, job: Job);
 }
 
-/// How a thread has spent its time. The rest of the time it slept, or it was stopped.
+/// A thread's scheduler statistics. For the remaining time, the thread was sleeping or stopped.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct ThreadTime {
-    /// How long it has run.
+    /// The time spent running on a CPU.
     pub cpu_time: Duration,
-    /// How long it was ready to run, while other threads had the processors.
+    /// The time spent runnable, but waiting for a CPU.
     pub run_queue_time: Duration,
 }
 
-/// What threads report to the server.
+/// A result that a worker thread sends to the server.
 #[derive(Debug)]
 pub enum WorkerReport {
     /// The result of the log thread's work, and how long it took.
@@ -116,17 +119,17 @@ pub enum WorkerReport {
     Executed(JobReport),
     /// The result of the snapshot thread's job.
     SnapshotJob(JobReport),
-    /// The IP addresses of a host name that was looked up.
+    /// The IP addresses to which a host name resolved.
     Resolved(DialTarget, io::Result<Vec<SocketAddr>>),
 }
 
-/// Carries out the log thread's work.
+/// Executes the log thread's work.
 pub type LogWorkerFn = dyn FnMut(LogWork) -> Result<LogReport, StorageError> + Send;
 
-/// Carries out the file thread's work.
+/// Executes the file thread's work.
 pub type FileWorkerFn = dyn FnMut(FileWork) -> Result<FileReport, StorageError> + Send;
 
-/// The functions that work on an open data directory. Each is called by one thread only.
+/// The functions that perform I/O on an open data directory. Each is called by one thread only.
 pub struct DiskWorkers {
     /// Writes and syncs the log.
     pub log: Box<LogWorkerFn>,
@@ -140,13 +143,13 @@ impl fmt::Debug for DiskWorkers {
     }
 }
 
-/// What has happened to a stream.
+/// A readiness event for a stream.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Readiness {
-    /// There may be data to read, the end of the stream, or an error.
+    /// A read may return data, EOF or an error.
     pub readable: bool,
-    /// The other side has closed the connection, or it is broken. Earlier data can still be read.
+    /// The connection was closed by the remote side, or is broken. Buffered data can still be read.
     pub closed: bool,
-    /// The stream may accept data. For a started connection: it is established or has failed.
+    /// The stream may accept data. For a pending connection, the attempt has succeeded or failed.
     pub writable: bool,
 }

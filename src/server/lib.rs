@@ -1,14 +1,15 @@
 //! A Raft node for any state machine: it connects consensus, wire protocol and storage to the operating system.
 //!
-//! [`run`] runs a node in three layers. The single-threaded mio event loop waits for sockets and helper threads. The
-//! *shell*, [`Server`], manages connections and forms the cluster. The [`driver`] turns requests into inputs of the
-//! consensus core, and carries out its outputs. docs/architecture.md follows a write through all three.
+//! [`run`] runs a node in three layers. The single-threaded mio event loop waits for sockets and
+//! helper threads. The *shell*, [`Server`], manages connections and bootstraps the cluster. The
+//! [`driver`] turns requests into inputs for the consensus core, and executes the core's outputs.
+//! docs/architecture.md follows a write through all three.
 //!
 //! # Guarantees
 //!
 //! - A write is acknowledged only after it is committed and applied.
-//! - Once the node serves, the event loop never waits for the log or a snapshot file.
-//! - Each client and peer takes bounded memory, and a bounded share of each loop iteration.
+//! - Once the node is serving, the event loop never blocks on the log or a snapshot file.
+//! - Each client and peer uses bounded memory, and a bounded share of each loop iteration.
 //! - The shell reaches the operating system only through [`Io`], so the simulator runs the real code.
 
 #![allow(missing_docs, reason = "this is no stable API")]

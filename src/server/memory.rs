@@ -1,4 +1,4 @@
-//! How much memory the node may take, and how much it takes.
+//! Determines the node's memory limit, and monitors the process's memory usage against it.
 
 use std::fs;
 use std::path::Path;
@@ -7,17 +7,18 @@ use std::time::Duration;
 use raft_model::Time;
 use raft_ops::daemon::parse_proc_size;
 
-/// One of so many parts of the memory is left to the kernel, to buffers, and to what is there twice
-/// while a snapshot is written.
+/// `total / RESERVE_DIVISOR` bytes are reserved for the kernel, for buffers, and for data that is
+/// duplicated while a snapshot is written.
 const RESERVE_DIVISOR: u64 = 5;
 
-/// The process may exceed its limit by one of so many parts, and always by so many bytes: after a start,
-/// it still has freed memory from reading the log.
+/// The process may exceed its limit by `max(limit / TOLERANCE_DIVISOR, MIN_TOLERANCE_BYTES)`,
+/// because after startup it still holds memory that it freed after reading the log.
 const TOLERANCE_DIVISOR: u64 = 16;
 const MIN_TOLERANCE_BYTES: u64 = 24 << 20;
 
-/// The most memory that the node may take, in bytes: `configured`, or else what this process may have, less
-/// a reserve. `nodes_on_host` of this machine share that. `None` if the system doesn't say it.
+/// The node's memory limit in bytes. Unless it is `configured`, it is
+/// `(total - reserve) / nodes_on_host`, where `total` is the memory available to this process.
+/// Returns `None` if the system doesn't report that total.
 pub(super) fn effective_limit(configured: Option<u64>, nodes_on_host: u64) -> Option<u64> {
     configured.or_else(|| {
         let total = total_memory(Path::new("/"))?;
@@ -25,19 +26,19 @@ pub(super) fn effective_limit(configured: Option<u64>, nodes_on_host: u64) -> Op
     })
 }
 
-/// How often the node looks at the memory of its process, if it has anything to do.
+/// How often the node samples its memory usage, unless it is idle.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Looks at the memory of the process.
+/// Samples the memory usage of the process at a limited rate.
 #[derive(Debug, Default)]
 pub(super) struct MemorySampler {
     next_sample_at: Time,
 }
 
 impl MemorySampler {
-    /// How much memory the process takes, unless the last look was moments ago.
+    /// Returns the memory usage in bytes, or `None` if the previous sample is too recent.
     ///
-    /// Pages of files don't count, since the kernel can drop them. Memory that was moved to swap does.
+    /// File-backed pages don't count, since the kernel can evict them. Swapped-out memory does.
     pub(super) fn sample(&mut self, now: Time) -> Option<u64> {
         if now < self.next_sample_at {
             return None;
@@ -51,17 +52,17 @@ impl MemorySampler {
     }
 }
 
-/// The limit, and whether the process takes more all the same. That happens if freed memory doesn't
-/// fit new values because they have other lengths.
+/// The memory limit, and whether the process exceeds it anyway. Fragmentation can cause that: freed
+/// memory may not fit new values of different sizes.
 #[derive(Debug, Default)]
 pub(super) struct MemoryLimit {
     pub(super) limit: Option<u64>,
-    /// How much the process takes, if that is too much.
+    /// The memory usage of the process, if it exceeds the limit by more than the tolerance.
     pub(super) excessive_usage: Option<u64>,
 }
 
 impl MemoryLimit {
-    /// Sets the limit. Returns whether that changes anything.
+    /// Sets the limit. Returns whether it changed.
     pub(super) fn set(&mut self, limit: Option<u64>) -> bool {
         let has_changed = self.limit != limit;
         if has_changed {
@@ -70,8 +71,8 @@ impl MemoryLimit {
         has_changed
     }
 
-    /// Takes in how much the process takes. It may exceed the limit a little. Returns whether it takes
-    /// too much now and didn't before, or the other way round.
+    /// Records the memory usage of the process, which may exceed the limit by a small tolerance.
+    /// Returns whether the process entered or left the over-limit state.
     pub(super) fn record_usage(&mut self, usage: u64) -> bool {
         let Some(limit) = self.limit else { return false };
         let threshold = (limit / TOLERANCE_DIVISOR).max(MIN_TOLERANCE_BYTES);
@@ -85,13 +86,13 @@ impl MemoryLimit {
         has_changed
     }
 
-    /// What the other nodes are told: 0 if this one can take no more data.
+    /// The limit that is advertised to peers: 0 if this node can't accept more data.
     pub(super) fn advertised_limit(&self) -> Option<u64> {
         self.limit.map(|limit| if self.excessive_usage.is_some() { 0 } else { limit })
     }
 }
 
-/// The memory of the machine, or the lowest limit of a cgroup that the process is in.
+/// The minimum of the host's memory and the limits of the process's cgroups.
 fn total_memory(root: &Path) -> Option<u64> {
     let meminfo = fs::read_to_string(root.join("proc/meminfo")).ok()?;
     let cgroups = fs::read_to_string(root.join("proc/self/cgroup")).unwrap_or_default();
@@ -99,16 +100,16 @@ fn total_memory(root: &Path) -> Option<u64> {
     limits.chain(parse_proc_size(&meminfo, "MemTotal:")).min()
 }
 
-/// The limits of a cgroup and of all above it. `line` is one of `/proc/self/cgroup`: the number of
-/// the hierarchy, its controllers (none in version 2), and the path.
+/// The memory limits of a cgroup and all its ancestors. `line` is a line of `/proc/self/cgroup`:
+/// the hierarchy id, its controllers (none in cgroup v2), and the path.
 ///
-/// Programs expect the hierarchies at these places, since systemd mounts them there. In a container
-/// the path may be that of the host. Then only the top directory exists, and is that of the container.
+/// Assumes the conventional mount points, which systemd uses. In a container, the path may be the
+/// host's. In that case only the top-level directory exists, and it is the container's cgroup.
 fn cgroup_limits(root: &Path, line: &str) -> Vec<u64> {
     let mut parts = line.splitn(3, ':').skip(1);
     let (controllers, path) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
     let (mount_point, file_names): (_, &[&str]) = match controllers {
-        // Above `memory.high`, the kernel slows the process down until it hardly runs.
+        // Above `memory.high`, the kernel throttles the process until it hardly runs.
         "" => ("sys/fs/cgroup", &["memory.max", "memory.high"]),
         _ if controllers.split(',').any(|controller| controller == "memory") => {
             ("sys/fs/cgroup/memory", &["memory.limit_in_bytes"])
@@ -119,7 +120,7 @@ fn cgroup_limits(root: &Path, line: &str) -> Vec<u64> {
     let leaf = mount_point.join(path.trim_start_matches('/'));
     let cgroups = leaf.ancestors().take_while(|cgroup| cgroup.starts_with(&mount_point));
     let files = cgroups.flat_map(|cgroup| file_names.iter().map(|name| cgroup.join(name)));
-    // A group without a limit has a word there.
+    // The file of an unlimited cgroup contains `max`, which doesn't parse.
     files.filter_map(|file| fs::read_to_string(file).ok()?.trim().parse().ok()).collect()
 }
 
@@ -127,7 +128,7 @@ fn cgroup_limits(root: &Path, line: &str) -> Vec<u64> {
 mod tests {
     use super::*;
 
-    /// What a machine with 8 GiB tells a process in these cgroups.
+    /// The total memory of a process in `cgroups`, on a fake host with 8 GiB.
     fn total_with(cgroups: &str, files: &[(&str, &str)]) -> Option<u64> {
         let root = tempfile::tempdir().unwrap();
         let meminfo = [("proc/meminfo", "MemTotal:  8388608 kB\nMemFree: 7 kB\n")];

@@ -1,6 +1,8 @@
-//! Fetches what a damaged node has lost from another node. The repair in `storage` knows such a source only
-//! as the trait [`LogProvider`], and this module implements that with the client library. A node that repairs
-//! itself uses it, and so does `raft-ctl repair`.
+//! Fetches the data that a corrupt node has lost from a peer.
+//!
+//! The repair code in `storage` reads from peers through the [`LogProvider`] trait, which this
+//! module implements with the client library. Both a node's automatic repair and `raft-ctl repair`
+//! use it.
 
 use std::thread;
 use std::time::Duration;
@@ -11,10 +13,11 @@ use raft_model::{ByteReader, LogId, SnapshotId};
 use raft_storage::{LogProvider, PeerLineage, RemoteLog};
 use raft_wire::{AdminRequest, LogPage, LogRequest, PeerState, RejectionCode};
 
-/// The pause before a request is repeated because the other node is still reading its disk.
+/// The delay before retrying a request while the peer is still reading from disk.
 const RETRY_DELAY: Duration = Duration::from_millis(10);
 
-/// Another node, which is asked as a client asks it: a damaged node can't be a member yet.
+/// Fetches data from one peer. It uses the client protocol, because a corrupt node can't act as a
+/// member yet.
 #[derive(Debug)]
 pub struct RepairClient {
     name: String,
@@ -22,7 +25,8 @@ pub struct RepairClient {
 }
 
 impl RepairClient {
-    /// `client` must be fixed to one node, and not follow the leader. Messages call that node `name`.
+    /// `client` must be pinned to one node, and not follow the leader. `name` identifies that node
+    /// in messages.
     #[must_use]
     pub const fn new(name: String, client: Client) -> RepairClient {
         RepairClient { name, client }
@@ -43,7 +47,7 @@ impl LogProvider for RepairClient {
 
     fn fetch_lineage(&mut self) -> Result<PeerLineage, String> {
         let response = match self.client.admin_request(&AdminRequest::PeerState) {
-            // Releases up to 0.10 don't know the question.
+            // Releases up to 0.10 don't support this request.
             Err(client_error) if is_unknown_request(&client_error) => {
                 return Ok(PeerLineage::default());
             }
@@ -80,8 +84,8 @@ fn is_unknown_request(error: &ClientError) -> bool {
     )
 }
 
-/// Says why a request to one node has failed: in the node's own words if it has refused, and otherwise by the
-/// result of the last attempt.
+/// Describes why a request to a single node failed: the node's own message if it rejected the
+/// request, and otherwise the result of the last attempt.
 pub(crate) fn describe_client_error(error: ClientError) -> String {
     match error.attempts().last().map(|attempt| &attempt.result) {
         Some(AttemptResult::Refused { text, .. }) => text.clone(),

@@ -1,8 +1,9 @@
-//! Applies archived entries to a snapshot, without a cluster. `raft-ctl backup` does that for the store. For
-//! another machine, it starts that machine's program with [`REPLAY_FLAG`], and sends it the same [`ReplayRequest`]s.
+//! Applies archived entries to a snapshot, without a cluster. `raft-ctl backup` does this itself
+//! for the key-value store. For a custom state machine, it starts that state machine's program with
+//! [`REPLAY_FLAG`], and sends it the same [`ReplayRequest`]s.
 //!
-//! Public only for the programs and tests of this project: any version may change it. The messages are
-//! promised, and docs/archive-format.md describes them.
+//! This module is public only for the project's own programs and tests, and may change in any
+//! version. The message format is stable; see docs/archive-format.md.
 
 use std::any::Any;
 use std::ffi::OsString;
@@ -21,36 +22,36 @@ use raft_storage::{RealDisk, SnapshotFile, SnapshotHeader, write_snapshot};
 use crate::driver::{MachineState, MachineType, SnapshotLoader, check_last_applied};
 use crate::exit::ExitReason;
 
-/// The only argument of a program that is to replay. Its standard input is then a socket.
+/// The sole argument that starts a program in replay mode. Its standard input is then a socket.
 pub const REPLAY_FLAG: &str = "--replay";
 
-/// The tags of requests.
+/// Request tags.
 const TAG_LOAD: u8 = 1;
 const TAG_APPLY: u8 = 2;
 const TAG_HASH: u8 = 3;
 const TAG_SAVE: u8 = 4;
 const TAG_ADVANCE_TIME: u8 = 5;
 
-/// The tags of answers.
+/// Response tags.
 const TAG_OK: u8 = 0;
 const TAG_ERROR: u8 = 1;
 
 const MAX_MESSAGE_BYTES: u32 = 64 << 20;
 
-/// The answer to a request that doesn't ask for the state hash, which may be slow to compute.
+/// The response to a request that doesn't need the state hash, which may be slow to compute.
 const NO_HASH: u128 = 0;
 
 #[derive(Debug)]
 pub enum ReplayRequest {
-    /// Replace the state by that of this snapshot.
+    /// Replace the state with the contents of this snapshot file.
     Load(PathBuf),
     /// Apply the next entries.
     Apply(Batch),
-    /// Tell the state hash.
+    /// Return the state hash.
     Hash,
-    /// Write a snapshot into this empty file, and tell its state hash.
+    /// Write a snapshot to this empty file, and return its state hash.
     Save(PathBuf),
-    /// Let log time pass without an entry.
+    /// Advance log time without applying an entry.
     AdvanceTime(LogTime),
 }
 
@@ -63,7 +64,7 @@ pub struct ReplayEngine {
 #[derive(Debug)]
 struct ReplayState {
     machine: MachineState,
-    /// The head of a snapshot of the present state.
+    /// The header that a snapshot of the current state would have.
     header: SnapshotHeader,
 }
 
@@ -83,7 +84,7 @@ impl ReplayEngine {
         self.state.as_ref()?.machine.0.as_any().downcast_ref()
     }
 
-    /// Answers the requests on standard input until that is closed.
+    /// Serves requests from standard input until it is closed.
     pub fn serve(mut self) -> io::Result<()> {
         let mut connection = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
         loop {
@@ -103,7 +104,7 @@ impl ReplayEngine {
     fn execute(&mut self, request: ReplayRequest) -> Result<u128, Error> {
         match (request, &mut self.state) {
             (ReplayRequest::Load(path), state) => {
-                // There may be no memory for two states.
+                // Drop the old state first: two states may not fit in memory.
                 *state = None;
                 *state = Some(ReplayState::load(&path, &self.machine_type)?);
                 Ok(NO_HASH)
@@ -165,7 +166,8 @@ impl ReplayState {
 }
 
 impl ReplayRequest {
-    /// Has a program that was started with [`REPLAY_FLAG`] carry it out.
+    /// Sends the request to a program that was started with [`REPLAY_FLAG`], and waits for the
+    /// response.
     pub fn send(&self, connection: &mut UnixStream) -> Result<u128, String> {
         let write_result = match self {
             ReplayRequest::Load(path) => {

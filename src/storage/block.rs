@@ -1,21 +1,23 @@
-//! The head of a block. A block is what one group commit, or one mark, adds to a segment.
+//! The block header format. Each group commit appends one block to a segment. A block without
+//! entries is called a *mark*: it records how much of the segment is durable.
 
 use byteorder::{ByteOrder, LittleEndian};
 use raft_model::{Index, LogId, Term};
 
 use super::page::{MAX_COUNTER, checksum};
 
-/// The length of a block's head. The block's entries follow directly.
+/// The length of a block header. The block's entries follow it directly.
 pub(super) const BLOCK_HEADER_BYTES: usize = 64;
 
-/// Combined with the salt of a segment, this marks the heads of its blocks.
+/// Every block header starts with this value XORed with the segment's salt.
 const MAGIC: u64 = u64::from_le_bytes(*b"RAFTBLOK");
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct BlockHeader {
-    /// Where the head begins in the file.
+    /// The file offset of the header.
     pub(super) offset: u64,
-    /// The last entry of the existing log that stays. The block's entries follow it.
+    /// The entry that precedes the block's entries. The block replaces any existing entries after
+    /// it.
     pub(super) prev: LogId,
     /// The number of entries; 0 in a mark.
     pub(super) entry_count: u32,
@@ -39,8 +41,8 @@ impl BlockHeader {
         header
     }
 
-    /// Reads the head at the beginning of `bytes`, which come from `offset` in the segment with
-    /// this salt. `None` if there is no good head.
+    /// Decodes the header at the start of `bytes`, which were read from `offset` in the segment
+    /// with the given salt. Returns `None` if there is no valid header.
     pub(super) fn decode(bytes: &[u8], salt: u64, offset: u64) -> Option<BlockHeader> {
         let header = bytes.get(..BLOCK_HEADER_BYTES)?;
         if LittleEndian::read_u64(&header[0..8]) != MAGIC ^ salt
@@ -63,7 +65,7 @@ impl BlockHeader {
         })
     }
 
-    /// The salt of the segment, if `bytes` begin with the head of one of its blocks.
+    /// Derives the segment's salt, assuming that `bytes` starts with one of its block headers.
     pub(super) fn extract_salt(bytes: &[u8]) -> Option<u64> {
         bytes.first_chunk().map(|magic| u64::from_le_bytes(*magic) ^ MAGIC)
     }
@@ -72,7 +74,7 @@ impl BlockHeader {
         self.offset + BLOCK_HEADER_BYTES as u64
     }
 
-    /// Where the last entry ends.
+    /// The file offset at which the last entry ends.
     pub(super) fn end(&self) -> u64 {
         self.entries_offset() + u64::from(self.entry_bytes)
     }
@@ -81,7 +83,8 @@ impl BlockHeader {
         self.prev.index + u64::from(self.entry_count)
     }
 
-    /// The entries that are lost if this block doesn't fit a log that ends at `log_end`.
+    /// The first and, if known, the last entry that is lost if this block can't be appended to a
+    /// log ending at `log_end`.
     pub(super) fn lost_entries(&self, log_end: Index) -> (Index, Option<Index>) {
         match self.entry_count {
             0 => (log_end.next(), None),

@@ -1,7 +1,7 @@
-//! Notices that the files of a running node were deleted or replaced.
+//! Detects that the files of a running node have been deleted or replaced.
 //!
-//! Writes and syncs of an open file still succeed then, although the next start won't find them. So a thread
-//! of the node calls [`DeletionMonitor::find_missing`] once a second.
+//! Writes and syncs on a deleted file still succeed, although the data is gone after a restart. A
+//! background thread therefore calls [`DeletionMonitor::find_missing`] once a second.
 //!
 //! This uses the real file system directly, not the trait [`Disk`]: no simulated disk behaves that way, and
 //! nothing here changes a file.
@@ -14,12 +14,12 @@ use std::path::{Path, PathBuf};
 use super::layout::{DirectoryLayout, parse_segment_name};
 use super::{Disk, RealDisk, StorageError};
 
-/// The files without which a data directory loses what the node has acknowledged.
+/// Watches the files whose deletion would lose acknowledged data.
 #[derive(Debug)]
 pub struct DeletionMonitor {
     layout: DirectoryLayout,
-    /// The files that the node never replaces while it runs. They are kept open, so that no other file can
-    /// get their inodes and pass for them.
+    /// The files that the node never replaces while it runs. They are kept open, so that their
+    /// inode numbers can't be reused by other files.
     pinned_files: Vec<(PathBuf, File)>,
     /// The highest ordinal of a log segment that any check has seen. The node removes a segment only when a
     /// later one exists, so the highest ordinal in the directory never falls unless someone else deletes files.
@@ -27,7 +27,7 @@ pub struct DeletionMonitor {
 }
 
 impl DeletionMonitor {
-    /// Remembers the files of a directory that this process has opened.
+    /// Starts monitoring a directory that this process has opened.
     pub fn new(directory: &Path) -> Result<DeletionMonitor, StorageError> {
         let layout = DirectoryLayout::new(directory);
         let mut pinned_files = Vec::new();
@@ -51,11 +51,13 @@ impl DeletionMonitor {
         if fs::metadata(&self.layout.identity).is_err_and(|error| is_not_found(&error)) {
             return Some(self.layout.identity.clone());
         }
-        // A listing can miss a segment that is created meanwhile, so a second one must confirm the loss.
+        // A listing can miss a segment that is created concurrently, so a second listing must
+        // confirm the loss.
         (self.is_segment_missing() && self.is_segment_missing()).then(|| self.layout.log.clone())
     }
 
-    /// Lists the log's directory. Returns whether its newest segment is older than one that was seen before.
+    /// Lists the log directory. Returns whether its newest segment is older than one that was seen
+    /// before.
     fn is_segment_missing(&mut self) -> bool {
         let Ok(newest) = newest_segment(&self.layout) else { return false };
         self.newest_segment = self.newest_segment.max(newest);

@@ -1,20 +1,20 @@
-//! The entry points to a data directory.
+//! Entry points for opening and modifying a data directory.
 
 use std::path::Path;
 
 use super::{Disk, EpochPlan, EpochStart, OpenOptions, OpenOutcome, SnapshotSink, StorageError};
 use super::{epoch, snapshot, startup};
 
-/// The functions that open a data directory or change it as a whole.
+/// A namespace for operations on a data directory as a whole.
 #[derive(Debug)]
 pub struct StorageDirectory;
 
 impl StorageDirectory {
-    /// Opens the directory at `path`: locks it, formats it if it is empty, reads and checks
-    /// everything, and begins a new segment if there is a log.
+    /// Opens the directory at `path`: locks it, formats it if it is empty, verifies its contents,
+    /// and starts a new segment if there is a log.
     ///
-    /// The newest snapshot is loaded into a sink from `make_sink`. If an older snapshot has to be used
-    /// instead, `make_sink` is called again. Without a snapshot it isn't called.
+    /// The newest snapshot is loaded into a sink from `make_sink`, which is called again if
+    /// recovery falls back to an older snapshot. It isn't called if there is no snapshot.
     pub fn open<D: Disk>(
         disk: D,
         path: &Path,
@@ -24,16 +24,18 @@ impl StorageDirectory {
         startup::open(disk, path, options, make_sink)
     }
 
-    /// Durably sets aside all snapshots of the directory at `path`, the newest first, and returns
-    /// their number. This is for a node whose state differs from that of the others and that is
-    /// about to exit: its next start rebuilds the state from the log, or gets it from the others.
-    /// Only this process may still be working on the directory.
+    /// Durably quarantines all snapshots in the directory at `path`, newest first, and returns how
+    /// many there were.
+    ///
+    /// A node calls this just before it exits because its state has diverged from the rest of the
+    /// cluster. On restart, it rebuilds the state from the log or fetches it from a peer. No other
+    /// process may be using the directory.
     pub fn quarantine_snapshots<D: Disk>(disk: &D, path: &Path) -> Result<usize, StorageError> {
         snapshot::quarantine_all(disk, path)
     }
 
-    /// Checks whether [`StorageDirectory::start_epoch`] is possible, and whether it was already done.
-    /// Changes nothing.
+    /// A dry run of [`StorageDirectory::start_epoch`]: checks that the plan can be applied, and
+    /// reports whether it already has been.
     pub fn check_epoch<D: Disk>(
         disk: D,
         path: &Path,
@@ -42,13 +44,13 @@ impl StorageDirectory {
         epoch::check(disk, path, plan)
     }
 
-    /// Begins a new epoch in the directory at `path`, durably. If this is interrupted, the
-    /// directory is in the old epoch or in the new one, and the same order can be given again.
+    /// Durably starts a new epoch in the directory at `path`. An interrupted call leaves the
+    /// directory in either the old or the new epoch, and can be retried with the same plan.
     ///
     /// # Panics
     ///
-    /// If the order is invalid: its epoch isn't a later one, or its first entry isn't a
-    /// configuration of its term that directly follows its last entry.
+    /// Panics if the plan is invalid: the epoch doesn't increase, or its first entry isn't a
+    /// configuration entry in the plan's term that directly follows the last log entry.
     pub fn start_epoch<D: Disk>(
         disk: D,
         path: &Path,

@@ -1,16 +1,15 @@
-//! The trait below all storage: the operations of a disk, one by one.
+//! The file system abstraction through which the storage layer does its I/O.
 //!
-//! An implementation follows these rules, and the storage relies on them:
+//! The storage layer relies on the following contract:
 //!
-//! - Later reads through any handle see what was written. It is durable only when a sync of that
-//!   file, begun after the write, has succeeded. Until then any subset of the written sectors may
-//!   survive a power cut.
-//! - A file that is created, renamed or removed stays so only when a sync of its directory, begun
-//!   afterwards, has succeeded. A rename replaces an existing file of the new name atomically.
-//! - After a failed sync, nothing written since the last successful one is known to be durable,
+//! - A write is visible to later reads through any handle. It is durable only once a sync of that
+//!   file, started after the write, has succeeded. Until then, any subset of the written sectors
+//!   may survive a power loss.
+//! - Creating, renaming or removing a file is durable only once a later sync of its directory has
+//!   succeeded. A rename atomically replaces an existing destination.
+//! - After a failed sync, nothing written since the last successful sync is known to be durable,
 //!   even if a later sync succeeds.
-//! - If the process ends, nothing written is lost. But the cache may then hold data that the disk
-//!   doesn't.
+//! - A process exit loses no writes, but the page cache may then hold data that isn't on disk.
 
 use std::fmt;
 use std::io;
@@ -19,44 +18,44 @@ use std::path::Path;
 /// How a file is opened.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AccessMode {
-    /// An existing file, for reading.
+    /// Open an existing file for reading.
     Read,
-    /// An existing file, for reading past the cache where the system supports that. So the reader
-    /// gets what the device holds.
+    /// Open an existing file for reading, bypassing the page cache where supported, so that reads
+    /// return what is on the device.
     ReadDirect,
-    /// An existing file, for reading and writing.
+    /// Open an existing file for reading and writing.
     Write,
-    /// A new file, or an existing one that is emptied, for reading and writing.
+    /// Create or truncate a file, and open it for reading and writing.
     Create,
 }
 
 /// A file system.
 pub trait Disk: Clone + fmt::Debug + Send + Sync + 'static {
     type File: DiskFile;
-    /// The lock that keeps a directory for this process. Dropping it releases the lock.
+    /// A guard that gives this process exclusive use of a directory until it is dropped.
     type Lock: fmt::Debug + Send + Sync + 'static;
 
     /// Creates a directory and its missing parents, durably. An existing directory isn't an error.
     fn create_directory(&self, path: &Path) -> io::Result<()>;
 
-    /// The names in a directory, sorted.
+    /// Returns the sorted names of a directory's entries.
     fn list(&self, path: &Path) -> io::Result<Vec<String>>;
 
     fn open(&self, path: &Path, access: AccessMode) -> io::Result<Self::File>;
 
-    /// Renames a file within its file system. An existing file of the new name is replaced.
+    /// Renames a file within its file system, replacing the destination if it exists.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
     fn remove(&self, path: &Path) -> io::Result<()>;
 
-    /// Makes the names in a directory durable.
+    /// Makes the directory's entries durable.
     fn sync_directory(&self, path: &Path) -> io::Result<()>;
 
-    /// Locks the file at `path`, creating it if needed. `WouldBlock` if another process holds the
-    /// lock.
+    /// Locks the file at `path`, creating it if needed. Fails with `WouldBlock` if another process
+    /// holds the lock.
     fn lock(&self, path: &Path) -> io::Result<Self::Lock>;
 
-    /// Whether another process holds the lock on the file at `path`. Changes nothing.
+    /// Returns whether another process holds the lock on the file at `path`. Has no side effects.
     fn is_locked(&self, path: &Path) -> io::Result<bool>;
 
     /// How many bytes are free on the file system that holds `path`.
@@ -65,12 +64,13 @@ pub trait Disk: Clone + fmt::Debug + Send + Sync + 'static {
 
 /// An open file of a [`Disk`].
 pub trait DiskFile: fmt::Debug + Send + Sync + 'static {
-    /// A mapping of a file for writing.
+    /// A writable memory mapping of the file.
     type Region: MappedRegion;
 
     fn length(&self) -> io::Result<u64>;
 
-    /// Fills `buffer` from `offset` on. `UnexpectedEof` if the file ends before that.
+    /// Fills `buffer` with the bytes at `offset`. Fails with `UnexpectedEof` if the file is too
+    /// short.
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()>;
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
@@ -79,43 +79,43 @@ pub trait DiskFile: fmt::Debug + Send + Sync + 'static {
     /// that no write within them can fail for lack of space.
     fn allocate(&self, length: u64) -> io::Result<()>;
 
-    /// Cuts the file to `length` bytes, which must not be more than it has. The file must not be
-    /// mapped by this process.
+    /// Truncates the file to `length` bytes, which must not exceed its current length. The file
+    /// must not be mapped by this process.
     fn cut(&self, length: u64) -> io::Result<()>;
 
     /// Makes the file's contents and length durable.
     fn sync(&self) -> io::Result<()>;
 
-    /// Drops the cached pages of the file that are on the disk, so that the next read comes from
-    /// the device.
+    /// Evicts the file's clean pages from the page cache, so that the next read comes from the
+    /// device.
     fn drop_cache(&self) -> io::Result<()>;
 
     /// Maps the first `length` bytes for writing. All of them must be allocated.
     fn map(&self, length: usize) -> io::Result<Self::Region>;
 }
 
-/// A file's bytes, mapped for writing.
+/// A writable memory mapping of a file.
 pub trait MappedRegion: fmt::Debug + Send + 'static {
     /// Stores `bytes` at `offset`.
     ///
     /// # Panics
     ///
-    /// If the bytes don't lie within the region.
+    /// Panics if the bytes don't lie within the region.
     fn store(&mut self, offset: usize, bytes: &[u8]) -> io::Result<()>;
 
-    /// Writes `length` bytes of zeros at `offset`, durably, where nothing was stored yet. A file
-    /// system that notes which space was written before does that now, and not with each later
-    /// sync. Others have nothing to do.
+    /// Durably writes `length` zero bytes at `offset`, where nothing has been stored yet. A file
+    /// system that tracks unwritten extents then updates its metadata now, instead of on each later
+    /// sync. For other file systems this can be a no-op.
     fn zero_fill(&self, _offset: usize, _length: usize) -> io::Result<()> {
         Ok(())
     }
 
-    /// Makes `length` bytes from `offset` on durable, along with the metadata that is needed to
-    /// read them back.
+    /// Makes the `length` bytes at `offset` durable, along with the metadata needed to read them
+    /// back.
     fn sync(&self, offset: usize, length: usize) -> io::Result<()>;
 }
 
-/// `None` if the operation has failed because the file or directory doesn't exist.
+/// Maps a `NotFound` error to `Ok(None)`.
 pub(super) fn ignore_not_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -123,7 +123,7 @@ pub(super) fn ignore_not_found<T>(result: io::Result<T>) -> io::Result<Option<T>
     }
 }
 
-/// Reads a file, but no more than its first `max_bytes`.
+/// Reads at most the first `max_bytes` of a file.
 pub(super) fn read_small_file(
     disk: &impl Disk,
     path: &Path,

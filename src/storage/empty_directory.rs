@@ -1,4 +1,4 @@
-//! A directory without a log. The log begins with a bootstrap entry or after a restored state.
+//! A data directory that has no log yet, and the two ways to create one: bootstrap and restore.
 
 use raft_model::{Boot, Bootstrap, BootstrapEntry, Epoch, LogId, LogTime, PermissionEntries};
 
@@ -15,10 +15,10 @@ use super::{
     SnapshotSource, StorageError,
 };
 
-/// A directory that was opened and is locked for this process.
+/// The result of opening a data directory, which is now locked by this process.
 #[derive(Debug)]
 pub enum OpenOutcome<D: Disk> {
-    /// The node is part of no cluster yet.
+    /// The node isn't part of a cluster yet.
     Empty(Box<EmptyDirectory<D>>),
     /// The node has a log.
     Recovered(Box<RecoveredStorage<D>>),
@@ -32,7 +32,7 @@ pub struct EmptyDirectory<D: Disk> {
     pub(super) report: RecoveryReport,
 }
 
-/// The state that a restored cluster begins with.
+/// The initial state of a cluster that is restored from a backup.
 #[derive(Debug)]
 pub struct RestoreState {
     /// The last entry whose effects the state contains. The log continues after it.
@@ -40,7 +40,7 @@ pub struct RestoreState {
     /// The log time of that entry.
     pub time: LogTime,
     pub source: Box<dyn SnapshotSource>,
-    /// The state, already loaded.
+    /// A sink into which the state has already been loaded.
     pub sink: Box<dyn SnapshotSink>,
 }
 
@@ -51,19 +51,19 @@ impl<D: Disk> EmptyDirectory<D> {
         self.hard_state.record().identity
     }
 
-    /// The number of this start, already durable.
+    /// The boot count of this run, which is already durable.
     #[must_use]
     pub fn boot(&self) -> Boot {
         self.hard_state.record().boot
     }
 
-    /// What the start found and did.
+    /// What recovery found and repaired.
     #[must_use]
     pub fn report(&self) -> &RecoveryReport {
         &self.report
     }
 
-    /// Durably begins the log with `bootstrap`.
+    /// Durably creates the log, with `bootstrap` as its first entry.
     pub fn bootstrap(
         self,
         bootstrap: &BootstrapEntry,
@@ -71,8 +71,8 @@ impl<D: Disk> EmptyDirectory<D> {
         self.bootstrap_in_epoch(bootstrap, bootstrap.bootstrap().epoch)
     }
 
-    /// Durably begins the log with the first entry of a cluster that has reached this epoch. This
-    /// is [`EmptyDirectory::bootstrap`] for a node that joins after a later epoch has begun.
+    /// Like [`EmptyDirectory::bootstrap`], but for a node that joins a cluster that has since
+    /// advanced to `epoch`.
     pub fn bootstrap_in_epoch(
         mut self,
         bootstrap: &BootstrapEntry,
@@ -100,10 +100,10 @@ impl<D: Disk> EmptyDirectory<D> {
         parts.assemble()
     }
 
-    /// Durably begins the directory with the state of a restored cluster.
+    /// Durably initializes the directory with the state of a restored cluster.
     ///
     /// After a crash before the snapshot gets its final name, the directory has no log. After a
-    /// later crash, the next start finishes the restore.
+    /// later crash, the next startup finishes the restore.
     pub fn restore(
         self,
         state: RestoreState,
@@ -119,7 +119,7 @@ impl<D: Disk> EmptyDirectory<D> {
         self.create_log_after(LoadedSnapshot { id, head: header, sink })
     }
 
-    /// Begins the log after the durable snapshot that a restored cluster begins with.
+    /// Creates the log after the initial snapshot of a restored cluster, which must be durable.
     pub(super) fn create_log_after(
         mut self,
         snapshot: LoadedSnapshot,
@@ -146,9 +146,9 @@ impl<D: Disk> EmptyDirectory<D> {
         parts.assemble()
     }
 
-    /// Publishes the first segment, which begins after `prev`. After the origin, it contains the
-    /// bootstrap entry. The segment names its cluster. So if a crash interrupts what follows, the
-    /// next start can finish it.
+    /// Publishes the first segment, which starts after `prev`. If `prev` is `LogId::ORIGIN`, the
+    /// segment contains the bootstrap entry. Its header records the cluster, so the next startup
+    /// can complete the remaining steps after a crash.
     fn create_log(
         &mut self,
         prev: LogId,
@@ -168,7 +168,7 @@ impl<D: Disk> EmptyDirectory<D> {
         hard_state.update(|record| {
             record.floor = DurableFloor { ordinal, offset: segment.end() };
             record.identity = identity;
-            // No vote was given in this term yet.
+            // No vote has been cast in this term yet.
             record.hard_state.term = record.hard_state.term.max(prev.term);
         })?;
         identity::write(&shared.disk, &shared.layout, &identity)?;

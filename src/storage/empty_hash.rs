@@ -1,5 +1,6 @@
-//! The hash that a program's own machine had before the first entry: 32 hexadecimal digits. A later start
-//! recognises by it a machine that isn't empty.
+//! The `empty-hash` file: the state hash of a custom state machine before it applied its first
+//! entry, as 32 hexadecimal digits. Later startups use it to detect a state machine that isn't
+//! empty.
 
 use std::path::Path;
 
@@ -20,7 +21,7 @@ pub fn write<D: Disk>(disk: &D, directory: &Path, hash: u128) -> Result<(), Stor
     )
 }
 
-/// `None` if the file is missing, or holds no hash.
+/// Reads the hash. Returns `None` if the file is missing or doesn't contain a hash.
 pub fn read<D: Disk>(disk: &D, directory: &Path) -> Result<Option<u128>, StorageError> {
     let path = directory.join(FILE_NAME);
     let bytes = ignore_not_found(read_small_file(disk, &path, DIGITS as u64));

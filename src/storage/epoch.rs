@@ -1,10 +1,11 @@
-//! Begins a new epoch of the cluster in the directory of a survivor, after a majority was lost for
-//! good.
+//! Starts a new epoch (cluster generation) in a surviving node's directory, after a permanent loss
+//! of quorum.
 //!
-//! The log gets another segment, whose head names the new epoch. In the directory that the other
-//! survivors follow, the segment contains the first entry of the epoch. The directory changes to
-//! the new epoch in one step, when that segment gets its final name. Before this step, only the
-//! term may have risen. After it, a start finishes the rest, as it does for a bootstrap.
+//! A segment whose header carries the new epoch is appended to the log. On the node that the other
+//! survivors will follow, this segment contains the epoch's first entry. Renaming the segment to
+//! its final name switches the directory to the new epoch atomically. Before the rename, only the
+//! term may have increased. After it, startup recovery completes any remaining steps, as it does
+//! for a bootstrap.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -22,31 +23,31 @@ use super::shared::{SharedStorage, SharedStorageParts};
 use super::startup::{check_owner, lock_directory, log_cluster, sync_all_files};
 use super::{AccessMode, Disk, DiskFile, StorageError, SyncMode};
 
-/// What is to be done in one directory.
+/// The part of a recovery plan that applies to one data directory.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct EpochPlan {
     /// The node and the incarnation that the directory must belong to.
     pub member: Member,
-    /// The cluster that it must belong to.
+    /// The cluster that the directory must belong to.
     pub cluster: ClusterId,
-    /// The epoch that ends.
+    /// The current epoch.
     pub from: Epoch,
-    /// The epoch that begins. It must be a later one.
+    /// The new epoch. Must be greater than `from`.
     pub to: Epoch,
     /// The last entry of the log when the plan was made. It must still be the last one.
     pub last: LogId,
     /// The term of the epoch's first entry, above all terms that the survivors have seen.
     pub term: Term,
-    /// The epoch's first entry: a configuration that directly follows `last`. Only for the
-    /// directory that the others follow.
+    /// The epoch's first entry: a configuration that directly follows `last`. Set only for the node
+    /// that the other survivors will follow.
     pub first: Option<Batch>,
-    /// The plan. It is kept in the directory as `recovery-<epoch>.json`.
+    /// The serialized plan, which is saved in the directory as `recovery-<epoch>.json`.
     pub record: Vec<u8>,
     /// Random bits for the salt of the new segment.
     pub seed: u64,
 }
 
-/// Whether the epoch was begun by this call or by an earlier one.
+/// Whether the epoch was started by this call or by an earlier one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum EpochStart {
     /// The directory was in the old epoch until now.
@@ -105,7 +106,7 @@ impl<D: Disk> LockedDirectory<D> {
     fn open(disk: D, path: &Path) -> Result<LockedDirectory<D>, StorageError> {
         let layout = DirectoryLayout::new(path);
         let missing = || StorageError::NoDirectory { path: path.to_owned() };
-        // Checked before the lock, which would create a file in a directory that isn't a node's.
+        // Check before locking, which would create a file even if this isn't a data directory.
         identity::read(&disk, &layout, AccessMode::Read)?.ok_or_else(missing)?;
         let lock = lock_directory(&disk, &layout)?;
         sync_all_files(&disk, &layout)?;
@@ -159,7 +160,7 @@ impl<D: Disk> LockedDirectory<D> {
         Ok(EpochStart::Now)
     }
 
-    /// Whether the epoch was begun by this plan, of which the directory keeps a copy.
+    /// Returns whether the plan saved in the directory for the new epoch is the given one.
     fn was_started_by(&self, plan: &EpochPlan) -> Result<bool, StorageError> {
         let path = self.layout.recovery_plan(plan.to);
         match read_file(&self.disk, &path) {
@@ -176,7 +177,7 @@ impl<D: Disk> LockedDirectory<D> {
         let LockedDirectory { disk, layout, lock, hard_state: record, log, .. } = self;
         let mut hard_state_file = HardStateFile::open(&disk, &layout, &record)?;
         if hard_state_file.record().hard_state.term < plan.term {
-            // Nobody has used this term yet, so no vote was given in it.
+            // No node has used this term yet, so no vote has been cast in it.
             hard_state_file.update(|record| {
                 record.hard_state = HardState { term: plan.term, vote: None, ..record.hard_state };
             })?;
@@ -200,7 +201,7 @@ impl<D: Disk> LockedDirectory<D> {
         identity::write(&shared.disk, &shared.layout, &identity)
     }
 
-    /// Finishes the change of a directory whose log is already in the new epoch.
+    /// Completes the epoch change in a directory whose log is already in the new epoch.
     fn finish(self) -> Result<(), StorageError> {
         let last = self.log.segments.last().expect("the log is in a cluster");
         let (identity, ordinal, end) = (last.header.identity, last.header.ordinal, last.end);
@@ -215,11 +216,11 @@ impl<D: Disk> LockedDirectory<D> {
         Ok(())
     }
 
-    /// Keeps copies of the files that will change, and the plan that explains the change.
+    /// Backs up the files that will be modified, and saves the plan.
     fn back_up_files(&self, plan: &EpochPlan) -> Result<(), StorageError> {
         let (disk, root) = (&self.disk, &self.layout.root);
         for path in [&self.layout.identity, &self.layout.hard_state] {
-            // An existing copy may be out of date: the node may have voted since that attempt. An
+            // Overwrite any existing backup, because the node may have voted since that attempt. An
             // attempt that was just interrupted has only raised the term.
             let copy = DirectoryLayout::epoch_backup_path(path, plan.from);
             replace_file(disk, root, &copy, &read_file(disk, path)?)?;
@@ -228,7 +229,7 @@ impl<D: Disk> LockedDirectory<D> {
     }
 }
 
-/// Publishes the segment of the new epoch. It follows the segment with the head `prev_header`.
+/// Publishes the first segment of the new epoch, after the segment with `prev_header`.
 fn publish_segment<D: Disk>(
     shared: &SharedStorage<D>,
     prev_header: &SegmentHeader,

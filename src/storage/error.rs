@@ -1,21 +1,20 @@
-//! What can go wrong on disk, and what it means for the data.
+//! Storage errors.
 //!
-//! The texts say what failed and what that means for the data, nothing more: what to do about it
-//! differs between a node, which stops, and a tool that only looks at files. Each adds its own
-//! advice.
+//! The messages state what failed and what that means for the data. The remedy differs between a
+//! node, which has to stop, and a read-only tool, so each caller adds its own advice.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use raft_model::{Incarnation, Index, LogId, NodeId};
 
-/// Why the storage couldn't do what was asked.
+/// An error from the storage layer.
 ///
-/// After any error but [`StorageError::NoSpace`] a worker is poisoned: it does nothing more, and
-/// what it hadn't reported as done may not be on disk.
+/// Any error other than [`StorageError::NoSpace`] poisons the worker: it accepts no more work, and
+/// writes that it hasn't reported as complete may not be on disk.
 #[derive(Debug, thiserror::Error)]
 pub enum StorageError {
-    /// An operation of the file system failed.
+    /// A file system operation failed.
     #[error("can't {action} {}: {source}", path.display())]
     Disk {
         /// What was attempted, as a verb that takes the path as its object.
@@ -24,8 +23,8 @@ pub enum StorageError {
         path: PathBuf,
         source: io::Error,
     },
-    /// There is no room for another segment or snapshot. Nothing is lost, and the same work can be
-    /// given again once there is room.
+    /// There isn't enough free space for another segment or snapshot. Nothing is lost, and the work
+    /// can be retried once space is available.
     #[error(
         "{}: no room for {bytes} bytes ({source}); nothing is lost: free some space on this file \
          system",
@@ -34,7 +33,7 @@ pub enum StorageError {
     NoSpace {
         /// The file that couldn't be written.
         path: PathBuf,
-        /// How many bytes it was to hold.
+        /// The number of bytes that were needed.
         bytes: u64,
         source: io::Error,
     },
@@ -44,7 +43,7 @@ pub enum StorageError {
         path.display()
     )]
     InUse { path: PathBuf },
-    /// Bytes that were durable have changed.
+    /// Durable data is corrupt.
     #[error(transparent)]
     Corrupt(Box<Corruption>),
     /// A newer version of this program wrote the file.
@@ -55,11 +54,11 @@ pub enum StorageError {
     )]
     UnsupportedFormat {
         path: PathBuf,
-        /// Which part of the file.
+        /// The part of the file that has the newer format.
         component: &'static str,
-        /// The format of that part.
+        /// The format version that was found.
         found: u16,
-        /// The newest format that this program reads.
+        /// The newest format version that this program can read.
         supported: u16,
     },
     /// A snapshot is intact, but the state machine can't use it.
@@ -67,7 +66,7 @@ pub enum StorageError {
     IncompatibleSnapshot {
         /// The file.
         path: PathBuf,
-        /// What the machine says.
+        /// The state machine's error message.
         reason: String,
     },
     /// The directory belongs to another node.
@@ -78,11 +77,11 @@ pub enum StorageError {
     )]
     WrongNode {
         path: PathBuf,
-        /// The node that it belongs to.
+        /// The node that owns the directory.
         found: NodeId,
         /// The incarnation of that node.
         incarnation: Incarnation,
-        /// The node that was to be started.
+        /// The node that tried to open the directory.
         expected: NodeId,
     },
     /// The directory holds files that don't belong to a node.
@@ -93,7 +92,7 @@ pub enum StorageError {
     )]
     ForeignFile {
         path: PathBuf,
-        /// The name of a file that was found in it.
+        /// The name of one of the unexpected files.
         name: String,
     },
     /// There is no data directory at this path.
@@ -103,10 +102,10 @@ pub enum StorageError {
     #[error("{}: {reason}; nothing was changed here", path.display())]
     Changed {
         path: PathBuf,
-        /// What differs.
+        /// How the directory differs from the plan.
         reason: String,
     },
-    /// More data would have to be set aside than a node keeps.
+    /// Data must be quarantined, but the limit on quarantine directories has been reached.
     #[error(
         "{}: the node must set data aside again, and has {directories} such folders already; \
          nothing was changed: move them off this volume, and start the node again. Keep each \
@@ -115,7 +114,7 @@ pub enum StorageError {
         path.display()
     )]
     QuarantineFull { path: PathBuf, directories: usize },
-    /// The state that a snapshot was to be made of has changed in memory.
+    /// The in-memory state turned out to be corrupt while a snapshot of it was being taken.
     #[error(
         "the state in memory after entry {last} isn't the one that its entries produce: the memory \
          of this host has damaged it. The files on disk are good, and the snapshot that was being \
@@ -126,7 +125,7 @@ pub enum StorageError {
         /// The last entry of the snapshot.
         last: LogId,
     },
-    /// The source of a snapshot has failed, for this reason. The snapshot is discarded.
+    /// The snapshot source failed with the given message. The snapshot is discarded.
     #[error("{0}")]
     SourceFailed(String),
     /// The worker was used after an error.
@@ -134,42 +133,42 @@ pub enum StorageError {
     Poisoned,
 }
 
-/// What is left to do about a directory that can't be repaired. A copy of it lacks the votes and
-/// acknowledgements that the node has given since.
+/// Operator advice for a directory that can't be repaired. Restoring an older copy is unsafe,
+/// because it lacks the votes and acknowledgements that the node has sent since.
 pub const REJOIN_ADVICE: &str = "start the node with --join and a new, empty data directory, and \
                                  run `raft-ctl members replace` for it; never restore an older \
                                  copy of this directory";
 
-/// Damage that was found, and the entries that it affects.
+/// The location of corrupt data, and the entries that it affects.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub struct Corruption {
     pub directory: PathBuf,
-    /// The damaged file, relative to the directory.
+    /// The corrupt file, relative to the directory.
     pub file: PathBuf,
-    /// Where in the file the damage begins.
+    /// The file offset at which the corruption starts.
     pub offset: u64,
     pub what: String,
-    /// The entries that can't be read, as far as they are known: the first, and the last if
-    /// something names it.
+    /// The unreadable entries, if known: the first index, and the last index if it can be
+    /// determined.
     pub entries: Option<(Index, Option<Index>)>,
 }
 
 /// The kind of an error. It decides whether a node stops, and with which exit code.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ErrorClass {
-    /// An operation of the file system failed.
+    /// A file system operation failed.
     Disk,
     /// The disk is full. Unless that keeps the node from starting, the work can be retried.
     NoSpace,
     /// The directory is in use.
     InUse,
-    /// Data that was durable is damaged.
+    /// Durable data is corrupt.
     Corrupt,
-    /// A newer version is needed, or the directory isn't a node's.
+    /// A newer program version is needed, or the path isn't a data directory.
     Configuration,
-    /// A guard refused it.
+    /// A safety check failed, for example because the directory belongs to another node.
     Identity,
-    /// The memory of the process or the state machine in it has failed, not the disk.
+    /// The failure is in memory or in the state machine, not on disk.
     Memory,
 }
 
@@ -192,13 +191,13 @@ impl StorageError {
         }
     }
 
-    /// Adds to an error of the file system what was attempted with which file.
+    /// Returns a `map_err` adapter that adds the attempted action and the path to an I/O error.
     pub(super) fn disk(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
         let path = path.to_owned();
         move |source| StorageError::Disk { action, path, source }
     }
 
-    /// The same for an operation that fails on a full disk: the file was to hold `bytes`.
+    /// Like `disk`, but reports a full disk or an exceeded quota as `NoSpace` for `bytes`.
     pub(super) fn disk_or_no_space(
         action: &'static str,
         path: &Path,
@@ -221,7 +220,7 @@ impl From<Corruption> for StorageError {
 }
 
 impl Corruption {
-    /// The command that shows all damage of the file.
+    /// The `raft-ctl` command that lists all corruption in the file.
     #[must_use]
     pub fn verify_command(&self) -> String {
         if self.is_in("snapshots") {
@@ -231,13 +230,14 @@ impl Corruption {
         }
     }
 
-    /// The last entry before the damage.
+    /// The last entry before the corruption.
     #[must_use]
     pub fn last_intact_index(&self) -> Index {
         self.entries.map_or(Index::ZERO, |(first, _)| first.previous())
     }
 
-    /// Whether other nodes hold what is damaged. A node's promises are nowhere but here.
+    /// Returns whether the corrupt data is replicated on other nodes. The hard state, for example,
+    /// exists only locally.
     #[must_use]
     pub fn is_repairable_from_peers(&self) -> bool {
         self.is_in("log") || self.is_in("snapshots")

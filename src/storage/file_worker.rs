@@ -1,4 +1,5 @@
-//! The work of the file thread: spares, reads of old entries, snapshots, removal of segments.
+//! The file thread's worker. It preallocates spare segments, reads old entries, handles snapshots
+//! and removes compacted segments.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -14,17 +15,16 @@ use super::shared::{SharedStorage, SpareSegment};
 use super::snapshot::{PartialSnapshot, SnapshotWorker};
 use super::{Disk, ErrorClass, FileReport, FileWork, StorageError, space};
 
-/// How many extents one read looks up.
 const MAX_EXTENTS_PER_READ: usize = 64;
 
-/// How many segments one step removes, unless the log can only begin after more of them. It is also
-/// the limit for voided segments.
+/// The number of segments removed per step. Compaction exceeds it if the log can't start at that
+/// segment boundary. It also limits the removal of obsolete segments.
 const REMOVAL_BATCH_SIZE: usize = 4;
 
-/// The most bytes of entries that one read returns, whatever was asked for.
+/// The upper bound on the entry bytes returned by one read, regardless of the requested limit.
 const MAX_READ_BYTES: u64 = 4 * MAX_ENTRY_BYTES as u64;
 
-/// Does the slow work on files. It belongs to one thread and starts none.
+/// Performs slow file I/O on the calling thread. It spawns no threads.
 #[derive(Debug)]
 pub struct FileWorker<D: Disk> {
     shared: Arc<SharedStorage<D>>,
@@ -50,13 +50,12 @@ impl<D: Disk> FileWorker<D> {
         })
     }
 
-    /// Does `work` and returns the result. After an error, the process must exit.
+    /// Performs `work` and returns the result. After an error, the process must exit.
     ///
     /// # Panics
     ///
-    /// If a snapshot is to be continued that wasn't begun, if no snapshot would be left that
-    /// reaches the beginning of the log, or if entries are to be removed that the older of the two
-    /// newest snapshots doesn't cover.
+    /// Panics if `work` continues a snapshot that wasn't started, leaves no snapshot that covers
+    /// the start of the log, or removes entries that the second newest snapshot doesn't cover.
     pub fn perform(&mut self, work: FileWork) -> Result<FileReport, StorageError> {
         match work {
             FileWork::CreateSpare => match self.shared.replenish_spares(&mut self.pending_spare) {
@@ -151,7 +150,7 @@ impl<D: Disk> FileWorker<D> {
         Ok(Some(batch.expect("each entry was verified, and the map holds them in order")))
     }
 
-    /// The current extents from `first` on, each with the head of its segment.
+    /// Returns the extents starting at `first`, each with its segment header.
     fn extents(&self, first: Index, last: Index) -> Vec<(Extent, SegmentHeader)> {
         let map = self.shared.log_map();
         let extents = map.extents_from(first, last, MAX_EXTENTS_PER_READ).into_iter();
@@ -163,8 +162,8 @@ impl<D: Disk> FileWorker<D> {
             .collect()
     }
 
-    /// Removes segments that nobody needs, in the order of their ordinals. Each removal is durable
-    /// before the next one, so the remaining log never has a gap.
+    /// Removes segments that are no longer needed, oldest first. Each removal is durable before the
+    /// next one, so the remaining log never has a gap.
     fn compact(
         &mut self,
         through: Index,
@@ -179,7 +178,7 @@ impl<D: Disk> FileWorker<D> {
             return Ok(self.compaction_report(obsolete, true));
         }
         let (headers, more) = {
-            // Under one lock, because the log thread may replace the map at any time.
+            // Hold the lock throughout, because the log thread may replace the map at any time.
             let mut map = self.shared.log_map();
             let removable = map.removable_segments(through, wanted, max_bytes);
             let batch_size = removable.batch_size(REMOVAL_BATCH_SIZE);
@@ -192,13 +191,13 @@ impl<D: Disk> FileWorker<D> {
         Ok(self.compaction_report(obsolete + headers.len(), more))
     }
 
-    /// Removes some of the voided segments and returns their number. There may be thousands, so one
-    /// step doesn't remove them all.
+    /// Removes a batch of the segments that a log reset made obsolete, and returns how many. There
+    /// may be thousands, which is too many for one step.
     fn remove_obsolete_segments(&mut self) -> Result<usize, StorageError> {
         let obsolete: Vec<_> =
             self.shared.obsolete_segments().iter().take(REMOVAL_BATCH_SIZE).cloned().collect();
         if !obsolete.is_empty() {
-            // The space of a removed file isn't free while the file is open.
+            // Close all files: a removed file occupies disk space for as long as it is open.
             self.reader = EntryReader::new();
         }
         for path in &obsolete {
@@ -220,8 +219,8 @@ impl<D: Disk> FileWorker<D> {
     }
 }
 
-/// A failed read is reported and doesn't end the worker: it has changed nothing, and the caller
-/// decides what to do before the process exits.
+/// Converts a read result into a report. A failed read modifies nothing, so it doesn't poison the
+/// worker. The caller decides what to do before the process exits.
 fn report_read<T>(
     request_id: u64,
     result: Result<T, StorageError>,

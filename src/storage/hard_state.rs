@@ -1,7 +1,9 @@
-//! Term, vote, boot counter, floor and provenance: a small file with two copies.
+//! The `hardstate` file: term, vote, boot count, the position up to which the log is durable, and
+//! the log's provenance (the persistent state of the rollback protocol).
 //!
-//! A change is written to the first copy and synced, then to the second and synced. So one copy is
-//! whole at any time, and nothing is lost if one of them decays later.
+//! The file holds two copies of the record. An update is written and synced to the first copy, then
+//! to the second. One copy is therefore intact at all times, and later bit rot in a single copy
+//! loses nothing.
 
 use std::time::Duration;
 
@@ -20,38 +22,38 @@ pub(super) const PAGE: PageKind = PageKind { magic: "RAFTHARD", format: 1 };
 
 pub(super) const FILE_BYTES: usize = 65_536;
 
-/// The offsets of the two copies. They are so far apart that they share no block of the device.
+/// The offsets of the two copies, far enough apart that they don't share a device block.
 pub(super) const COPY_OFFSETS: [usize; 2] = [0, 32_768];
 
-/// The flag of a node that was stopped cleanly.
 const FLAG_CLEAN_SHUTDOWN: u16 = 2;
 
-/// Stored in place of a judgement while the node is in doubt, so that release 0.10 gives it no vote either.
+/// Stored in the quarantine field while the node is in doubt (its data may have been rolled back),
+/// so that release 0.10 doesn't let it vote either.
 const IN_DOUBT: u64 = 1;
 
-/// The highest value of the counters that each start raises. It is far below [`MAX_COUNTER`], so
-/// they stay readable after any number of starts.
+/// The maximum for counters that increase on every startup. It is far below [`MAX_COUNTER`], so
+/// they remain decodable after any number of restarts.
 pub(super) const MAX_STARTUP_COUNTER: u64 = MAX_COUNTER / 2;
 
-/// A position in the log. Everything before it is known to be durable.
+/// A position in the log files before which everything is known to be durable.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct DurableFloor {
-    /// The ordinal of the segment; 0 before there is one.
+    /// The segment's ordinal, or 0 if there is no segment yet.
     pub ordinal: u64,
     pub offset: u64,
 }
 
-/// What the next start must quarantine, unless the epoch ends first.
+/// Why the next startup must quarantine data, unless the epoch changes first.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum QuarantineReason {
-    /// The whole directory, since the cluster has gone on without it.
+    /// The cluster has moved on without this directory, so all of it is quarantined.
     Superseded,
-    /// The log, which has forked from the leader's at this entry.
+    /// The log forked from the leader's at this index, so the log is quarantined.
     Forked(Index),
 }
 
 impl QuarantineReason {
-    /// No log forks before entry 2, so the numbers above 2 can name that entry.
+    /// A log can't fork before index 2, so codes above 2 encode the fork index plus one.
     fn to_code(self) -> u64 {
         match self {
             QuarantineReason::Superseded => 2,
@@ -70,7 +72,7 @@ impl QuarantineReason {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct HardStateRecord {
-    /// Rises by one with each change.
+    /// Incremented on every update.
     pub(super) sequence: u64,
     /// The node and the cluster that the file belongs to.
     pub(super) identity: DirectoryIdentity,
@@ -149,17 +151,16 @@ impl HardStateRecord {
 }
 
 fn millis_rounded_up(duration: Duration) -> u32 {
-    // Rounded up, so that a restarted node never keeps a lease grant for less than it promised.
+    // Round up, so that a restarted node honours a lease grant for at least as long as it promised.
     u32::try_from(duration.as_nanos().div_ceil(1_000_000)).unwrap_or(u32::MAX)
 }
 
 #[derive(Clone, Debug)]
 pub(super) struct LoadedHardState {
-    /// The copy with the higher sequence.
+    /// The copy with the higher sequence number.
     pub(super) record: HardStateRecord,
-    /// Which copies are good.
     pub(super) valid_copies: [bool; 2],
-    /// The copy that is bad or out of date, if there is one.
+    /// The index of the copy that is corrupt or stale, if any.
     pub(super) outdated_copy: Option<usize>,
 }
 
@@ -238,8 +239,8 @@ pub(super) struct HardStateFile<D: Disk> {
 }
 
 impl<D: Disk> HardStateFile<D> {
-    /// Opens the file for writing. An outdated copy is updated before anything else is written:
-    /// otherwise the next change could tear the only good one.
+    /// Opens the file for writing. An outdated copy is rewritten first, because the next update
+    /// could otherwise tear the only valid copy.
     pub(super) fn open(
         disk: &D,
         layout: &DirectoryLayout,
@@ -260,7 +261,7 @@ impl<D: Disk> HardStateFile<D> {
         &self.record
     }
 
-    /// Makes a change durable in both copies.
+    /// Applies `modify` to the record and durably writes both copies.
     pub(super) fn update(
         &mut self,
         modify: impl FnOnce(&mut HardStateRecord),

@@ -1,4 +1,4 @@
-//! The file that names the node and the cluster of a data directory.
+//! The `identity` file, which records the node and the cluster that a data directory belongs to.
 
 use std::path::Path;
 
@@ -14,21 +14,21 @@ pub(super) const PAGE: PageKind = PageKind { magic: "RAFTIDEN", format: 1 };
 /// The length of the file: two copies of one page.
 pub(super) const FILE_BYTES: usize = 2 * PAGE_BYTES;
 
-/// The flag of a node that is part of a cluster.
+/// Set in the page flags once the node is part of a cluster.
 pub(super) const FLAG_BOOTSTRAPPED: u16 = 1;
 
 /// The node and the cluster that a data directory belongs to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DirectoryIdentity {
     pub node: NodeId,
-    /// The identity of the data directory itself, drawn when it was formatted.
+    /// Identifies the data directory itself. Chosen at random when the directory is formatted.
     pub incarnation: Incarnation,
     /// The cluster and its epoch, once the node is part of one.
     pub cluster: Option<(ClusterId, Epoch)>,
 }
 
 impl DirectoryIdentity {
-    /// This identity, as a member of the cluster that begins with `bootstrap`.
+    /// Returns this identity with the cluster and epoch of `bootstrap`.
     pub(super) fn with_bootstrap(&self, bootstrap: &BootstrapEntry) -> DirectoryIdentity {
         let bootstrap = bootstrap.bootstrap();
         DirectoryIdentity { cluster: Some((bootstrap.cluster, bootstrap.epoch)), ..*self }
@@ -39,7 +39,7 @@ impl DirectoryIdentity {
         if self.cluster.is_some() { FLAG_BOOTSTRAPPED } else { 0 }
     }
 
-    /// Appends the fields that the pages of identity, hard state and segments begin with.
+    /// Appends the fields that identity, hard state and segment header pages all start with.
     pub(super) fn encode_fields(&self, out: &mut impl PutBytes) {
         let (cluster, epoch) = self.cluster.unwrap_or((ClusterId(0), Epoch(0)));
         out.put_u128_le(cluster.0);
@@ -79,11 +79,10 @@ impl DirectoryIdentity {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LoadedIdentity {
     pub(super) identity: DirectoryIdentity,
-    /// Which copies are good.
     pub(super) valid_copies: [bool; 2],
 }
 
-/// Reads the file; `None` if there is none.
+/// Reads the identity file. Returns `None` if it doesn't exist.
 pub(super) fn read<D: Disk>(
     disk: &D,
     layout: &DirectoryLayout,
@@ -129,7 +128,7 @@ pub(super) fn write<D: Disk>(
     replace_file(disk, &layout.root, &layout.identity, &identity.encode())
 }
 
-/// Replaces the file at `path` in `directory`, durably and in one step.
+/// Atomically and durably replaces the file at `path`, which must be in `directory`.
 pub(super) fn replace_file<D: Disk>(
     disk: &D,
     directory: &Path,

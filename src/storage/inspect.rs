@@ -1,4 +1,5 @@
-//! Reads a data directory without changing it, even while its node runs.
+//! Read-only inspection and verification of a data directory, which is safe while the node is
+//! running.
 
 use std::io::ErrorKind::NotFound;
 use std::ops::ControlFlow;
@@ -15,8 +16,8 @@ use super::{
     TornTail,
 };
 
-/// A data directory that is only read. If its node runs, the log is never mapped, and is read up to
-/// its last whole block.
+/// Read-only access to a data directory. The log of a running node is never memory-mapped, and is
+/// read up to its last complete block.
 #[derive(Debug)]
 pub struct Inspector<D: Disk> {
     pub(super) disk: D,
@@ -24,24 +25,24 @@ pub struct Inspector<D: Disk> {
     is_live: bool,
 }
 
-/// Everything that a directory says apart from its log.
+/// The contents of a directory's identity and hard state files.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DirectoryMetadata {
-    /// The node and the cluster that it belongs to.
+    /// The node and the cluster that the directory belongs to.
     pub identity: DirectoryIdentity,
     pub hard_state: HardState,
-    /// How often the node was started.
+    /// The number of times the node has been started.
     pub boot: Boot,
     /// The log is known to be durable up to this position.
     pub floor: DurableFloor,
     pub clean: bool,
-    /// Which copies of the hard state are good, in the order of the file.
+    /// Which copies of the hard state are valid, in file order.
     pub hard_state_copies: [bool; 2],
-    /// Which copies of the identity are good, in the order of the file.
+    /// Which copies of the identity are valid, in file order.
     pub identity_copies: [bool; 2],
 }
 
-/// An entry and its place on disk.
+/// An owned entry and its location on disk.
 #[derive(Clone, Debug)]
 pub struct StoredEntry {
     /// Kind, id and time.
@@ -54,17 +55,17 @@ pub struct StoredEntry {
     pub ends_block: bool,
 }
 
-/// What one segment file contains.
+/// A summary of one segment file.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SegmentSummary {
     pub name: String,
     pub ordinal: u64,
-    /// The last entry of the log when the segment was made.
+    /// The last entry of the log when the segment was created.
     pub before: LogId,
-    /// Whether the segment voids all earlier ones.
+    /// Whether the segment resets the log, making all earlier segments obsolete.
     pub reset: bool,
     pub file_bytes: u64,
-    /// The end of the last whole block.
+    /// The end of the last intact block.
     pub end: u64,
     pub blocks: u64,
     /// The first and last index of its entries, including replaced ones.
@@ -76,34 +77,34 @@ pub struct SegmentSummary {
 /// The overall result of a verification.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Integrity {
-    /// Everything that counts is as it was written.
+    /// All live data is intact.
     Ok,
     /// The log ends in a block that a crash left unfinished. No acknowledged entry is lost.
     Torn,
-    /// Durable data is damaged.
+    /// Durable data is corrupt.
     Corrupt,
 }
 
 /// The result of verifying a data directory.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct VerifyReport {
-    /// The worst of the findings.
+    /// The severity of the worst issue.
     pub verdict: Integrity,
     /// The first and last entry of the log.
     pub entries: Option<(Index, Index)>,
     pub segments: Vec<SegmentSummary>,
-    /// Everything that isn't as it should be.
+    /// All issues that were found.
     pub findings: Vec<VerifyIssue>,
 }
 
-/// One thing that isn't as it should be.
+/// An irregularity found during verification.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum VerifyIssue {
-    /// An unfinished block at the end of the log.
+    /// A torn block at the end of the log.
     Torn(TornTail),
-    /// Damage to durable data.
+    /// Corruption of durable data.
     Damage(Corruption),
-    /// Something harmless, such as one bad copy of two.
+    /// A harmless irregularity, such as one of two copies being invalid.
     Note(String),
 }
 
@@ -144,7 +145,8 @@ impl<D: Disk> Inspector<D> {
         })
     }
 
-    /// Reads and verifies everything but the snapshots. Damage is a finding, not an error.
+    /// Verifies everything except the snapshots. Corruption is reported as an issue, not as an
+    /// error.
     pub fn verify(&self) -> Result<VerifyReport, StorageError> {
         let issues = self.verify_metadata()?;
         Ok(VerifyReport::new(&self.view()?, issues))
@@ -166,7 +168,7 @@ impl<D: Disk> Inspector<D> {
         Ok(issues)
     }
 
-    /// The first and the last index of the log, up to the first damage.
+    /// The first and the last index of the log, up to the first corruption.
     pub fn range(&self) -> Result<Option<(Index, Index)>, StorageError> {
         let view = self.view()?;
         let Some((first, last)) = view.range() else { return Ok(None) };
@@ -177,8 +179,8 @@ impl<D: Disk> Inspector<D> {
         Ok((first <= last).then_some((first, last)))
     }
 
-    /// Calls `visit` for the entries from `first` to `last`, in order, until it returns `false`.
-    /// Damage is reported as an error after the entries before it.
+    /// Calls `visit` for the entries in `first..=last`, in order, until it returns `false`.
+    /// Corruption is returned as an error after the entries before it have been visited.
     pub fn for_each_entry(
         &self,
         first: Index,
@@ -228,7 +230,8 @@ impl<D: Disk> Inspector<D> {
     pub(super) fn hard_state_record(&self) -> Result<HardStateRecord, StorageError> {
         Ok(match hard_state::read(&self.disk, &self.layout, self.access_mode()) {
             Ok(LoadedHardState { record, .. }) => record,
-            // Without it, the terms and the floor can't be checked, but the log can be read.
+            // Without the hard state, terms and the durable floor can't be checked, but the log is
+            // still readable.
             Err(StorageError::Corrupt(_)) => {
                 let mut record = HardStateRecord::new(self.identity()?.identity);
                 record.hard_state.term = Term(u64::MAX);
@@ -240,7 +243,7 @@ impl<D: Disk> Inspector<D> {
 }
 
 impl VerifyReport {
-    /// The result for a log, with these findings about other files.
+    /// Builds the report for a log. `issues` holds the issues already found in other files.
     #[must_use]
     pub fn new<D: Disk>(view: &LogView<D>, mut issues: Vec<VerifyIssue>) -> VerifyReport {
         issues.extend(view.issues());

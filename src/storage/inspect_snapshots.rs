@@ -1,4 +1,4 @@
-//! Reads the snapshots of a directory without changing them, even while its node runs.
+//! Read-only inspection of a directory's snapshots, which is safe while the node is running.
 
 use std::io;
 
@@ -13,14 +13,14 @@ use super::{Corruption, Disk, SnapshotFile, SnapshotFileError, SnapshotHeader, S
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StoredSnapshot {
     pub name: String,
-    /// The last entry that the snapshot covers, according to the name.
+    /// The last entry that the snapshot covers, according to the file name.
     pub last: LogId,
-    /// The id and the head of the snapshot, or what is wrong with its head or foot.
+    /// The snapshot's id and header, or the error from decoding its header or footer.
     pub metadata: Result<(SnapshotId, SnapshotHeader), SnapshotFileError>,
 }
 
 impl<D: Disk> Inspector<D> {
-    /// The complete snapshots, the newest first. Only their heads and feet are read.
+    /// Lists the complete snapshots, newest first. Only their headers and footers are read.
     pub fn snapshots(&self) -> Result<Vec<StoredSnapshot>, StorageError> {
         let mut snapshots = Vec::new();
         for last in snapshot::list(&self.disk, &self.layout, self.access_mode())?.complete {
@@ -31,8 +31,8 @@ impl<D: Disk> Inspector<D> {
         Ok(snapshots)
     }
 
-    /// Reads every byte of the snapshots, and checks that one has the entries up to `base`, after which
-    /// the log begins.
+    /// Fully verifies every snapshot, and checks that one of them covers `base`, the entry that
+    /// precedes the log.
     pub fn verify_snapshots(&self, base: LogId) -> Result<Vec<Corruption>, StorageError> {
         let mut corruptions = Vec::new();
         let last_ids = snapshot::list(&self.disk, &self.layout, self.access_mode())?.complete;
@@ -59,7 +59,7 @@ impl<D: Disk> Inspector<D> {
         self.layout.corruption(&self.layout.snapshot(last), offset, what)
     }
 
-    /// Opens the snapshot with this name; `None` if the running node has removed it.
+    /// Opens the snapshot that ends at `last`. Returns `None` if the running node has removed it.
     fn open_snapshot(
         &self,
         last: LogId,

@@ -20,7 +20,7 @@ pub(super) struct DirectoryLayout {
     pub(super) quarantine: PathBuf,
 }
 
-/// The suffix of unfinished files. The next start removes them.
+/// The suffix of temporary files, which are removed at startup.
 pub(super) const TEMP_SUFFIX: &str = ".tmp";
 
 /// The directory that ext4 keeps at the root of a volume. The log or the snapshots may have a volume of their own.
@@ -28,19 +28,20 @@ pub(super) const LOST_AND_FOUND: &str = "lost+found";
 
 const SEGMENT_SUFFIX: &str = ".seg";
 
-/// The suffixes of complete snapshots, of snapshots that are being received, and of damaged
-/// snapshots and segments.
+/// The suffix of complete snapshots.
 pub(super) const SNAPSHOT_SUFFIX: &str = ".snap";
+/// The suffix of a snapshot that is still being received.
 pub(super) const PARTIAL_SUFFIX: &str = ".part";
+/// The suffix of quarantined snapshots and segments.
 pub(super) const CORRUPT_SUFFIX: &str = ".bad";
 
 /// The file that records the progress of a snapshot that is being received.
 pub(super) const PROGRESS_FILE: &str = "receipt";
 
-/// The files with the latest events of the node, the older ones first. Its log writes them.
+/// The files in which the event logger stores the node's recent events, oldest first.
 pub const EVENT_FILES: [&str; 2] = ["events.old.jsonl", "events.jsonl"];
 
-/// The directory in which a program's own machine may keep its files.
+/// The directory in which a custom state machine may keep its files.
 pub const MACHINE_DIRECTORY: &str = "machine";
 
 impl DirectoryLayout {
@@ -58,7 +59,8 @@ impl DirectoryLayout {
         }
     }
 
-    /// Whether a name in the root belongs to a node, or to a fresh file system.
+    /// Returns whether a name in the root directory was created by a node or by formatting the file
+    /// system.
     pub(super) fn is_known_name(name: &str) -> bool {
         let known = [
             "LOCK",
@@ -75,7 +77,8 @@ impl DirectoryLayout {
         known.contains(&name) || EVENT_FILES.contains(&name) || name.ends_with(TEMP_SUFFIX)
     }
 
-    /// Whether a name in `log/`, `snapshots/` or `outlines/` is that of a node's finished file.
+    /// Returns whether a name in `log/`, `snapshots/` or `outlines/` is one of the node's
+    /// non-temporary files.
     pub(super) fn is_data_file(name: &str) -> bool {
         let is_outline = u64::from_str_radix(name, 16).is_ok();
         is_outline
@@ -85,41 +88,42 @@ impl DirectoryLayout {
                 .any(|suffix| name.ends_with(suffix))
     }
 
-    /// The file of the snapshot up to `last`.
+    /// The path of the snapshot that ends at `last`.
     pub(super) fn snapshot(&self, last: LogId) -> PathBuf {
         self.snapshots.join(snapshot_name(last, SNAPSHOT_SUFFIX))
     }
 
-    /// The file of the snapshot up to `last` while it is being received.
+    /// The path of the snapshot that ends at `last`, while it is being received.
     pub(super) fn partial_snapshot(&self, last: LogId) -> PathBuf {
         self.snapshots.join(snapshot_name(last, PARTIAL_SUFFIX))
     }
 
-    /// The record of the snapshot that is being received.
+    /// The path of the progress file for an incoming snapshot.
     pub(super) fn transfer_progress(&self) -> PathBuf {
         self.snapshots.join(PROGRESS_FILE)
     }
 
-    /// The copy that a new epoch keeps of a file in the root, as the file was in the epoch
-    /// `epoch`.
+    /// The path at which an epoch change backs up the contents that the file `path` had in `epoch`.
     pub(super) fn epoch_backup_path(path: &Path, epoch: Epoch) -> PathBuf {
         let mut name = path.as_os_str().to_owned();
         name.push(format!(".epoch-{epoch}"));
         name.into()
     }
 
-    /// The plan with which the epoch was begun.
+    /// The path of the recovery plan that started `epoch`.
     pub(super) fn recovery_plan(&self, epoch: Epoch) -> PathBuf {
         self.root.join(format!("recovery-{epoch}.json"))
     }
 
-    /// Damage in the file at `path`, which is one of this directory. It names no entries.
+    /// Describes corruption in `path`, a file in this directory, without a range of affected
+    /// entries.
     pub(super) fn corruption(&self, path: &Path, offset: u64, what: String) -> Corruption {
         let file = path.strip_prefix(&self.root).unwrap_or(path).to_owned();
         Corruption { directory: self.root.clone(), file, offset, what, entries: None }
     }
 
-    /// The name under which a damaged segment is kept. The number distinguishes several such files.
+    /// The name for the backup of a corrupt segment. `number` distinguishes several backups of one
+    /// segment.
     pub(super) fn corrupt_segment_name(name: &str, number: u32) -> String {
         let stem = name.strip_suffix(SEGMENT_SUFFIX).unwrap_or(name);
         match number {
@@ -140,22 +144,21 @@ pub(super) fn segment_name(ordinal: u64, first: Index) -> String {
     format!("{ordinal:016x}-{:020}{SEGMENT_SUFFIX}", first.0)
 }
 
-/// The ordinal and the first index in the file name of a segment; `None` if it isn't such a name.
+/// Parses a segment file name into its ordinal and first index.
 pub(super) fn parse_segment_name(name: &str) -> Option<(u64, Index)> {
     let (ordinal, first) = name.strip_suffix(SEGMENT_SUFFIX)?.split_once('-')?;
     let ordinal = u64::from_str_radix(ordinal, 16).ok()?;
     let first = Index(first.parse().ok()?);
-    // Only the exact form counts: no sign, no missing zeros.
+    // Accept only the canonical form: no sign and no missing leading zeros.
     (segment_name(ordinal, first) == name).then_some((ordinal, first))
 }
 
-/// The file name of the snapshot up to `last`, with the suffix `suffix`.
+/// The file name of the snapshot that ends at `last`.
 pub(super) fn snapshot_name(last: LogId, suffix: &str) -> String {
     format!("{:020}-{}{suffix}", last.index.0, last.term.0)
 }
 
-/// The last entry in the file name of a snapshot with the suffix `suffix`; `None` if it isn't such a
-/// name.
+/// Parses a snapshot file name with the given suffix into the id of the snapshot's last entry.
 pub(super) fn parse_snapshot_name(name: &str, suffix: &str) -> Option<LogId> {
     let (index, term) = name.strip_suffix(suffix)?.split_once('-')?;
     let last = LogId::new(Term(term.parse().ok()?), Index(index.parse().ok()?));

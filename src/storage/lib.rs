@@ -1,25 +1,30 @@
-//! The Raft log as CRC-checked, memory-mapped segments, and the other files of a node: hard state, identity and
-//! snapshots. All I/O goes through the trait [`Disk`], which the simulator implements too. docs/file-formats.md
-//! describes every byte.
+//! Persistent storage of a node: the Raft log in CRC-checked, memory-mapped segment files, plus the
+//! hard state, the directory identity and snapshots. All I/O goes through the [`Disk`] trait, which
+//! the simulator also implements. docs/file-formats.md specifies the on-disk formats.
 //!
-//! - [`StorageDirectory::open`] opens a data directory: it formats an empty one and recovers the log.
-//! - [`EmptyDirectory::bootstrap`] stores the first entry of a cluster, [`EmptyDirectory::restore`] the state that
-//!   a restored cluster begins with.
-//! - [`LogWriter`] and [`FileWorker`] do the work of the log thread and the file thread.
+//! - [`StorageDirectory::open`] opens a data directory, formatting it if it is empty, and recovers
+//!   the log.
+//! - [`EmptyDirectory::bootstrap`] stores the first entry of a new cluster.
+//!   [`EmptyDirectory::restore`] stores the initial state of a cluster that is restored from a
+//!   backup.
+//! - [`LogWriter`] runs on the log thread and appends entries. [`FileWorker`] runs on the file
+//!   thread and does the slow I/O that must not delay a commit.
 //! - [`SnapshotSource`] and [`SnapshotSink`] connect snapshots to the state machine.
-//! - [`StorageDirectory::start_epoch`] begins a new epoch after a majority was lost for good.
-//! - [`LogRepair`] repairs a damaged log with the entries that other nodes hold.
-//! - [`PendingQuarantine`] keeps data that the cluster has left behind.
-//! - [`Inspector`] reads a directory without changing it, and a [`LogView`] its entries.
+//! - [`StorageDirectory::start_epoch`] starts a new epoch (cluster generation) after a permanent
+//!   loss of quorum.
+//! - [`LogRepair`] repairs a corrupt log with entries from other nodes.
+//! - [`PendingQuarantine`] quarantines data that is superseded or has forked from the cluster's
+//!   log.
+//! - [`Inspector`] gives read-only access to a directory, and [`LogView`] to its entries.
 //!
 //! # Guarantees
 //!
-//! - With [`SyncMode::Always`], a write that [`LogWriter::perform`] has reported as done survives a power cut. Its
-//!   term and vote are durable before its entries.
-//! - Recovery discards a torn write at the end of the log. Damage to entries that are known to have been durable is
-//!   reported as [`Corruption`], and never truncated silently.
-//! - After a failed write or sync, the writer rejects all further work, because the content of the disk is unknown.
-//!   Only a write that found no free space may be retried.
+//! - With [`SyncMode::Always`], a write that [`LogWriter::perform`] has reported as complete
+//!   survives a power loss. Its term and vote are durable before its entries.
+//! - Recovery discards a torn write at the end of the log. Damage to entries that are known to have
+//!   been durable is reported as [`Corruption`] and never truncated silently.
+//! - After a failed write or sync, the writer rejects all further work, because the contents of the
+//!   disk are unknown. Only a write that ran out of space may be retried.
 //!
 //! # Example: read a segment
 //!

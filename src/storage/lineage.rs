@@ -1,5 +1,6 @@
-//! The file with the log's [`Lineage`]. Its commit index is more recent than the hard state's, but only a hint: it is
-//! written without a sync, and ignored if it is damaged.
+//! The `lineage` file, which stores the log's recent terms and commit index (its [`Lineage`]). This
+//! commit index is more recent than the hard state's, but only a hint: the file isn't synced, and
+//! is ignored if it is corrupt.
 
 use raft_model::{ByteReader, Lineage, Provenance};
 
@@ -12,7 +13,7 @@ use super::{AccessMode, Disk, DiskFile};
 
 const PAGE: PageKind = PageKind { magic: "RAFTLINE", format: 1 };
 
-/// The provenance of `record`, with what the file adds to it.
+/// Returns the provenance in `record`, updated with the hint from the lineage file.
 pub(super) fn load_provenance<D: Disk>(
     disk: &D,
     layout: &DirectoryLayout,
@@ -25,7 +26,7 @@ pub(super) fn load_provenance<D: Disk>(
     provenance
 }
 
-/// `None` unless the file is intact, and of this node, cluster and epoch.
+/// Returns `None` unless the file is intact and belongs to the node, cluster and epoch of `owner`.
 fn read<D: Disk>(disk: &D, layout: &DirectoryLayout, owner: DirectoryIdentity) -> Option<Lineage> {
     let page = read_small_file(disk, &layout.lineage, PAGE_BYTES as u64).ok()?;
     let (flags, body) = PAGE.decode(page.get(..PAGE_BYTES)?).ok()?;
@@ -34,7 +35,8 @@ fn read<D: Disk>(disk: &D, layout: &DirectoryLayout, owner: DirectoryIdentity) -
     Lineage::from_bytes(reader.rest()).ok().filter(|_| identity == owner)
 }
 
-/// Opens the file for writing. The caller keeps it open: a volume that is mounted later has its own at this path.
+/// Opens the file for writing. The caller keeps it open, because the path would refer to a
+/// different file if another volume were mounted there later.
 pub(super) fn open<D: Disk>(disk: &D, layout: &DirectoryLayout) -> Option<D::File> {
     let segment = |access| disk.open(&layout.lineage, access);
     segment(AccessMode::Write).or_else(|_| segment(AccessMode::Create)).ok()

@@ -1,4 +1,4 @@
-//! Lists the files in the directory of a log, and reads the heads of its segments.
+//! Lists the files in the log directory and reads the segment headers.
 
 use std::path::Path;
 
@@ -13,13 +13,11 @@ use super::{AccessMode, Disk, DiskFile, StorageError};
 
 #[derive(Debug, Default)]
 pub(super) struct LogListing {
-    /// In the order of their ordinals.
+    /// Sorted by ordinal.
     pub(super) segments: Vec<SegmentFile>,
-    /// Temporary files.
     pub(super) temp_files: Vec<String>,
-    /// Damaged segments that a repair has kept as `.bad` files.
+    /// Corrupt segments that a repair has saved as `.bad` files.
     pub(super) corrupt_backups: Vec<String>,
-    /// Names that don't belong there.
     pub(super) unknown_files: Vec<String>,
 }
 
@@ -64,7 +62,7 @@ impl LogListing {
         Ok(listing)
     }
 
-    /// Removes the segments that a later one has voided, and returns their names.
+    /// Removes the segments before the last log reset from the listing, and returns their names.
     pub(super) fn take_obsolete(&mut self) -> Vec<String> {
         let is_reset = |segment: &SegmentFile| segment.header.is_ok_and(|header| header.reset);
         let first_live = self.segments.iter().rposition(is_reset).unwrap_or(0);
@@ -73,7 +71,8 @@ impl LogListing {
 }
 
 impl SegmentFile {
-    /// The head, if it is good and belongs to the log of `owner`. Otherwise, what is wrong.
+    /// Returns the header if it is valid and belongs to the log of `owner`, or else a description
+    /// of the problem.
     pub(super) fn checked_header(
         &self,
         owner: Option<&DirectoryIdentity>,
@@ -91,7 +90,8 @@ impl SegmentFile {
     }
 }
 
-/// Whether a segment belongs to the cluster of the previous one. Its epoch may be a later one.
+/// Returns whether a segment has the same cluster as the previous segment, and the same or a later
+/// epoch.
 fn is_same_cluster(previous: &SegmentHeader, header: &SegmentHeader) -> bool {
     match (previous.identity.cluster, header.identity.cluster) {
         (Some((previous, prev_epoch)), Some((cluster, epoch))) => {

@@ -1,5 +1,5 @@
-//! Where the entries of the log are on disk. Recovery makes this map, the log thread updates it,
-//! and the file thread reads entries with its help.
+//! The in-memory index of where log entries are on disk. Recovery builds it, the log thread updates
+//! it, and the file thread uses it to read entries.
 
 use std::collections::VecDeque;
 
@@ -8,69 +8,68 @@ use raft_model::{Index, LogId, Term, TermRun};
 use super::block::BlockHeader;
 use super::segment::{FIRST_BLOCK_OFFSET, SegmentHeader};
 
-/// An extent is closed once its entries take this many bytes. A read always takes whole extents.
+/// An extent is closed once it reaches this size. Reads always fetch whole extents.
 pub(super) const EXTENT_BYTES: u64 = 65_536;
 
-/// Consecutive entries that lie next to each other in one segment.
+/// Consecutive entries that are stored contiguously in one segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Extent {
     pub(super) first: Index,
     pub(super) last: Index,
     pub(super) ordinal: u64,
-    /// Where the extent begins: at the head of a block or at an entry.
+    /// The file offset of the extent, which is at a block header or at an entry.
     pub(super) offset: u64,
-    /// Where its last entry ends. After a cut this is still the end of the removed entries.
+    /// The end offset of the last entry. After a truncation, it still includes the removed entries.
     pub(super) end: u64,
-    /// Whether it begins at the head of a block. It may then contain several whole blocks;
-    /// otherwise it ends within its block.
+    /// Whether the extent starts at a block header. If so, it may span several blocks; otherwise it
+    /// ends within its block.
     pub(super) starts_block: bool,
     pub(super) ends_block: bool,
-    /// Whether the log was cut within this extent. Nothing may be added to it then.
+    /// Whether the log was truncated within this extent, which then can't be extended.
     pub(super) is_truncated: bool,
 }
 
-/// What the map knows about one segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct SegmentInfo {
     pub(super) header: SegmentHeader,
     pub(super) end: u64,
-    /// The lowest index after which its head or one of its blocks continues the log.
+    /// The lowest `prev` index in the segment header or in any of the segment's blocks.
     pub(super) min_prev_index: Index,
 }
 
-/// How many segments can be removed from the beginning of the log.
+/// How many segments can be removed from the start of the log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct RemovableSegments {
-    /// Each number of segments that can be removed together, in ascending order.
+    /// The lengths of the segment prefixes that can be removed, in ascending order.
     counts: Vec<usize>,
 }
 
 impl RemovableSegments {
-    /// The number of all removable segments.
     pub(super) fn total(&self) -> usize {
         self.counts.last().copied().unwrap_or(0)
     }
 
-    /// The lowest number of segments that is at least `min_count` and can be removed together. If there
-    /// is none, all removable ones.
+    /// The length of the shortest removable prefix with at least `min_count` segments, or the total
+    /// if there is no such prefix.
     pub(super) fn batch_size(&self, min_count: usize) -> usize {
         self.counts.iter().copied().find(|count| *count >= min_count).unwrap_or(self.total())
     }
 }
 
-/// A block, as it is added to the map.
+/// The position and entry range of one block, as input for the map.
 #[derive(Clone, Debug)]
 pub(super) struct BlockLocation {
     pub(super) header: BlockHeader,
     /// The last entry of the log after the block.
     pub(super) last: LogId,
-    /// The terms of its entries, each with its first index. Empty without entries.
+    /// The terms of the block's entries, each with its first index. Empty if there are no entries.
     pub(super) runs: Vec<TermRun>,
     pub(super) extents: Vec<Extent>,
 }
 
 impl BlockLocation {
-    /// A node stores a term in its hard state before it writes entries of that term.
+    /// Checks that the block's term doesn't exceed the hard state's. A node persists a term before
+    /// it writes entries of that term.
     pub(super) fn check_term(&self, hard_state_term: Term) -> Result<(), String> {
         let block_term = self.last.term;
         if block_term > hard_state_term {
@@ -82,7 +81,8 @@ impl BlockLocation {
     }
 }
 
-/// The places of all entries and segments. The default is an empty log that begins at the origin.
+/// The locations of all entries and segments. The default is an empty log that starts at
+/// `LogId::ORIGIN`.
 #[derive(Clone, Debug, Default)]
 pub(super) struct LogMap {
     base: LogId,
@@ -93,7 +93,7 @@ pub(super) struct LogMap {
 }
 
 impl LogMap {
-    /// An empty log that begins after `base`.
+    /// An empty log that starts after `base`.
     pub(super) fn new(base: LogId) -> LogMap {
         LogMap { base, last: base, ..LogMap::default() }
     }
@@ -119,7 +119,7 @@ impl LogMap {
         self.segments.iter().map(|segment| segment.end).sum()
     }
 
-    /// Whether the log contains this entry, or begins directly after it.
+    /// Whether the log contains this entry, or starts directly after it.
     pub(super) fn contains(&self, id: LogId) -> bool {
         id == self.base || self.term_at(id.index) == Some(id.term)
     }
@@ -178,7 +178,7 @@ impl LogMap {
         true
     }
 
-    /// Empties the log, which now begins after `base`. The segments stay.
+    /// Empties the log, which now starts after `base`. The segments stay.
     fn rebase(&mut self, base: LogId) {
         self.base = base;
         self.last = base;
@@ -229,8 +229,8 @@ impl LogMap {
         self.extents.push_back(extent);
     }
 
-    /// The extents with the entries from `first` to `last`, at most `limit` of them. Empty if the
-    /// log doesn't hold `first`.
+    /// Returns up to `limit` extents with the entries in `first..=last`, or none if the log doesn't
+    /// contain `first`.
     pub(super) fn extents_from(&self, first: Index, last: Index, limit: usize) -> Vec<Extent> {
         let start = self.extents.partition_point(|extent| extent.last < first);
         if self.extents.get(start).is_none_or(|extent| extent.first > first) {
@@ -246,13 +246,13 @@ impl LogMap {
         (segment.header.ordinal == ordinal).then_some(segment.header)
     }
 
-    /// How many segments can be removed from the beginning if the entries up to `through` aren't
-    /// needed. Segments with entries above `retain_after` stay while the log takes at most `max_bytes`
-    /// with them.
+    /// Determines how many leading segments can be removed if the entries up to `through` aren't
+    /// needed. Segments with entries above `retain_after` are kept as long as the log fits in
+    /// `max_bytes`.
     ///
-    /// The log then begins after the entry that the head of the next segment names. So no later
-    /// block may follow an entry before that one. Blocks that replace entries can do so across
-    /// segments.
+    /// After the removal, the log starts after the `prev` entry of the first remaining segment, so
+    /// no remaining block may build on an earlier entry. A block that overwrites entries can reach
+    /// back across segments in this way.
     pub(super) fn removable_segments(
         &self,
         through: Index,
@@ -283,8 +283,8 @@ impl LogMap {
         RemovableSegments { counts: candidates[..end].iter().map(|(count, _, _)| *count).collect() }
     }
 
-    /// Removes the first `count` segments from the map and returns their heads. The log then begins
-    /// after the entry that the head of the next segment names.
+    /// Removes the first `count` segments from the map and returns their headers. The log then
+    /// starts after the `prev` entry of the first remaining segment.
     pub(super) fn remove_first_segments(&mut self, count: usize) -> Vec<SegmentHeader> {
         let removed: Vec<SegmentHeader> =
             self.segments.drain(..count).map(|segment| segment.header).collect();
@@ -324,7 +324,7 @@ impl ExtentBuilder {
         ExtentBuilder::with_buffer(Vec::new(), ordinal, header)
     }
 
-    /// Reuses the memory of `extents`.
+    /// Like `new`, but reuses the allocation of `extents`.
     pub(super) fn with_buffer(
         mut extents: Vec<Extent>,
         ordinal: u64,
@@ -334,7 +334,7 @@ impl ExtentBuilder {
         ExtentBuilder { ordinal, extents, current: None, header_offset: Some(header.offset) }
     }
 
-    /// Adds the entries that lie between `offset` and `end`.
+    /// Adds the entries `first..=last`, which occupy the bytes `offset..end`.
     pub(super) fn push(&mut self, first: Index, last: Index, offset: u64, end: u64) {
         let extent = self.current.get_or_insert_with(|| {
             let header_offset = self.header_offset.take();

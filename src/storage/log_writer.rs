@@ -1,4 +1,5 @@
-//! The work of the log thread: blocks, hard state, rotation.
+//! The log thread's worker. It appends blocks of entries, persists the hard state and rotates
+//! segments.
 
 use std::sync::Arc;
 
@@ -15,14 +16,14 @@ use super::{
 };
 use super::{identity, lineage};
 
-/// Writes the log and the hard state. It belongs to one thread and starts none.
+/// Writes the log and the hard state on the calling thread. It spawns no threads.
 #[derive(Debug)]
 pub struct LogWriter<D: Disk> {
     shared: Arc<SharedStorage<D>>,
     hard_state: HardStateFile<D>,
     segment: OpenSegment<D>,
     lineage_file: Option<D::File>,
-    /// Whether an error or a stop has ended all writing.
+    /// Set after a fatal error or a clean shutdown. No further writes are accepted.
     is_closed: bool,
 }
 
@@ -35,18 +36,18 @@ impl<D: Disk> LogWriter<D> {
         LogWriter { shared, hard_state, segment, lineage_file: None, is_closed: false }
     }
 
-    /// Does `work` and returns what is durable now.
+    /// Performs `work` and reports what is now durable.
     ///
-    /// After an error of class [`NoSpace`](ErrorClass::NoSpace) only the hard state has changed. It
-    /// always has space, so it is durable. The caller may give the same work again, also with a
-    /// newer hard state. The exception is [`LogWork::Rebootstrap`], which may be half done: the process
-    /// must then exit. After any other error the process must exit, too, and every further call
-    /// fails.
+    /// After a [`NoSpace`](ErrorClass::NoSpace) error, only the hard state has changed. It is
+    /// durable, because its file is preallocated. The caller may retry the work, optionally with a
+    /// newer hard state. The exception is [`LogWork::Rebootstrap`], which may be partially applied,
+    /// so the process must exit. After any other error the process must exit as well, and every
+    /// further call fails.
     ///
     /// # Panics
     ///
-    /// If the work doesn't fit what was written before: the entries aren't consecutive, the log
-    /// doesn't hold the entry to keep, or an entry has a term above that of the hard state.
+    /// Panics if the work is inconsistent with earlier writes: the entries aren't consecutive, the
+    /// log doesn't contain their predecessor, or an entry's term exceeds the hard state's.
     pub fn perform(&mut self, work: LogWork) -> Result<LogReport, StorageError> {
         if self.is_closed {
             return Err(StorageError::Poisoned);
@@ -81,15 +82,15 @@ impl<D: Disk> LogWriter<D> {
                 })
             }
             Err(error) => {
-                // After a failed write or sync nobody knows what is on the disk: Linux may mark the
-                // pages as clean, so that a second sync succeeds without writing them.
+                // After a failed write or sync, the contents of the disk are unknown: Linux may
+                // mark the pages as clean, so that a second sync succeeds without writing them.
                 self.is_closed = error.class() != ErrorClass::NoSpace;
                 Err(error)
             }
         }
     }
 
-    /// How much the log has grown since the open segment had this ordinal and this end.
+    /// The number of bytes by which the log has grown since the given position.
     fn growth_since(&self, (ordinal, end): (u64, u64)) -> u64 {
         if self.segment.header.ordinal == ordinal {
             self.segment.end() - end
@@ -108,10 +109,11 @@ impl<D: Disk> LogWriter<D> {
         self.assert_valid_write(hard_state, prev, batches);
         let last = self.shared.log_map().last();
         let bytes = batches.iter().map(|batch| batch.bytes_len() as u64).sum();
-        // Nothing is overwritten: a block without entries cuts the log.
+        // Nothing is overwritten in place: the log is truncated by appending a block without
+        // entries.
         let needs_block = !batches.is_empty() || prev != last;
         self.save_hard_state(hard_state)?;
-        // Whatever can fail for lack of space comes before the log is changed.
+        // Do everything that can run out of space before modifying the log.
         let rotation =
             if needs_block { self.rotate_if_full(bytes)? } else { SegmentRotation::None };
         if needs_block {
@@ -161,7 +163,7 @@ impl<D: Disk> LogWriter<D> {
         }
     }
 
-    /// Begins another segment if a block with this many bytes of entries doesn't fit.
+    /// Starts another segment if a block with this many bytes of entries doesn't fit.
     fn rotate_if_full(&mut self, bytes: u64) -> Result<SegmentRotation, StorageError> {
         if self.segment.has_space_for(bytes) {
             return Ok(SegmentRotation::None);
@@ -174,7 +176,7 @@ impl<D: Disk> LogWriter<D> {
                 (self.shared.create_spare_checked(bytes)?, SegmentRotation::WithoutSpare)
             }
         };
-        // The head of the next segment will say that everything before it is durable.
+        // The next segment's header implies that everything before it is durable.
         self.segment.sync(&self.shared)?;
         self.shared.record_mean_block_bytes(self.segment.mean_block_bytes());
         let prev = self.shared.log_map().last();
@@ -182,8 +184,8 @@ impl<D: Disk> LogWriter<D> {
         Ok(rotation)
     }
 
-    /// A spare for a segment that voids all others and begins with a block of `bytes`. It may use
-    /// the space that `MinFreeSpace` keeps free, because the voided segments free more.
+    /// Returns a spare for a log reset whose first block has `bytes` bytes. It may use the
+    /// `MinFreeSpace` reserve, because removing the obsolete segments frees more.
     fn spare_for_reset(
         &self,
         bytes: u64,
@@ -197,8 +199,8 @@ impl<D: Disk> LogWriter<D> {
         }
     }
 
-    /// Continues in a new segment. Before any further block is written, the hard state notes that
-    /// everything up to there is durable: see [`DurableFloor`].
+    /// Switches to a new segment. Before any further block is written, the [`DurableFloor`] in the
+    /// hard state records that everything up to this point is durable.
     fn start_segment(
         &mut self,
         spare: SpareSegment<D>,
@@ -220,8 +222,8 @@ impl<D: Disk> LogWriter<D> {
         })
     }
 
-    /// Makes everything written durable, and adds a block that says so. The block is omitted if it
-    /// would say nothing new, or if it would need another segment.
+    /// Syncs the log and appends a mark, an empty block that records the sync. The mark is skipped
+    /// if it would be redundant or would need a new segment.
     fn write_mark(&mut self) -> Result<(), StorageError> {
         self.segment.sync(&self.shared)?;
         if !self.segment.needs_mark() || !self.segment.has_space_for(0) {

@@ -1,4 +1,5 @@
-//! Mapped files. Only this module, `allocator.rs` and `lua/shared_memory.rs` have `unsafe`.
+//! Memory-mapped files. Only this module, `allocator.rs` and `lua/shared_memory.rs` contain
+//! `unsafe` code.
 
 use std::fs::File;
 use std::io;
@@ -11,32 +12,33 @@ use signal_hook::consts::SIGBUS;
 
 use super::MappedRegion;
 
-/// The bytes of a file, mapped shared and for writing.
+/// A shared, writable memory mapping of a file.
 ///
-/// The mapping is only written to. There is never a reference to the mapped bytes, so the kernel
-/// and readers of the file may access them without breaking the rules of Rust.
+/// The mapping is write-only. No reference to the mapped bytes is ever created, so the kernel and
+/// readers of the file can access them without violating Rust's aliasing rules.
 #[derive(Debug)]
 pub struct FileMapping {
     map: MmapRaw,
-    /// The same open file. It reports an error of a sync once, and to this process.
+    /// The open file behind the mapping. It reports a sync error only once, and to this process.
     file: File,
 }
 
-/// Stores of at least this many bytes write to the file instead of the mapping. Both fill the page
-/// cache, but a write fills it in larger pieces, which are synced faster than single pages. The
-/// measurements are in docs/performance.md.
+/// Stores of at least this many bytes use `pwrite` instead of the mapping. Both go through the page
+/// cache, but `pwrite` fills it in larger units, which sync faster than single pages. See
+/// docs/performance.md for measurements.
 const PWRITE_THRESHOLD: usize = 16_384;
 
-/// Zeros are written in pieces of one page, so that each page is a folio of its own in the cache. A
-/// longer write makes longer folios, and a small store then makes all of one dirty.
+/// Zeros are written one page at a time, so that each page gets its own folio in the page cache.
+/// Larger writes create larger folios, and a small store then dirties an entire folio.
 const ZERO_PAGE: [u8; 4096] = [0; 4096];
 
 impl FileMapping {
     /// Maps the first `length` bytes of `file`.
     pub(super) fn new(file: File, length: usize) -> io::Result<FileMapping> {
         let map = MmapOptions::new().len(length).map_raw(&file)?;
-        // Otherwise a page that is touched brings its neighbours into the cache, in folios of up to
-        // 2 MiB. One store then makes a whole folio dirty, and each sync writes all of it.
+        // Disable readahead. Otherwise touching a page loads its neighbours into the page cache, in
+        // folios of up to 2 MiB. One store then dirties an entire folio, and each sync writes all
+        // of it.
         map.advise(Advice::Random)?;
         Ok(FileMapping { map, file })
     }
@@ -49,11 +51,11 @@ impl MappedRegion for FileMapping {
         if bytes.len() >= PWRITE_THRESHOLD {
             return self.file.write_all_at(bytes, offset as u64);
         }
-        // SAFETY: the range lies within the mapping, as was just asserted, and the mapping lives
-        // as long as `self`. Source and target can't overlap: `bytes` is a Rust slice, and no
-        // slice of the mapping is ever made. `&mut self` keeps other stores of this process out.
-        // The pages are backed: the file was allocated to its whole length before it was mapped
-        // and is never cut while it is.
+        // SAFETY: the range lies within the mapping, as asserted above, and the mapping lives as
+        // long as `self`. Source and destination can't overlap: `bytes` is a Rust slice, and no
+        // slice of the mapping is ever created. `&mut self` excludes other stores from this
+        // process. The pages are backed: the file was fully allocated before it was mapped, and is
+        // never truncated while mapped.
         unsafe {
             std::ptr::copy_nonoverlapping(
                 bytes.as_ptr(),
@@ -86,17 +88,18 @@ const SIGBUS_MESSAGE: &[u8] =
     b"error: SIGBUS: the disk can't back a mapped page of the log; what was \
 acknowledged is on disk, nothing later is: look at the kernel's log; exit 74\n";
 
-/// How long the message may wait for standard error to accept it.
+/// How long the signal handler waits for standard error to become writable.
 const STDERR_TIMEOUT: Timespec = Timespec { tv_sec: 1, tv_nsec: 0 };
 
 const EXIT_DISK: i32 = 74;
 
-/// Makes the process exit with code 74 and one line on standard error if a store into a mapping
-/// finds that the disk can't back it. Without this, only the signal would end the process.
+/// Installs a SIGBUS handler that prints one line to standard error and exits with code 74. Without
+/// it, a store to a mapped page that the disk can't back would kill the process without an
+/// explanation.
 ///
-/// No such signal is expected: space is reserved for every mapped page, the pages are only written,
-/// and a file is never cut while it is mapped. It can only happen if the device fails while a page
-/// is read back because a part of it is to be overwritten.
+/// The signal isn't expected: every mapped page has disk space reserved, pages are only written,
+/// and files are never truncated while mapped. It can only occur if the device fails while a page
+/// is read in for a partial overwrite.
 pub fn exit_on_sigbus() -> io::Result<()> {
     let stderr = io::stderr().as_fd().try_clone_to_owned()?;
     let action = move || {

@@ -1,4 +1,4 @@
-//! A disk in memory, for a node that keeps nothing across restarts.
+//! An in-memory `Disk`, for a node that persists nothing across restarts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -7,7 +7,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use super::{AccessMode, Disk, DiskFile, MappedRegion};
 
-/// A file system in memory. All clones share it, and it is gone when the last one is dropped.
+/// An in-memory file system. Clones share its contents, which are freed when the last clone is
+/// dropped.
 #[derive(Clone, Debug, Default)]
 pub struct MemoryDisk {
     namespace: Arc<Mutex<Namespace>>,
@@ -164,7 +165,7 @@ impl DiskFile for MemoryFile {
         let length = usize::try_from(length).map_err(|_| io::ErrorKind::FileTooLarge)?;
         let mut bytes = self.bytes();
         if bytes.is_empty() {
-            // The system provides zeroed memory only when it is written to.
+            // The OS commits the pages of a zeroed allocation lazily, on first write.
             *bytes = vec![0; length];
         } else if bytes.len() < length {
             bytes.resize(length, 0);

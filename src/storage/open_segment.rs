@@ -1,4 +1,5 @@
-//! The segment that is being written. It begins as a spare and is filled with blocks.
+//! The segment that is currently being appended to. It is created from a spare (a preallocated
+//! file) and filled with blocks.
 
 use std::mem;
 
@@ -16,22 +17,22 @@ pub(super) struct OpenSegment<D: Disk> {
     pub(super) header: SegmentHeader,
     name: String,
     region: <D::File as DiskFile>::Region,
-    /// The limit for the end of its blocks.
+    /// The offset that no block may extend beyond.
     capacity: u64,
     /// The end of the last block.
     end: u64,
     block_count: u64,
     /// Everything before this offset is durable.
     synced_end: u64,
-    /// Whether the last block has entries, so that a mark would say something new.
+    /// Whether the last block has entries, so that no later block records its durability yet.
     needs_mark: bool,
-    /// The lists of an earlier block, whose memory is reused.
+    /// The vectors of an earlier block, kept to reuse their allocations.
     recycled: (Vec<TermRun>, Vec<Extent>),
 }
 
 impl<D: Disk> OpenSegment<D> {
-    /// Begins a segment in a spare and adds it to the log. With `first_batch`, it begins with these
-    /// entries.
+    /// Creates a segment from a spare and adds it to the log. `first_batch`, if given, becomes its
+    /// first block.
     pub(super) fn create(
         shared: &SharedStorage<D>,
         spare: SpareSegment<D>,
@@ -56,9 +57,9 @@ impl<D: Disk> OpenSegment<D> {
         Ok(segment)
     }
 
-    /// Turns a spare into the segment with this head. The head, the name and the directory are made
-    /// durable in this order. The first entry of a cluster or an epoch is written before the file
-    /// is renamed, so a segment with that name always contains it.
+    /// Turns a spare into the segment with the given header. The header, the file name and the
+    /// directory are made durable in that order. The first entry of a cluster or an epoch is
+    /// written before the rename, so a segment under its final name always contains it.
     fn publish(
         shared: &SharedStorage<D>,
         spare: SpareSegment<D>,
@@ -100,8 +101,9 @@ impl<D: Disk> OpenSegment<D> {
         Ok((segment, block))
     }
 
-    /// The last segment of an earlier start, for a disk without space for a new one. It counts as
-    /// full, because nothing is appended to a recovered segment: the next block begins another one.
+    /// Reopens the last segment of a previous run when the disk has no space for a new one.
+    /// Recovered segments are never appended to, so it is treated as full: the next block triggers
+    /// a rotation.
     pub(super) fn reopen_as_full(
         shared: &SharedStorage<D>,
         last_segment: &ScannedSegment,
@@ -111,7 +113,7 @@ impl<D: Disk> OpenSegment<D> {
             .disk
             .open(&path, AccessMode::Write)
             .map_err(StorageError::disk("open", &path))?;
-        // Nothing is ever stored in it. The mapping only fills the field.
+        // The mapping is never written to. It exists only to initialize the field.
         let region =
             file.map(FIRST_BLOCK_OFFSET as usize).map_err(StorageError::disk("map", &path))?;
         Ok(OpenSegment {
@@ -131,7 +133,6 @@ impl<D: Disk> OpenSegment<D> {
         self.end
     }
 
-    /// The bytes after the last block.
     pub(super) fn remaining_bytes(&self) -> u64 {
         self.capacity.saturating_sub(self.end)
     }
@@ -140,7 +141,6 @@ impl<D: Disk> OpenSegment<D> {
         self.end.saturating_sub(FIRST_BLOCK_OFFSET) / self.block_count.max(1)
     }
 
-    /// Whether a mark would say something new.
     pub(super) fn needs_mark(&self) -> bool {
         self.needs_mark
     }
@@ -150,7 +150,7 @@ impl<D: Disk> OpenSegment<D> {
         self.header.align_up(self.end) + BLOCK_HEADER_BYTES as u64 + entry_bytes <= self.capacity
     }
 
-    /// Stores one block without syncing it, and returns its place.
+    /// Appends one block without syncing it, and returns its location.
     pub(super) fn append(
         &mut self,
         shared: &SharedStorage<D>,
@@ -164,7 +164,7 @@ impl<D: Disk> OpenSegment<D> {
             prev,
             entry_count: u32::try_from(count).expect("a write has less than 4 GiB"),
             entry_bytes: u32::try_from(length).expect("a write has less than 4 GiB"),
-            // Lets a recovery tell damage before this offset from a torn write.
+            // Lets recovery distinguish corruption before this offset from a torn write.
             watermark: self.synced_end,
         };
         assert!(self.has_space_for(length as u64), "a block is written where it fits");
@@ -181,7 +181,7 @@ impl<D: Disk> OpenSegment<D> {
         Ok(locate_block(self.header.ordinal, header, batches, recycled))
     }
 
-    /// Takes back the lists of a block that was added to the map, to reuse their memory.
+    /// Reuses the allocations of a block that has been added to the map.
     pub(super) fn recycle(&mut self, block: BlockLocation) {
         self.recycled = (block.runs, block.extents);
     }
@@ -220,7 +220,7 @@ impl<D: Disk> OpenSegment<D> {
     }
 }
 
-/// The places of a block's entries.
+/// Computes the term runs and extents of a block, reusing the given vectors.
 fn locate_block(
     ordinal: u64,
     header: BlockHeader,

@@ -1,10 +1,12 @@
-//! Outlines, which spare a start the reading of finished segments. Only the node of a machine on disk writes
-//! them: any other one replays its log anyway.
+//! Outlines: cached summaries of sealed segments, which let startup skip reading those segments.
+//! Only a node with an on-disk state machine writes them, because any other node replays its log
+//! anyway.
 //!
-//! An outline describes a *plain* segment as if it were one block. Such a segment only appends, and has no
-//! configuration. Outlines are a cache: they aren't synced, and a start reads a segment whose outline is missing
-//! or damaged. Entries are still verified whenever they are read. If that fails, all outlines are removed, so
-//! that the next start finds the damage and repairs it.
+//! An outline describes a *plain* segment as if it were a single block. A segment is plain if it
+//! never truncates the log and has no configuration entry. Outlines aren't synced: if one is
+//! missing or corrupt, startup reads the segment instead. Entries are still verified whenever they
+//! are read. If that fails, all outlines are removed, so that the next startup finds the corruption
+//! and repairs it.
 
 use std::io;
 use std::path::PathBuf;
@@ -25,26 +27,26 @@ use super::{AccessMode, Disk, DiskFile};
 
 const FORMAT: u8 = 1;
 
-/// An outline has at most a thousandth of its segment, and a block's length has 32 bits.
+/// An outline is at most 1/1000 of the size of its segment, and a block length is a 32-bit value.
 const MAX_OUTLINE_BYTES: u64 = 8 << 20;
 
 /// Writes outlines on the file thread.
 #[derive(Debug, Default)]
 pub(super) struct OutlineWriter {
-    /// The segments before this ordinal have their outline, or can't have one.
+    /// Segments before this ordinal already have an outline or can't have one.
     next_ordinal: u64,
 }
 
 impl OutlineWriter {
-    /// Outlines the next finished segment, and removes the outlines of segments that are gone. Returns false if
-    /// there was nothing to do.
+    /// Writes the outline of the next sealed segment, and removes the outlines of deleted segments.
+    /// Returns `false` if there was nothing to do.
     pub(super) fn step<D: Disk>(&mut self, shared: &SharedStorage<D>) -> bool {
         let mut sealed = shared.log_map().segments().clone();
         sealed.pop_back();
         let next = sealed.iter().find(|segment| segment.header.ordinal >= self.next_ordinal);
         let Some(segment) = next else { return false };
         self.next_ordinal = segment.header.ordinal + 1;
-        // A failure only makes the next start slower.
+        // A failure only makes the next startup slower.
         let _ = remove_before(shared, sealed[0].header.ordinal);
         if read(&shared.disk, &shared.layout, &segment.header).is_none()
             && let Some(outline) = build_outline(shared, segment)
@@ -54,15 +56,15 @@ impl OutlineWriter {
         true
     }
 
-    /// Removes all outlines, and writes no more.
+    /// Removes all outlines and stops writing new ones.
     pub(super) fn disable<D: Disk>(&mut self, shared: &SharedStorage<D>) {
         self.next_ordinal = u64::MAX;
-        // If this fails, the next process meets the same damage, and tries again.
+        // If this fails, the next process runs into the same corruption and tries again.
         let _ = remove_before(shared, u64::MAX);
     }
 }
 
-/// The whole segment as one block, if it has a good outline.
+/// Reads a segment's outline. Returns `None` if it is missing or invalid.
 pub(super) fn read<D: Disk>(
     disk: &D,
     layout: &DirectoryLayout,
@@ -100,7 +102,8 @@ fn remove_before<D: Disk>(shared: &SharedStorage<D>, ordinal: u64) -> io::Result
     Ok(())
 }
 
-/// Reads a segment, and joins its blocks. `None` unless it is whole and plain.
+/// Reads a segment and merges its blocks into one. Returns `None` unless the segment is intact and
+/// plain.
 fn build_outline<D: Disk>(
     shared: &SharedStorage<D>,
     segment: &SegmentInfo,
@@ -153,7 +156,7 @@ fn plain_block(
 
 fn encode(outline: &ScannedBlock, segment: &SegmentHeader) -> Vec<u8> {
     let mut out = vec![FORMAT];
-    // The salt ties the outline to this very file. A repair writes a segment with a new one.
+    // The salt ties the outline to this exact file: a repaired segment gets a new salt.
     out.put_slice(&outline.location.header.encode(segment.salt));
     out.put_u64_le(outline.last_time.unwrap_or_default().0);
     out.put_u64_le(outline.permissions.last.0);
@@ -176,7 +179,7 @@ fn encode(outline: &ScannedBlock, segment: &SegmentHeader) -> Vec<u8> {
     out
 }
 
-/// `None` if it is the outline of another segment.
+/// Returns `None` if the outline belongs to another segment.
 fn decode(bytes: &[u8], segment: &SegmentHeader) -> Result<Option<ScannedBlock>, DecodeError> {
     let Some(header) = BlockHeader::decode(bytes, segment.salt, FIRST_BLOCK_OFFSET) else {
         return Ok(None);

@@ -1,17 +1,17 @@
-//! Pages of 4 KiB that name their own kind: identity, hard state, receipts, and the heads of
-//! segments and snapshots.
+//! Self-describing, checksummed 4 KiB pages. They store the identity, the hard state, snapshot
+//! transfer progress, and segment and snapshot headers.
 //!
-//! The first 16 bytes have the same layout in all formats of all versions. So a newer format can be
-//! told from damage.
+//! The first 16 bytes have the same layout in every format version, so a newer format can be
+//! distinguished from corruption.
 
 use raft_model::{ByteReader, DecodeError};
 
 pub(super) const PAGE_BYTES: usize = 4096;
 
-/// Where the fields of the page's own kind begin.
+/// The offset of the kind-specific fields.
 pub(super) const PAGE_BODY_OFFSET: usize = 16;
 
-/// A page that can't be read.
+/// An error from decoding a page.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub(super) enum PageError {
     #[error("nothing was written here")]
@@ -28,8 +28,8 @@ pub(super) enum PageError {
     Malformed(#[from] DecodeError),
 }
 
-/// The highest value of a counter on disk. No cluster reaches it in practice, and nothing that is
-/// computed from a lower value overflows.
+/// The maximum value of an on-disk counter. No cluster reaches it in practice, and arithmetic on
+/// smaller values can't overflow.
 pub(super) const MAX_COUNTER: u64 = 1 << 62;
 
 /// Reads a counter, which is at most [`MAX_COUNTER`].
@@ -43,14 +43,14 @@ pub(super) fn read_counter(
 /// One kind of page, such as the hard state.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PageKind {
-    /// Its first 8 bytes.
+    /// The first 8 bytes of the page.
     pub(super) magic: &'static str,
-    /// The format that this program writes. It is also the newest that it reads.
+    /// The format version that this program writes, and the newest that it can read.
     pub(super) format: u16,
 }
 
 impl PageKind {
-    /// Makes a page from `flags` and `body`. A longer body takes several pages, which share one
+    /// Encodes `flags` and `body` as a page. A longer body spans several pages, which share one
     /// checksum.
     pub(super) fn encode(self, flags: u16, body: &[u8]) -> Vec<u8> {
         let mut page = vec![0; (PAGE_BODY_OFFSET + body.len()).next_multiple_of(PAGE_BYTES)];
@@ -86,8 +86,8 @@ impl PageKind {
     }
 }
 
-/// The checksum of a page, of the head of a block or of the foot of a snapshot. It covers all bytes
-/// except the four at `crc_offset`, where it is stored.
+/// Computes the checksum of a page, block header or snapshot footer. It covers all bytes except the
+/// four at `crc_offset`, where it is stored.
 pub(super) fn checksum(bytes: &[u8], crc_offset: usize) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(&bytes[..crc_offset]);

@@ -1,8 +1,10 @@
-//! Sets aside data that the cluster has left behind, in a folder of `set-aside/` that is a data directory itself.
+//! Quarantines superseded or forked data in a subdirectory of `set-aside/`, which is itself a valid
+//! data directory.
 //!
-//! A running node only records its [`QuarantineReason`] in the hard state. The next start does the work before it reads
-//! anything else, and repeats it after a crash. The hard state enters the folder last, and so marks it as complete.
-//! Files move one by one, because the data directory itself is often a mount point.
+//! A running node only records the [`QuarantineReason`] in its hard state. The next startup moves
+//! the data before it reads anything else, and repeats the procedure after a crash. The hard state
+//! is transferred last, which marks the quarantine directory as complete. Files are moved
+//! individually, because the data directory is often a mount point.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -25,17 +27,15 @@ use super::{
     AccessMode, Disk, DiskFile, OpenOptions, StorageError, SyncMode, empty_hash, snapshot,
 };
 
-/// The most folders that a node sets aside before a person must remove some.
+/// The maximum number of quarantine directories. Beyond it, an operator must remove some.
 const MAX_QUARANTINES: usize = 4;
 
-/// How the names of the folders begin.
 const SUPERSEDED_PREFIX: &str = "superseded-";
 const FORKED_PREFIX: &str = "entries-from-";
 
-/// How many bytes are copied at once.
 const COPY_BUFFER_BYTES: u64 = 1 << 20;
 
-/// A locked directory whose judgement is yet to be carried out.
+/// A locked data directory whose recorded quarantine hasn't been executed yet.
 #[derive(Debug)]
 pub struct PendingQuarantine<D: Disk> {
     disk: D,
@@ -45,17 +45,17 @@ pub struct PendingQuarantine<D: Disk> {
     hard_state: LoadedHardState,
 }
 
-/// A folder in `set-aside/`.
+/// A directory of quarantined data in `set-aside/`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Quarantine {
     /// A whole directory, which the cluster no longer needs.
     Directory(PathBuf),
-    /// A log whose end the cluster lacks.
+    /// A forked log, whose last entries the cluster doesn't have.
     Entries(PathBuf),
 }
 
 impl Quarantine {
-    /// The folders of the data directory at `path`.
+    /// Lists the quarantine directories of the data directory at `path`.
     pub fn list<D: Disk>(disk: &D, path: &Path) -> Result<Vec<Quarantine>, StorageError> {
         let parent = DirectoryLayout::new(path).quarantine;
         let parse = |name: &String| match name {
@@ -70,7 +70,8 @@ impl Quarantine {
 }
 
 impl<D: Disk> PendingQuarantine<D> {
-    /// `None` if there is nothing to set aside. The start itself reports a hard state that can't be read.
+    /// Returns `None` if no quarantine is pending. An unreadable hard state is left for startup to
+    /// report.
     pub fn find(
         disk: D,
         path: &Path,
@@ -81,7 +82,7 @@ impl<D: Disk> PendingQuarantine<D> {
             loaded.record.identity.node == options.node
                 && loaded.record.pending_quarantine.is_some()
         };
-        // Checked before the lock, which would create a file in a directory that isn't a node's.
+        // Check before locking, which would create a file even if this isn't a data directory.
         if !hard_state::read(&disk, &layout, AccessMode::Read)
             .is_ok_and(|loaded| is_pending(&loaded))
         {
@@ -100,7 +101,7 @@ impl<D: Disk> PendingQuarantine<D> {
         }))
     }
 
-    /// Leaves an empty directory, or a log with only the bootstrap entry.
+    /// Quarantines the data, leaving an empty directory or a log with only the bootstrap entry.
     pub fn execute(self) -> Result<Quarantine, StorageError> {
         match self.hard_state.record.pending_quarantine {
             Some(QuarantineReason::Forked(fork_index)) => {
@@ -137,7 +138,7 @@ impl<D: Disk> PendingQuarantine<D> {
         Ok(target.root)
     }
 
-    /// `None` if damage has destroyed every copy of the entry.
+    /// Returns `None` if every copy of the bootstrap entry is corrupt.
     fn read_bootstrap(
         &self,
         target: &DirectoryLayout,
@@ -150,7 +151,7 @@ impl<D: Disk> PendingQuarantine<D> {
         Ok(read_log(&self.disk, target, AccessMode::Read, &self.hard_state.record)?.bootstrap)
     }
 
-    /// Removes the lineage, and what an interrupted start has left.
+    /// Removes the lineage file and any data files left by an interrupted startup.
     fn remove_log(&self) -> Result<(), StorageError> {
         let PendingQuarantine { disk, layout, .. } = self;
         for directory in [&layout.log, &layout.snapshots, &layout.outlines] {
@@ -164,7 +165,8 @@ impl<D: Disk> PendingQuarantine<D> {
         sync_if_exists(disk, &layout.root)
     }
 
-    /// Begins a new log, and puts the node in doubt. Without the bootstrap entry, a repair fetches the leader's log.
+    /// Creates a new log and marks the node as in doubt. If the bootstrap entry is lost, a repair
+    /// fetches the leader's log.
     fn create_log(
         self,
         bootstrap: Option<BootstrapEntry>,
@@ -201,7 +203,8 @@ impl<D: Disk> PendingQuarantine<D> {
         Ok(names.iter().any(|name| target.root.join(name) == target.hard_state))
     }
 
-    /// Durably moves the log and the snapshots into `target`. `transfer` moves or copies the files of the root.
+    /// Durably moves the log and the snapshots to `target`. `transfer` moves or copies the files in
+    /// the root directory.
     fn move_data(
         &self,
         target: &DirectoryLayout,
@@ -228,7 +231,8 @@ impl<D: Disk> PendingQuarantine<D> {
         sync_if_exists(disk, &layout.root)
     }
 
-    /// The files in `directory` that go into the folder before the hard state. Foreign names, such as `lost+found`, stay.
+    /// The files in `directory` that are transferred before the hard state. Unrelated names such as
+    /// `lost+found` are skipped.
     fn data_files(&self, directory: &Path) -> Result<Vec<String>, StorageError> {
         let DirectoryLayout { root, identity, lineage, .. } = &self.layout;
         let mut names = list_if_exists(&self.disk, directory)?;
@@ -242,7 +246,8 @@ impl<D: Disk> PendingQuarantine<D> {
         Ok(names)
     }
 
-    /// The folder is an old copy from now on, so a node that is started on it must be in doubt.
+    /// The quarantine directory is now a stale copy, so a node that is started on it must be in
+    /// doubt.
     fn mark_stale(&self, target: &DirectoryLayout) -> Result<(), StorageError> {
         sync_if_exists(&self.disk, &target.root)?;
         let loaded = hard_state::read(&self.disk, target, AccessMode::Read)?;
@@ -276,7 +281,7 @@ fn move_file<D: Disk>(disk: &D, from: &Path, to: &Path) -> Result<(), StorageErr
     }
 }
 
-/// Copies a file. The copy has its name only when it is whole.
+/// Copies a file through a temporary file, so that `to` never holds a partial copy.
 fn copy_file<D: Disk>(disk: &D, from: &Path, to: &Path) -> Result<(), StorageError> {
     let original = disk.open(from, AccessMode::Read).map_err(StorageError::disk("open", from))?;
     let length = original.length().map_err(StorageError::disk("read the length of", from))?;
@@ -292,14 +297,12 @@ fn copy_file<D: Disk>(disk: &D, from: &Path, to: &Path) -> Result<(), StorageErr
     disk.rename(&temp_path, to).map_err(StorageError::disk("rename", &temp_path))
 }
 
-/// The names in a directory that may be missing.
 fn list_if_exists<D: Disk>(disk: &D, directory: &Path) -> Result<Vec<String>, StorageError> {
     let names =
         ignore_not_found(disk.list(directory)).map_err(StorageError::disk("list", directory))?;
     Ok(names.unwrap_or_default())
 }
 
-/// Syncs a directory that may be missing.
 fn sync_if_exists<D: Disk>(disk: &D, directory: &Path) -> Result<(), StorageError> {
     ignore_not_found(disk.sync_directory(directory))
         .map_err(StorageError::disk("sync", directory))?;

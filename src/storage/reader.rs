@@ -1,4 +1,4 @@
-//! Reads entries at the places that the map names, and verifies each of them.
+//! Reads and verifies entries at the locations recorded in the log map.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -12,14 +12,13 @@ use super::log_map::Extent;
 use super::segment::SegmentHeader;
 use super::{AccessMode, Corruption, Disk, DiskFile, StorageError};
 
-/// How many files are kept open.
 const MAX_OPEN_FILES: usize = 8;
 
 /// Reads entries, keeping a few files open.
 #[derive(Debug)]
 pub(super) struct EntryReader<D: Disk> {
-    /// By ordinal, each with the salt of its segment. After a start, another file may have the same
-    /// ordinal.
+    /// Open files by segment ordinal, each with the segment's salt. After a restart, a different
+    /// file may have the same ordinal.
     files: BTreeMap<u64, (u64, D::File)>,
     buffer: Vec<u8>,
 }
@@ -34,7 +33,8 @@ impl<D: Disk> EntryReader<D> {
         self.files.remove(&ordinal);
     }
 
-    /// Calls `visit` for the entries of an extent, in order. `header` is that of the extent's segment.
+    /// Calls `visit` for each entry of `extent`, in order. `header` is the header of the extent's
+    /// segment.
     pub(super) fn read(
         &mut self,
         disk: &D,
@@ -75,7 +75,6 @@ impl<D: Disk> EntryReader<D> {
     }
 }
 
-/// Why an entry can't be read.
 struct EntryReadError {
     offset: u64,
     reason: String,
@@ -96,7 +95,7 @@ impl EntryReadError {
     }
 }
 
-/// Reads the entries in the bytes of an extent.
+/// Decodes the entries in `bytes`, the contents of `extent`.
 fn read_entries(
     header: &SegmentHeader,
     extent: &Extent,

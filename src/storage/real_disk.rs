@@ -1,4 +1,4 @@
-//! The file system of the machine.
+//! The `Disk` implementation for the host's file system.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io;
@@ -12,15 +12,15 @@ use rustix::fs::{Advice, FallocateFlags, OFlags};
 use super::mapping::FileMapping;
 use super::{AccessMode, Disk, DiskFile};
 
-/// The file system of the machine.
+/// The host's file system.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RealDisk;
 
 #[derive(Debug)]
 pub struct RealFile {
     file: File,
-    /// The buffer for reads past the page cache, which need whole, aligned sectors. It is reused:
-    /// clearing a new one each time took a sixth of the time of a start.
+    /// The bounce buffer for `O_DIRECT` reads, which need whole, aligned sectors. It is reused,
+    /// because zeroing a new buffer for each read costs a sixth of the startup time.
     direct_buffer: Option<Mutex<Vec<u8>>>,
 }
 
@@ -30,15 +30,14 @@ pub struct RealLock {
     _file: File,
 }
 
-/// Reads past the page cache have their offset, length and address rounded to this: the largest
-/// sector size there is.
+/// The alignment of the offset, length and address of `O_DIRECT` reads: the largest sector size in
+/// use.
 const DIRECT_ALIGNMENT: usize = 4096;
 
-/// How often locking is tried. A process that only checks whether a directory is in use holds the
-/// lock for a moment, and a start shouldn't fail because of that.
+/// Locking is retried, because a process that only checks whether a directory is in use holds the
+/// lock briefly, which shouldn't make startup fail.
 const LOCK_ATTEMPTS: u32 = 20;
 
-/// The pause between two tries.
 const LOCK_RETRY_DELAY: Duration = Duration::from_millis(10);
 
 impl Disk for RealDisk {
@@ -58,7 +57,7 @@ impl Disk for RealDisk {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists && path.is_dir() => {}
             other => other?,
         }
-        // Otherwise a power cut could lose the directory with all that was synced in it.
+        // Otherwise a power loss could lose the directory, including the files synced in it.
         self.sync_directory(parent)
     }
 
@@ -82,7 +81,8 @@ impl Disk for RealDisk {
                     Ok(file) => {
                         return Ok(RealFile { file, direct_buffer: Some(Mutex::default()) });
                     }
-                    // Not every file system supports it. Then the dropped cache has to be enough.
+                    // Not every file system supports `O_DIRECT`. In that case, dropping the page
+                    // cache has to suffice.
                     Err(error) if error.kind() == io::ErrorKind::InvalidInput => {}
                     Err(error) => return Err(error),
                 }
@@ -189,14 +189,15 @@ impl DiskFile for RealFile {
 }
 
 impl RealFile {
-    /// Reads whole sectors into an aligned part of `scratch` and copies the wanted bytes to `buffer`.
+    /// Reads whole sectors into an aligned part of `scratch`, and copies the requested bytes to
+    /// `buffer`.
     fn read_direct(&self, scratch: &mut Vec<u8>, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
         let alignment = DIRECT_ALIGNMENT as u64;
         let start = offset / alignment * alignment;
         let skip = (offset - start) as usize;
         let needed_len = skip + buffer.len();
         let length = needed_len.next_multiple_of(DIRECT_ALIGNMENT);
-        // A `Vec` may begin at any address, so it needs room to shift to an aligned one.
+        // A `Vec` may start at any address, so allocate enough slack to align it.
         if scratch.len() < length + DIRECT_ALIGNMENT {
             scratch.resize(length + DIRECT_ALIGNMENT, 0);
         }

@@ -1,6 +1,7 @@
-//! Reads the whole log and decides which parts of it count. Changes nothing.
+//! The read-only part of log recovery: scans all segments and determines which blocks make up the
+//! log.
 //!
-//! The rules are in `docs/file-formats.md`, under "What a start finds".
+//! The recovery rules are in `docs/file-formats.md`, under "What a start finds".
 
 use std::ops::Range;
 use std::path::PathBuf;
@@ -17,7 +18,7 @@ use super::scan::{
 use super::segment::SegmentHeader;
 use super::{AccessMode, Corruption, Disk, StorageError, TornTail, outline};
 
-/// The contents of the log, up to the first damage.
+/// The contents of the log, up to the first corruption.
 #[derive(Debug, Default)]
 pub(super) struct ScannedLog {
     pub(super) map: LogMap,
@@ -25,24 +26,24 @@ pub(super) struct ScannedLog {
     pub(super) last_time: Option<LogTime>,
     pub(super) configurations: Vec<(Index, Configuration)>,
     pub(super) permissions: PermissionEntries,
-    /// The bootstrap entry, if the log begins with it.
+    /// The bootstrap entry, if the log starts with it.
     pub(super) bootstrap: Option<BootstrapEntry>,
     /// The segments that were read, in order.
     pub(super) segments: Vec<ScannedSegment>,
-    /// Segments that a later one has voided, in order.
+    /// Segments that a later log reset has made obsolete, in order.
     pub(super) obsolete: Vec<String>,
-    /// Temporary files.
     pub(super) temp_files: Vec<String>,
-    /// Names in the log's directory that don't belong there.
+    /// Unexpected files in the log directory.
     pub(super) unknown_files: Vec<String>,
     pub(super) torn_tail: Option<TornTail>,
     pub(super) corruption: Option<Corruption>,
-    /// The segment with the damage, if a disk can have caused it. Only such damage can be repaired.
+    /// The affected segment, if a disk fault could have caused the corruption. Only then can it be
+    /// repaired.
     pub(super) lost_segment: Option<LostSegment>,
     pub(super) bytes_read: u64,
 }
 
-/// A segment that is damaged or missing.
+/// A segment that is corrupt or missing.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct LostSegment {
     pub(super) ordinal: u64,
@@ -56,9 +57,9 @@ pub(super) struct ScannedSegment {
     pub(super) name: String,
     pub(super) header: SegmentHeader,
     pub(super) file_bytes: u64,
-    /// The end of the last block that counts.
+    /// The end offset of the last block that is part of the log.
     pub(super) end: u64,
-    /// The number of blocks that count.
+    /// The number of blocks that are part of the log.
     pub(super) block_count: u64,
 }
 
@@ -72,7 +73,8 @@ pub(super) fn read_log<D: Disk>(
     LogReader::new(disk, layout, access, record).read()
 }
 
-/// Reads the log for a start, which trusts [outlines](outline). It calls `after_read` after each read of a MiB or less.
+/// Like `read_log`, but trusts [outlines](outline) and calls `after_read` after each read of up to
+/// 1 MiB.
 pub(super) fn read_log_at_startup<D: Disk>(
     disk: &D,
     layout: &DirectoryLayout,
@@ -107,7 +109,7 @@ struct LogReader<'a, D: Disk> {
     log: ScannedLog,
 }
 
-/// The outer error is a failed read, the inner one is damage.
+/// The outer error is an I/O failure, and the inner error is corruption.
 type ScanResult<T> = Result<Result<T, Corruption>, StorageError>;
 
 impl<'a, D: Disk> LogReader<'a, D> {
@@ -139,7 +141,7 @@ impl<'a, D: Disk> LogReader<'a, D> {
         Ok((file, path))
     }
 
-    /// Reads all segments that count.
+    /// Reads all segments that aren't obsolete.
     fn read_segments(&mut self, segments: &[SegmentFile]) -> ScanResult<()> {
         let floor = self.record.floor;
         let Some(last) = segments.last() else {
@@ -154,7 +156,8 @@ impl<'a, D: Disk> LogReader<'a, D> {
             let header = match self.check_header(segment, position == 0) {
                 Ok(header) => header,
                 Err(corruption) => {
-                    // A disk can damage a head, but it can't make one that belongs to another log.
+                    // A disk fault can corrupt a header, but can't produce a valid header of
+                    // another log.
                     self.log.lost_segment =
                         segment.to_lost_segment().filter(|lost| lost.header.is_none());
                     return Ok(Err(corruption));
@@ -162,7 +165,7 @@ impl<'a, D: Disk> LogReader<'a, D> {
             };
             let next_header = next.and_then(|next| next.header.ok());
             let after_gap = next.filter(|next| next.ordinal != segment.ordinal + 1);
-            // After a gap, the next head says nothing about the end of this segment.
+            // After a gap, the next header doesn't indicate where this segment ends.
             let expected_last =
                 if after_gap.is_none() { next_header.map(|header| header.prev) } else { None };
             if let Err(corruption) =
@@ -185,7 +188,7 @@ impl<'a, D: Disk> LogReader<'a, D> {
         Ok(Ok(()))
     }
 
-    /// Checks that the segment's head is good and belongs to this log.
+    /// Checks that the segment's header is valid and belongs to this log.
     fn check_header(
         &mut self,
         segment: &SegmentFile,
@@ -203,8 +206,7 @@ impl<'a, D: Disk> LogReader<'a, D> {
         Ok(header)
     }
 
-    /// Reads one segment. `expected_last` is the entry that the next segment's head names as the last
-    /// one.
+    /// Reads one segment. `expected_last` is its last entry according to the next segment's header.
     fn read_segment(
         &mut self,
         segment: &SegmentFile,
@@ -249,8 +251,7 @@ impl<'a, D: Disk> LogReader<'a, D> {
         Ok(Ok(()))
     }
 
-    /// The number of blocks after which the log ends with `id`. If there are several, the last
-    /// counts.
+    /// Returns the length of the longest prefix of `blocks` after which the log ends at `id`.
     fn blocks_ending_at(&self, id: LogId, blocks: &[ScannedBlock]) -> Option<usize> {
         let last = blocks.iter().rposition(|block| block.location.last == id);
         match last {
@@ -259,7 +260,7 @@ impl<'a, D: Disk> LogReader<'a, D> {
         }
     }
 
-    /// Adds the blocks that count to the log.
+    /// Adds a segment's live blocks to the log.
     fn add_blocks(
         &mut self,
         segment: &SegmentFile,
@@ -303,7 +304,7 @@ impl<'a, D: Disk> LogReader<'a, D> {
         Ok(())
     }
 
-    /// Decides whether the end of the last segment is clean, torn or damaged.
+    /// Decides whether the end of the last segment is clean, torn or corrupt.
     fn check_tail(
         &mut self,
         segment: &SegmentFile,
@@ -322,8 +323,8 @@ impl<'a, D: Disk> LogReader<'a, D> {
         Ok(())
     }
 
-    /// The damage at the end of the whole blocks. `last` is the last entry that is known to have
-    /// been there.
+    /// Describes the corruption after the last intact block. `last` is the last entry that is known
+    /// to have been there.
     fn tail_corruption(
         &self,
         segment: &SegmentFile,
@@ -363,8 +364,8 @@ impl<'a, D: Disk> LogReader<'a, D> {
     }
 }
 
-/// One description for a whole gap. It may be wide, because a damaged file name can have any
-/// number.
+/// Describes a range of missing segments in one message. The range may be huge, because a corrupt
+/// file name can contain any ordinal.
 pub(super) fn describe_missing(ordinals: &Range<u64>) -> String {
     let (first, last) = (ordinals.start, ordinals.end.saturating_sub(1));
     if last <= first {

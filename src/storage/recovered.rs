@@ -1,4 +1,4 @@
-//! The state of a node after its start.
+//! The result of startup recovery.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use super::{
     lineage,
 };
 
-/// The state of a node after its start, and the workers that continue from there.
+/// A node's recovered state, and the workers that perform its I/O from now on.
 #[derive(Debug)]
 pub struct RecoveredStorage<D: Disk> {
     /// The node and the cluster that the directory belongs to.
@@ -25,24 +25,25 @@ pub struct RecoveredStorage<D: Disk> {
     pub cluster: ClusterId,
     pub epoch: Epoch,
     pub bootstrap: BootstrapEntry,
-    /// What the core begins with.
+    /// The initial state of the Raft core.
     pub initial_state: InitialState,
     pub provenance: Provenance,
     pub pending_quarantine: Option<QuarantineReason>,
     /// The snapshot that was loaded. The log continues after it.
     pub snapshot: Option<LoadedSnapshot>,
-    /// The log time of the last entry of the older snapshot, if the log continues from there as well.
+    /// The log time of the older snapshot's last entry, if the log also continues from that
+    /// snapshot.
     pub older_snapshot_time: Option<LogTime>,
-    /// Where the log changes users and roles.
+    /// The log entries that change users and roles.
     pub permissions: PermissionEntries,
-    /// Bytes that the log takes on disk.
+    /// The size of the log on disk.
     pub log_bytes: u64,
     pub segment_count: usize,
-    /// What the start found and did.
+    /// What recovery found and repaired.
     pub report: RecoveryReport,
-    /// Does the work of the log thread.
+    /// The worker for the log thread.
     pub writer: LogWriter<D>,
-    /// Does the work of the file thread.
+    /// The worker for the file thread.
     pub file_worker: FileWorker<D>,
 }
 

@@ -1,11 +1,11 @@
-//! What a start found and did.
+//! The report that startup recovery produces.
 
 use raft_model::{Index, SnapshotId};
 
-/// What a start found and did, for the operator.
+/// What recovery found and repaired, for the operator.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct RecoveryReport {
-    /// Whether the last stop was a clean one, with everything noted as durable.
+    /// Whether the previous run shut down cleanly, with everything recorded as durable.
     pub clean_shutdown: bool,
     pub segments_read: usize,
     /// The number of entries that the log holds.
@@ -14,20 +14,20 @@ pub struct RecoveryReport {
     pub bytes_read: u64,
     /// The snapshot that was read and loaded.
     pub snapshot: Option<SnapshotId>,
-    /// The unfinished end of the log that was cut off, if there was one.
+    /// The torn write that was discarded from the end of the log, if any.
     pub torn_tail: Option<TornTail>,
     /// Everything else that was found or repaired, one sentence each.
     pub notes: Vec<String>,
 }
 
-/// The unfinished end of a log, left by a crash. Nothing in it was ever acknowledged.
+/// An incomplete write that a crash left at the end of the log. None of it was ever acknowledged.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TornTail {
     pub segment: String,
-    /// The offset at which the last whole block ends.
+    /// The offset at which the last intact block ends.
     pub offset: u64,
     /// How many bytes were written after that offset.
     pub bytes: u64,
-    /// The first and last entry of the unfinished block, if its head can be read.
+    /// The first and last entry of the torn block, if its header can be read.
     pub entries: Option<(Index, Index)>,
 }

@@ -1,5 +1,5 @@
-//! Reads the blocks of one segment. What follows the last whole block tells damage from a torn
-//! write.
+//! Scans the blocks of one segment. The bytes after the last intact block distinguish corruption
+//! from a torn write.
 
 use std::path::PathBuf;
 
@@ -15,7 +15,6 @@ use super::log_map::{BlockLocation, ExtentBuilder};
 use super::segment::{FIRST_BLOCK_OFFSET, SegmentHeader};
 use super::{DiskFile, StorageError, TornTail};
 
-/// How many bytes are read at once.
 const READ_BUFFER_BYTES: usize = 1 << 20;
 
 #[derive(Debug)]
@@ -29,22 +28,22 @@ pub(super) struct ScannedBlock {
 
 #[derive(Debug)]
 pub(super) struct SegmentScan {
-    /// The whole blocks, up to the first place where there is none.
+    /// The leading run of intact blocks.
     pub(super) blocks: Vec<ScannedBlock>,
-    /// The end of the last whole block.
+    /// The end of the last intact block.
     pub(super) end: u64,
-    /// Why there is no whole block at `end`.
+    /// Why there is no intact block at `end`.
     pub(super) error: BlockError,
-    /// The end of the last byte after `end` that isn't zero; `end` if there is none.
+    /// The offset just past the last non-zero byte after `end`, or `end` if there is none.
     pub(super) written_end: u64,
-    /// The highest watermark in a good head from `end` on.
+    /// The highest watermark (durable offset) in any valid block header at or after `end`.
     pub(super) watermark: u64,
-    /// The first good head after the one at `end`.
+    /// The first valid block header after the failed block at `end`.
     pub(super) next_header: Option<BlockHeader>,
 }
 
 impl SegmentScan {
-    /// A scan that has stopped at `end`, and knows nothing yet about the rest.
+    /// A scan that stopped at `end` and hasn't examined the tail yet.
     pub(super) const fn ending_at(end: u64, error: BlockError) -> SegmentScan {
         SegmentScan {
             blocks: Vec::new(),
@@ -56,8 +55,8 @@ impl SegmentScan {
         }
     }
 
-    /// Whether something durable is missing after the last whole block of the last segment. This
-    /// follows from the floor and from what was found after that block.
+    /// Returns whether durable data is missing after the last intact block of the last segment,
+    /// based on the durable floor and on the contents of the tail.
     pub(super) fn is_tail_lost(&self, header: &SegmentHeader, floor: DurableFloor) -> bool {
         let offset = header.align_up(self.end);
         let below_floor = floor.ordinal == header.ordinal && floor.offset > offset;
@@ -66,7 +65,7 @@ impl SegmentScan {
         below_floor || self.watermark > offset || is_corruption
     }
 
-    /// What an interrupted write has left after the last whole block, if anything.
+    /// The remains of an interrupted write after the last intact block, if any.
     pub(super) fn torn_tail(&self, segment: &str) -> Option<TornTail> {
         (self.written_end > self.end).then(|| TornTail {
             segment: segment.to_owned(),
@@ -76,7 +75,7 @@ impl SegmentScan {
         })
     }
 
-    /// The first and last entry of the block with the fault, if its head tells.
+    /// The first and last entry of the failed block, if its header is valid.
     pub(super) fn affected_entries(&self) -> Option<(Index, Index)> {
         match self.error {
             BlockError::InvalidEntries { entries, .. } => entries,
@@ -84,7 +83,7 @@ impl SegmentScan {
         }
     }
 
-    /// The offset of the fault, and what is wrong there.
+    /// Returns the offset and a description of the error.
     pub(super) fn describe_error(&self, header: &SegmentHeader) -> (u64, String) {
         match &self.error {
             BlockError::NoHeader => {
@@ -95,29 +94,29 @@ impl SegmentScan {
     }
 }
 
-/// Why there is no whole block at an offset.
+/// Why there is no intact block at an offset.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum BlockError {
-    /// There is no good head.
+    /// There is no valid header.
     NoHeader,
-    /// The head is good, but the entries aren't.
+    /// The header is valid, but the entries aren't.
     InvalidEntries {
         /// The first and last entry of the block.
         entries: Option<(Index, Index)>,
         offset: u64,
         reason: String,
-        /// Whether it is certainly damage: no interrupted write leaves a block in this state.
+        /// Whether this is definitely corruption, because a torn write can't leave a block in this
+        /// state.
         is_corruption: bool,
     },
 }
 
-/// Other work that is done between two reads of the log.
+/// A callback that interleaves other work with reading the log.
 pub(super) type ReadHook<'a> = dyn Fn() -> Result<(), StorageError> + 'a;
 
-/// No other work.
 pub(super) const NO_HOOK: &ReadHook<'static> = &|| Ok(());
 
-/// Reads a file forward, in large steps.
+/// A buffered reader for scanning a file sequentially with large reads.
 pub(super) struct ReadWindow<'a, F: DiskFile> {
     file: &'a F,
     path: PathBuf,
@@ -125,7 +124,6 @@ pub(super) struct ReadWindow<'a, F: DiskFile> {
     length: u64,
     start: u64,
     buffer: Vec<u8>,
-    /// The number of bytes that were read so far.
     pub(super) bytes_read: u64,
 }
 
@@ -136,17 +134,18 @@ impl<'a, F: DiskFile> ReadWindow<'a, F> {
         Ok(ReadWindow { file, path, after_read, length, start: 0, buffer, bytes_read: 0 })
     }
 
-    /// Calls `after_read` after each read.
+    /// Sets a callback that runs after each read from the file.
     pub(super) fn with_hook(self, after_read: &'a ReadHook<'a>) -> ReadWindow<'a, F> {
         ReadWindow { after_read, ..self }
     }
 
-    /// Never reads beyond `end`, where a starting node may cut the file.
+    /// Limits reads to the first `end` bytes, because a starting node may truncate the file there.
     pub(super) fn with_limit(self, end: u64) -> ReadWindow<'a, F> {
         ReadWindow { length: self.length.min(end), ..self }
     }
 
-    /// Forgets what it has read, since a running node may have written there.
+    /// Discards the buffer, because a running node may have written to the file since it was
+    /// filled.
     pub(super) fn invalidate(&mut self) {
         self.buffer.clear();
     }
@@ -155,7 +154,7 @@ impl<'a, F: DiskFile> ReadWindow<'a, F> {
         self.length
     }
 
-    /// Up to `len` bytes from `offset` on. There are fewer only at the end of the file.
+    /// Returns `len` bytes at `offset`, or fewer at the end of the file.
     pub(super) fn get(&mut self, offset: u64, len: usize) -> Result<&[u8], StorageError> {
         let len = (self.length.saturating_sub(offset)).min(len as u64) as usize;
         if len == 0 {
@@ -177,7 +176,7 @@ impl<'a, F: DiskFile> ReadWindow<'a, F> {
     }
 }
 
-/// Reads the segment with this head from its first block on.
+/// Scans a segment from its first block up to the first invalid one.
 pub(super) fn scan_segment<F: DiskFile>(
     window: &mut ReadWindow<'_, F>,
     header: &SegmentHeader,
@@ -185,8 +184,8 @@ pub(super) fn scan_segment<F: DiskFile>(
     scan_from(window, header, FIRST_BLOCK_OFFSET)
 }
 
-/// Reads the whole segment with this head, also after damage. Each part of the result has the whole
-/// blocks up to the next damage, and the last one those up to the end.
+/// Scans an entire segment, resuming after corruption. Returns one scan for each run of intact
+/// blocks.
 pub(super) fn scan_past_corruption<F: DiskFile>(
     window: &mut ReadWindow<'_, F>,
     header: &SegmentHeader,
@@ -204,7 +203,7 @@ pub(super) fn scan_past_corruption<F: DiskFile>(
     }
 }
 
-/// Reads the segment with this head from the block at offset `from` on, up to the first damage.
+/// Scans a segment from the block at offset `from` up to the first invalid one.
 fn scan_from<F: DiskFile>(
     window: &mut ReadWindow<'_, F>,
     header: &SegmentHeader,
@@ -229,7 +228,7 @@ fn scan_from<F: DiskFile>(
     Ok(SegmentScan { blocks, ..SegmentScan::ending_at(end, fault) })
 }
 
-/// Reads and verifies the entries of a block, and shows them to `visit`.
+/// Reads and verifies the entries of a block, and passes each to `visit`.
 pub(super) fn read_block<F: DiskFile>(
     window: &mut ReadWindow<'_, F>,
     ordinal: u64,
@@ -267,12 +266,13 @@ pub(super) fn read_block<F: DiskFile>(
             [a, b, c, d] => u32::from_le_bytes([*a, *b, *c, *d]) as usize,
             _ => return invalid(position, "its entries end too early".to_owned(), true),
         };
-        // The length isn't verified yet, so it must not decide alone how much is read.
+        // The length isn't verified yet, so bound the read independently of it.
         let entry =
             match EntryRef::read(window.get(position, remaining.min(length).min(MAX_ENTRY_BYTES))?)
             {
                 Ok(entry) => entry,
-                // Not a fault, which could be cut off as a torn write: a newer version has written it.
+                // A newer version wrote this entry. It must not become a `BlockError`, which could be
+                // discarded as a torn write.
                 Err(EntryError::Format(scanned)) => {
                     let (scanned, supported) = (u16::from(scanned), u16::from(ENTRY_FORMAT));
                     let (path, reason) = (window.path.clone(), "an entry");
@@ -308,7 +308,7 @@ pub(super) fn read_block<F: DiskFile>(
 }
 
 impl ScannedBlock {
-    /// Adds the next entry, or says why it can't be the next one.
+    /// Adds the next entry. Fails if it is invalid or can't follow the previous entry.
     fn add_entry(&mut self, entry: &EntryRef<'_>) -> Result<(), String> {
         let (last, id) = (self.location.last, entry.id());
         if last.index.0.checked_add(1) != Some(id.index.0) || id.term < last.term {
@@ -343,7 +343,7 @@ impl ScannedBlock {
     }
 }
 
-/// Searches the rest of the segment, from its end on, for written bytes and good heads.
+/// Searches the segment after `scan.end` for non-zero bytes and valid block headers.
 pub(super) fn scan_tail<F: DiskFile>(
     window: &mut ReadWindow<'_, F>,
     header: &SegmentHeader,
@@ -354,8 +354,8 @@ pub(super) fn scan_tail<F: DiskFile>(
     while offset < window.length() {
         let next = (offset / alignment + 1) * alignment;
         let bytes = window.get(offset, (next - offset) as usize)?;
-        // Nearly all of it is zeros. Combining all bytes shows that much faster than a search for
-        // the last one that isn't.
+        // The tail is almost entirely zeros. ORing the bytes detects that much faster than
+        // searching for the last non-zero byte.
         let is_written = bytes.iter().fold(0, |acc, byte| acc | byte) != 0;
         if is_written && let Some(last) = bytes.iter().rposition(|&byte| byte != 0) {
             scan.written_end = offset + last as u64 + 1;

@@ -1,4 +1,4 @@
-//! The head of a segment, which is its first page.
+//! The segment header format. A segment is one file of the log, and the header is its first page.
 
 use bytes::BufMut;
 use raft_model::{Boot, ByteReader, Index, LogId, SplitMix64, Term};
@@ -11,30 +11,30 @@ pub(super) const PAGE: PageKind = PageKind { magic: "RAFTSEGM", format: 1 };
 
 pub(super) const FIRST_BLOCK_OFFSET: u64 = PAGE_BYTES as u64;
 
-/// Blocks written by this program begin at multiples of this: the size of a sector.
+/// This program aligns blocks to the sector size.
 ///
-/// A sync writes whole sectors. So a power cut in the middle of a write can't touch blocks that
-/// were acknowledged earlier: they lie in other sectors.
+/// A sync writes whole sectors, so a power loss in the middle of a write can't affect previously
+/// acknowledged blocks, which lie in other sectors.
 pub(super) const BLOCK_ALIGNMENT: u32 = 512;
 
-/// The flag of a page whose segment voids all segments with lower ordinals.
+/// The page flag for `SegmentHeader::reset`.
 const FLAG_RESET: u16 = 2;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct SegmentHeader {
     /// The node and the cluster that the log belongs to.
     pub(super) identity: DirectoryIdentity,
-    /// The segment's position in the order of segments.
+    /// The segment's sequence number.
     pub(super) ordinal: u64,
-    /// The last entry of the log when the segment was made.
+    /// The last entry of the log when the segment was created.
     pub(super) prev: LogId,
-    /// Marks the blocks of this segment. It is drawn for each segment.
+    /// A random per-segment value that identifies this segment's blocks.
     pub(super) salt: u64,
-    /// The length of the file when it was made.
+    /// The length of the file when it was created.
     pub(super) file_bytes: u64,
-    /// Blocks begin at multiples of this.
+    /// Blocks start at multiples of this.
     pub(super) alignment: u32,
-    /// Whether the segment voids all segments with lower ordinals.
+    /// Whether the segment resets the log, making all segments with lower ordinals obsolete.
     pub(super) reset: bool,
 }
 
@@ -74,13 +74,14 @@ impl SegmentHeader {
         segment_name(self.ordinal, self.prev.index + 1)
     }
 
-    /// Whether the log had begun in earlier segments. If those were removed, blocks from here on may
-    /// replace entries that they had.
+    /// Returns whether the log started in an earlier segment. If so, blocks in this or later
+    /// segments may overwrite entries of segments that have since been removed.
     pub(super) fn continues_log(&self) -> bool {
         !self.reset && self.prev != LogId::ORIGIN
     }
 
-    /// Checks the length of the log's last file. A start shortens the others.
+    /// Checks that the file hasn't shrunk. Applies only to the last segment, because startup may
+    /// trim earlier ones.
     pub(super) fn check_length(&self, actual_bytes: u64) -> Result<(), String> {
         if actual_bytes < self.file_bytes {
             return Err(format!("the file was {} bytes long and has been cut", self.file_bytes));
@@ -88,21 +89,21 @@ impl SegmentHeader {
         Ok(())
     }
 
-    /// The first offset from `offset` on at which a block may begin.
+    /// Rounds `offset` up to the block alignment.
     pub(super) fn align_up(&self, offset: u64) -> u64 {
         offset.next_multiple_of(u64::from(self.alignment))
     }
 }
 
-/// What tells a new segment from the others.
+/// The parameters of a new segment.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SegmentSpec {
     pub(super) identity: DirectoryIdentity,
     pub(super) ordinal: u64,
-    /// The last entry of the log, or the one after which the log begins anew.
+    /// The last entry of the log or, for a reset, the entry that precedes the new log.
     pub(super) prev: LogId,
     pub(super) reset: bool,
-    /// The start that begins the segment.
+    /// The boot count of the run that creates the segment.
     pub(super) boot: Boot,
 }
 
@@ -114,8 +115,8 @@ impl SegmentSpec {
     }
 }
 
-/// The salt of a segment: a mix of the random seed of this start, and of the boot counter and the
-/// ordinal, which differ between the segments.
+/// Derives a segment's salt from this run's random seed, the boot count and the ordinal. The last
+/// two distinguish the segments.
 pub(super) fn derive_salt(seed: u64, boot: u64, ordinal: u64) -> u64 {
     let mut mixed = seed;
     for part in [boot, ordinal] {

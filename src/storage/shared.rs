@@ -1,4 +1,5 @@
-//! What the two workers of a directory share, among it the spare segments.
+//! State shared by the log writer and the file worker, including the pool of *spares*: preallocated
+//! files that become log segments.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -15,22 +16,23 @@ use super::{AccessMode, Disk, DiskFile, MappedRegion, StorageError, SyncMode};
 
 const SPARE_COUNT: usize = 2;
 
-/// Spares are filled with zeros while blocks are shorter than this on average. Longer ones sync
-/// little faster in a filled segment, and filling it writes everything twice. The measurements are in
-/// docs/performance.md.
+/// Spares are zero-filled while the mean block size is below this. Larger blocks sync barely faster
+/// in a zero-filled segment, and filling writes everything twice. See docs/performance.md for
+/// measurements.
 const LARGE_BLOCK_BYTES: u64 = 32 << 10;
 
-/// A quarter of a spare is filled in one step, but at most this much.
+/// Each step zero-fills a quarter of a spare, up to this many bytes.
 const MAX_FILL_STEP_BYTES: u64 = 128 << 10;
 
-/// What the two workers share. The directory stays locked until both are dropped.
+/// State shared by the log writer and the file worker. The directory stays locked until both are
+/// dropped.
 #[derive(Debug)]
 pub(super) struct SharedStorage<D: Disk> {
     pub(super) disk: D,
     pub(super) layout: DirectoryLayout,
-    /// The length of a segment once the log is long enough.
+    /// The configured segment size, which is used once the log is large enough.
     segment_bytes: u64,
-    /// The same, or less on a small volume.
+    /// Equal to `segment_bytes`, or less on a small volume.
     max_segment_bytes: AtomicU64,
     pub(super) min_free_bytes: u64,
     pub(super) sync: SyncMode,
@@ -39,12 +41,12 @@ pub(super) struct SharedStorage<D: Disk> {
     spares: Mutex<Vec<SpareSegment<D>>>,
     obsolete_segments: Mutex<Vec<PathBuf>>,
     next_spare_id: AtomicU64,
-    /// Whether the blocks of the last full segment were long.
+    /// Whether the last full segment's mean block size was at least `LARGE_BLOCK_BYTES`.
     has_large_blocks: AtomicBool,
     _lock: D::Lock,
 }
 
-/// A mapped file with space for a segment that isn't part of the log yet.
+/// A preallocated, memory-mapped segment file that isn't part of the log yet.
 #[derive(Debug)]
 pub(super) struct SpareSegment<D: Disk> {
     pub(super) path: PathBuf,
@@ -97,7 +99,7 @@ impl<D: Disk> SharedStorage<D> {
         self.spares.lock().expect("nothing panics while it holds the shelf")
     }
 
-    /// The files of segments that a reset has voided and that aren't removed yet, in order.
+    /// The segment files that a log reset has made obsolete and that await removal, in order.
     pub(super) fn obsolete_segments(&self) -> MutexGuard<'_, Vec<PathBuf>> {
         self.obsolete_segments.lock().expect("nothing panics while it holds the list")
     }
@@ -106,8 +108,8 @@ impl<D: Disk> SharedStorage<D> {
         SPARE_COUNT.saturating_sub(self.spares().len())
     }
 
-    /// Takes a spare with space for a block of `bytes`. If there is none, this removes the spares
-    /// that were made when the log was shorter, so that longer ones can take their place.
+    /// Takes a spare that can hold a block of `bytes`. If there is none, removes the spares that
+    /// were created when the log was smaller, so that larger ones can replace them.
     pub(super) fn take_spare(&self, bytes: u64) -> Result<Option<SpareSegment<D>>, StorageError> {
         let mut spares = self.spares();
         if let Some(position) =
@@ -124,13 +126,13 @@ impl<D: Disk> SharedStorage<D> {
         Ok(None)
     }
 
-    /// Notes how long the blocks of a full segment are on average.
+    /// Records the mean block size of a segment that has filled up.
     pub(super) fn record_mean_block_bytes(&self, mean_bytes: u64) {
         self.has_large_blocks.store(mean_bytes >= LARGE_BLOCK_BYTES, Ordering::Relaxed);
     }
 
-    /// Does the next step of making another spare, unless there are enough. `pending` holds it between
-    /// the steps. Returns whether it is ready.
+    /// Performs one step of preparing a spare, unless the pool is full. `pending` holds the spare
+    /// between steps. Returns `true` when no more steps are needed.
     pub(super) fn replenish_spares(
         &self,
         pending: &mut Option<SpareSegment<D>>,
@@ -156,16 +158,16 @@ impl<D: Disk> SharedStorage<D> {
         Ok(true)
     }
 
-    /// Whether to fill a spare. The log never waits for that: with no other spare, it may need this one
-    /// at once.
+    /// The log must never wait for zero-filling, so it is skipped while the pool is empty: the
+    /// spare may be needed immediately.
     fn should_zero_fill(&self) -> bool {
         self.sync == SyncMode::Always
             && !self.has_large_blocks.load(Ordering::Relaxed)
             && !self.spares().is_empty()
     }
 
-    /// Checks that `directory` has space for `bytes` more. It is an error of class
-    /// [`NoSpace`](super::ErrorClass::NoSpace) if too little would stay free.
+    /// Fails with [`NoSpace`](super::ErrorClass::NoSpace) unless `directory` has space for `bytes`
+    /// in addition to the `MinFreeSpace` reserve.
     pub(super) fn check_space(&self, directory: &Path, bytes: u64) -> Result<(), StorageError> {
         let free = self
             .disk
@@ -180,14 +182,14 @@ impl<D: Disk> SharedStorage<D> {
         Err(StorageError::NoSpace { path: directory.to_owned(), bytes, source })
     }
 
-    /// Like [`SharedStorage::create_spare`], but only if enough space stays free. For spares that extend the
-    /// log.
+    /// Like [`SharedStorage::create_spare`], but respects the `MinFreeSpace` reserve. Used for
+    /// spares that grow the log.
     pub(super) fn create_spare_checked(&self, bytes: u64) -> Result<SpareSegment<D>, StorageError> {
         self.check_space(&self.layout.log, bytes)?;
         self.create_spare(bytes)
     }
 
-    /// Makes a file with space for a segment of `capacity`, and maps it.
+    /// Creates, preallocates and maps a segment file of `capacity` bytes.
     pub(super) fn create_spare(&self, capacity: u64) -> Result<SpareSegment<D>, StorageError> {
         let id = self.next_spare_id.fetch_add(1, Ordering::Relaxed);
         let path = self.layout.log.join(format!("spare-{id}.tmp"));
@@ -204,7 +206,7 @@ impl<D: Disk> SharedStorage<D> {
         Ok(SpareSegment { path, region, capacity, zeroed_end: 0 })
     }
 
-    /// Makes further segments at most this long. Returns the limit that is in force.
+    /// Caps the size of future segments. Returns the effective limit.
     pub(super) fn limit_segment_bytes(&self, bytes: u64) -> u64 {
         let limit = bytes.min(self.segment_bytes);
         self.max_segment_bytes.store(limit, Ordering::Relaxed);
@@ -216,7 +218,7 @@ impl<D: Disk> SharedStorage<D> {
             .min(self.max_segment_bytes.load(Ordering::Relaxed))
     }
 
-    /// The length of the next segment if it begins with a block of `bytes`.
+    /// The length of the next segment if it starts with a block of `bytes`.
     pub(super) fn segment_bytes_for(&self, bytes: u64) -> u64 {
         self.next_segment_bytes().max(min_segment_bytes(bytes))
     }

@@ -1,4 +1,4 @@
-//! How much of its file system a node may use, and how long its segments are.
+//! Disk space accounting and segment sizing.
 
 use std::io;
 use std::path::Path;
@@ -7,31 +7,33 @@ use super::layout::{CORRUPT_SUFFIX, DirectoryLayout, LOST_AND_FOUND};
 use super::shared::SharedStorage;
 use super::{AccessMode, Disk, DiskFile};
 
-/// The length of the segments of a new log, unless `SegmentSize` is less.
+/// The segment size of a new log, unless `SegmentSize` is smaller.
 const INITIAL_SEGMENT_BYTES: u64 = 4 << 20;
 
-/// Segments grow with the log up to this length. Beyond it, each is one of `SEGMENTS_PER_LARGE_LOG`.
+/// Segments grow with the log up to this size. For larger logs, segment size = log size /
+/// `SEGMENTS_PER_LARGE_LOG`.
 const TYPICAL_SEGMENT_BYTES: u64 = 32 << 20;
 const SEGMENTS_PER_LARGE_LOG: u64 = 16;
 
-/// The volume has room for at least this many segments, unless they are of the first length.
+/// Segments are sized so that at least this many fit on the volume, but not below
+/// `INITIAL_SEGMENT_BYTES`.
 const MIN_SEGMENTS_PER_VOLUME: u64 = 32;
 
-/// How many segments hold no entries that are needed: the two spares, the rest of the open one, and
-/// the beginning of the first one.
+/// The space, in segments, that holds no live entries: two spares, the unused tail of the open
+/// segment, and the start of the first segment.
 const OVERHEAD_SEGMENTS: u64 = 4;
 
-/// What the file system of a node offers it, without the space that `MinFreeSpace` keeps free.
+/// The disk space available to a node, excluding the `MinFreeSpace` reserve.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DiskSpace {
     /// The bytes that are free now.
     pub free_bytes: u64,
-    /// The most bytes that snapshots and entries may take, the present ones included. The node's own
-    /// writes don't change this; those of other programs do.
+    /// The total capacity for snapshots and entries, including existing ones. Writes by other
+    /// programs change it, but the node's own writes don't.
     pub usable_bytes: u64,
 }
 
-/// Measures the space, and adapts the length of new segments to it.
+/// Measures the disk space, and adapts the size of new segments to it.
 pub(super) fn measure<D: Disk>(shared: &SharedStorage<D>) -> io::Result<DiskSpace> {
     let (disk, layout) = (&shared.disk, &shared.layout);
     let total_free_bytes = disk.free_bytes(&layout.log)?;
@@ -45,12 +47,13 @@ pub(super) fn measure<D: Disk>(shared: &SharedStorage<D>) -> io::Result<DiskSpac
     })
 }
 
-/// The length of the log and the snapshots.
+/// The combined size of the log and the snapshots.
 pub(super) fn data_bytes<D: Disk>(disk: &D, layout: &DirectoryLayout) -> io::Result<u64> {
     Ok(directory_bytes(disk, &layout.log)? + directory_bytes(disk, &layout.snapshots)?)
 }
 
-/// The length of the files in a directory, without the damaged ones, which the node never removes.
+/// The total size of the files in a directory, excluding `.bad` files, which the node never
+/// removes.
 fn directory_bytes<D: Disk>(disk: &D, directory: &Path) -> io::Result<u64> {
     let names = match disk.list(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
@@ -69,8 +72,8 @@ fn max_segment_bytes_for_volume(capacity: u64) -> u64 {
     1 << (capacity / MIN_SEGMENTS_PER_VOLUME).max(INITIAL_SEGMENT_BYTES).ilog2()
 }
 
-/// The length of the next segment of a log. A small cluster takes little space on the disk, and a
-/// busy one soon rotates rarely.
+/// The size of the next segment for a log of `log_bytes`. Growing segments with the log keeps a
+/// small cluster's footprint low, and soon makes rotation rare in a busy one.
 pub(super) fn segment_bytes_for_log(log_bytes: u64) -> u64 {
     let log_bytes = log_bytes.next_power_of_two();
     log_bytes

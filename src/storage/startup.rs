@@ -1,8 +1,8 @@
-//! Starts a node's storage: reads the directory, finishes what a crash interrupted, and begins a
-//! new segment.
+//! Startup recovery: reads the data directory, completes operations that a crash interrupted, and
+//! starts a new segment.
 //!
-//! Everything is read and checked before anything is changed. If a crash interrupts one of the
-//! changes, the next start makes it again.
+//! Everything is read and verified before anything is modified. If a crash interrupts a
+//! modification, the next startup repeats it.
 
 use std::cell::RefCell;
 use std::io;
@@ -94,7 +94,7 @@ pub(super) fn lock_directory<D: Disk>(
     })
 }
 
-/// What was read and is good enough to continue with.
+/// The contents of a directory that has passed all startup checks.
 struct VerifiedDirectory {
     identity_file: LoadedIdentity,
     hard_state_file: LoadedHardState,
@@ -128,13 +128,14 @@ fn prepare_directory<D: Disk>(
     Ok(identity_file)
 }
 
-/// Syncs everything that a killed process may have left in the cache only. So what is read next is
-/// what the disk holds.
+/// Syncs everything that a killed process may have left only in the page cache, so that later reads
+/// return what is on disk.
 pub(super) fn sync_all_files<D: Disk>(
     disk: &D,
     layout: &DirectoryLayout,
 ) -> Result<(), StorageError> {
-    // A folder that was deleted is like one whose files were: damage, which the other nodes can repair.
+    // Treat a deleted subdirectory like deleted files: as corruption that can be repaired from
+    // other nodes.
     create_subdirectories(disk, layout)?;
     let mut files = vec![layout.identity.clone(), layout.hard_state.clone()];
     let names = disk.list(&layout.log).map_err(StorageError::disk("list", &layout.log))?;
@@ -166,7 +167,7 @@ fn create_subdirectories<D: Disk>(disk: &D, layout: &DirectoryLayout) -> Result<
     Ok(())
 }
 
-/// The snapshots, finished or being received, that a start may continue with.
+/// Lists the complete and partially received snapshot files that recovery may use.
 fn snapshot_names<D: Disk>(
     disk: &D,
     layout: &DirectoryLayout,
@@ -181,15 +182,15 @@ fn snapshot_names<D: Disk>(
     Ok(names)
 }
 
-/// Formats a directory for this node. The identity is written last: without it, nothing else in the
-/// directory counts.
+/// Formats a directory for this node. The identity is written last, because the directory isn't
+/// considered formatted without it.
 fn format_directory<D: Disk>(
     disk: &D,
     layout: &DirectoryLayout,
     options: &OpenOptions,
     root_names: &[String],
 ) -> Result<(), StorageError> {
-    // A directory whose data was set aside is a node's, whatever else lies there.
+    // A directory with quarantined data belongs to a node, whatever else it contains.
     let was_used = root_names.iter().any(|name| layout.root.join(name) == layout.quarantine);
     if let Some(name) =
         root_names.iter().find(|name| !was_used && !DirectoryLayout::is_known_name(name))
@@ -210,7 +211,7 @@ fn format_directory<D: Disk>(
     if root_names.iter().any(|name| name == "hardstate") {
         match hard_state::read(disk, layout, AccessMode::Read) {
             Ok(loaded) if loaded.record.boot == Boot(0) => {}
-            // A file that can't be read now may still be good.
+            // After an I/O error, the file may still be intact.
             Err(error) if error.class() == ErrorClass::Disk => return Err(error),
             _ => {
                 return Err(missing_identity("the hard state belongs to a node that has run").into());
@@ -242,8 +243,8 @@ pub(super) fn check_owner(
 /// if a crash has interrupted one of these:
 ///
 /// - a bootstrap: the log then holds the bootstrap entry and nothing else;
-/// - a restore: the log is then empty and begins after the restored state;
-/// - a change of epoch, which begins with the log.
+/// - a restore: the log is then empty and starts after the restored state;
+/// - an epoch change, which starts with the log.
 fn check_cluster(
     layout: &DirectoryLayout,
     identity: &DirectoryIdentity,
@@ -289,7 +290,7 @@ fn is_freshly_bootstrapped(log: &ScannedLog) -> bool {
     let (Some(bootstrap), Some((cluster, epoch))) = (bootstrap, log_cluster(log)) else {
         return false;
     };
-    // A node that joined after a change of epoch has a bootstrap entry of an earlier epoch.
+    // A node that joined after an epoch change has a bootstrap entry of an earlier epoch.
     bootstrap.cluster == cluster && bootstrap.epoch <= epoch && log.map.last().index == Index(1)
 }
 
@@ -299,8 +300,8 @@ fn is_freshly_restored(identity: &DirectoryIdentity, log: &ScannedLog) -> bool {
     identity.cluster.is_none() && base != LogId::ORIGIN && is_empty
 }
 
-/// A node outside any cluster has no snapshot, except after an interrupted restore. This returns
-/// the cluster that the node was being restored into.
+/// Returns the cluster that an interrupted restore was creating, if any. In no other case can a
+/// node have a snapshot without belonging to a cluster.
 fn find_interrupted_restore<D: Disk>(
     disk: &D,
     layout: &DirectoryLayout,
@@ -319,7 +320,7 @@ fn find_interrupted_restore<D: Disk>(
     Err(layout.corruption(&layout.snapshot(*last), 0, reason).into())
 }
 
-/// Checks that the log begins at the origin, or at an entry that the loaded snapshot covers.
+/// Checks that the log starts at index 1, or at an entry that the loaded snapshot covers.
 pub(super) fn check_snapshot_coverage(
     layout: &DirectoryLayout,
     selection: &SnapshotSelection,
@@ -342,7 +343,7 @@ pub(super) fn check_snapshot_coverage(
     Ok(())
 }
 
-/// Finishes what a crash has interrupted, and begins a new segment.
+/// Finishes what a crash has interrupted, and starts a new segment.
 fn finish_recovery<D: Disk>(
     parts: SharedStorageParts<D>,
     verified: VerifiedDirectory,
@@ -388,10 +389,10 @@ fn finish_recovery<D: Disk>(
     if let Some(base) = reset {
         report.notes.push(format!("the log begins anew after the snapshot up to {base}"));
     }
-    // This comes before everything that needs space.
+    // Free disk space before anything tries to allocate it.
     remove_obsolete_segments(&shared, obsolete)?;
     let open_segment = match start_segment(&shared, &last_segment, reset, boot) {
-        // Votes need no space, so the node starts without it.
+        // Voting needs no disk space, so the node starts without a new segment.
         Err(error) if error.class() == ErrorClass::NoSpace && reset.is_none() => {
             report.notes.push(format!("the log takes no entries until there is room: {error}"));
             OpenSegment::reopen_as_full(&shared, &last_segment)?
@@ -407,7 +408,7 @@ fn finish_recovery<D: Disk>(
     if open_segment.header.ordinal != last_segment.header.ordinal {
         trim_segment(&shared, &last_segment)?;
     }
-    // If the log begins anew, the new segment has voided all others.
+    // If the log was reset, the new segment has made all earlier ones obsolete.
     remove_obsolete_segments(&shared, Vec::new())?;
     selection.remove_obsolete(&shared.disk, &shared.layout)?;
     let partial_snapshot = selection.resumable_transfer(&snapshots);
@@ -430,8 +431,8 @@ fn finish_recovery<D: Disk>(
     Ok(OpenOutcome::Recovered(Box::new(parts.assemble()?)))
 }
 
-/// A received snapshot may have become durable before its term did. In that case no vote was given
-/// in that term.
+/// Raises the term to the snapshot's. A received snapshot may have become durable before its term
+/// did, in which case no vote was cast in that term.
 fn raise_term<D: Disk>(
     hard_state: &mut HardStateFile<D>,
     selection: &SnapshotSelection,
@@ -530,7 +531,6 @@ fn remove_temp_files<D: Disk>(
     Ok(())
 }
 
-/// Removes the temporary files in `directory`.
 pub(super) fn remove_temp_files_in<D: Disk>(
     disk: &D,
     directory: &Path,
@@ -543,7 +543,7 @@ pub(super) fn remove_temp_files_in<D: Disk>(
     Ok(())
 }
 
-/// The log time of the last entry, or that of the snapshot if the log begins after it.
+/// The log time of the last entry, or that of the snapshot if the log starts after it.
 fn last_entry_time<D: Disk>(
     disk: &D,
     layout: &DirectoryLayout,
@@ -571,7 +571,7 @@ fn last_entry_time<D: Disk>(
     Ok(time)
 }
 
-/// Begins the segment that this start writes to. It replaces a last segment without blocks.
+/// Starts the segment that this run writes to. It replaces the last segment if that has no blocks.
 fn start_segment<D: Disk>(
     shared: &SharedStorage<D>,
     last_segment: &ScannedSegment,
@@ -593,7 +593,7 @@ fn start_segment<D: Disk>(
     OpenSegment::create(shared, spare, spec, None)
 }
 
-/// Releases the reserved space after the last block of the previous segment.
+/// Releases the preallocated space after the last block of the previous segment.
 fn trim_segment<D: Disk>(
     shared: &SharedStorage<D>,
     last_segment: &ScannedSegment,
@@ -608,7 +608,7 @@ fn trim_segment<D: Disk>(
     file.sync().map_err(StorageError::disk("sync", &path))
 }
 
-/// Removes the segments that a reset has voided, in the order of their ordinals.
+/// Removes the segments that a log reset has made obsolete, oldest first.
 fn remove_obsolete_segments<D: Disk>(
     shared: &SharedStorage<D>,
     obsolete: Vec<String>,

@@ -1,4 +1,4 @@
-//! What the directory of one survivor says after a majority was lost for good.
+//! Summarizes a surviving node's directory, as input for recovery from a permanent loss of quorum.
 
 use raft_model::{Configuration, Index, Lineage, LogId, LogTime, Provenance, SnapshotId, TermRun};
 
@@ -22,19 +22,19 @@ pub struct DirectorySummary {
     /// The last entry; `base` if there are none.
     pub last: LogId,
     pub last_time: LogTime,
-    /// The configuration in force, and the index of the entry that holds it; `None` if the node
-    /// is part of no cluster.
+    /// The effective configuration and the index of its entry, or `None` if the node isn't part of
+    /// a cluster.
     pub configuration: Option<(Index, Configuration)>,
-    /// The snapshots, the newest first, each of them read and verified.
+    /// The fully verified snapshots, newest first.
     pub snapshots: Vec<SnapshotId>,
-    /// An unfinished block at the end of the log, left by a crash. Nothing in it was acknowledged.
+    /// A torn block at the end of the log, left by a crash. Nothing in it was acknowledged.
     pub torn: Option<TornTail>,
-    /// What a crash has interrupted. Only a start can then decide what counts.
+    /// The operation that a crash interrupted, if any. Only startup recovery can resolve it.
     pub cut_short: Option<&'static str>,
 }
 
 impl<D: Disk> Inspector<D> {
-    /// Reads every byte of a directory that no process uses. Damage is an error.
+    /// Fully reads and summarizes the directory, which must not be in use. Corruption is an error.
     pub fn summarize(&self) -> Result<DirectorySummary, StorageError> {
         if self.is_live() {
             return Err(StorageError::InUse { path: self.layout.root.clone() });
@@ -99,7 +99,7 @@ impl<D: Disk> Inspector<D> {
     }
 }
 
-/// The latest configuration that counts, from the log or from the newest snapshot.
+/// The latest configuration in the log or in the newest snapshot.
 fn effective_configuration(
     log: &ScannedLog,
     newest: Option<&SnapshotHeader>,

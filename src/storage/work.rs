@@ -1,4 +1,4 @@
-//! The requests to the log thread and the file thread, and their reports.
+//! Requests to the log thread and the file thread, and the reports that they return.
 
 use std::any::Any;
 
@@ -15,199 +15,204 @@ use super::{
 /// Work for [`LogWriter::perform`](super::LogWriter::perform).
 #[derive(Clone, Debug)]
 pub enum LogWork {
-    /// Make the following durable: the hard state first, then one block of entries.
+    /// Persist the hard state, and then one block of entries.
     Write {
-        /// The number under which completion is reported.
+        /// The sequence number with which completion is reported.
         seq: WriteSeq,
         /// Term and vote, if they changed.
         hard_state: Option<HardState>,
-        /// The last entry that stays in the log. Later ones are replaced.
+        /// The entry that precedes the new entries. Existing entries after it are replaced.
         prev: LogId,
-        /// The entries after `keep`, consecutive across all batches. Without entries, and if `keep`
+        /// The entries after `prev`, consecutive across all batches. If there are none and `prev`
         /// is the last entry, only the hard state is written.
         batches: Vec<Batch>,
     },
-    /// There was no write for a while: durably note that the log is durable so far.
+    /// Append a mark, an empty block that records that the log is durable so far. Sent when the log
+    /// has been idle for a while.
     Mark,
-    /// Begin the log anew after `base`. The state up to there comes from a durable snapshot, and
-    /// this log doesn't hold that entry.
+    /// Discard the log and restart it after `base`. A durable snapshot holds the state up to
+    /// `base`, and the current log doesn't contain that entry.
     Reset {
-        /// The number under which completion is reported.
+        /// The sequence number with which completion is reported.
         seq: WriteSeq,
         /// Term and vote, if they changed. They are durable even if there is no space for the rest.
         hard_state: Option<HardState>,
         /// The last entry of the snapshot.
         base: LogId,
     },
-    /// Replace the bootstrap entry, and remove everything after it, which is at most one entry of
-    /// each term. Term and vote stay.
+    /// Replace the bootstrap entry and remove all later entries, of which there may be at most one
+    /// per term. Term and vote are preserved.
     Rebootstrap { bootstrap: BootstrapEntry },
-    /// The node stops: durably note that everything is durable.
+    /// Sync everything and record a clean shutdown.
     Stop,
-    /// Keep this for the next start. It never fails for lack of space.
+    /// Persist metadata for the next startup. This never fails for lack of space.
     SaveMetadata(MetadataUpdate),
 }
 
-/// What a node has learned about its own directory.
+/// An update to the metadata of the rollback protocol.
 #[derive(Clone, Debug)]
 pub enum MetadataUpdate {
     /// Written without a sync.
     Lineage(Lineage),
     Provenance(Provenance),
     Quarantine(QuarantineReason),
-    /// The node has raised its boot above that of a copy.
+    /// The node has raised its boot count above that of another copy of its directory.
     Boot(Boot),
 }
 
-/// What [`LogWriter::perform`](super::LogWriter::perform) did.
+/// The result of [`LogWriter::perform`](super::LogWriter::perform).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LogReport {
     pub outcome: LogOutcome,
-    /// How many bytes the log has grown by, apart from entries: heads, and gaps between blocks.
+    /// The log growth in addition to the entries: headers, and padding between blocks.
     pub overhead_bytes: u64,
-    /// How many bytes at the end of the last segment stay unused, if the work has begun another one.
+    /// The space left unused at the end of the previous segment, if the work caused a rotation.
     pub unused_bytes: u64,
-    /// How many spares are missing. Each takes one [`FileWork::CreateSpare`]. Spares that were asked
-    /// for after earlier reports are counted until they are ready.
+    /// The number of missing spares (preallocated segments). Each needs one
+    /// [`FileWork::CreateSpare`]. Spares that have already been requested are included until they
+    /// are ready.
     pub spares_needed: usize,
 }
 
 /// The work that the log thread has completed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LogOutcome {
-    /// The write with this number, and all earlier ones.
+    /// The write with this sequence number and all earlier writes are complete.
     Written {
         seq: WriteSeq,
         /// The length of its entries in bytes.
         bytes: u64,
-        /// Whether it began a new segment.
+        /// Whether it started a new segment.
         rotation: SegmentRotation,
     },
-    /// Nothing new, but the log now says how far it is durable.
+    /// The log now records how much of it is durable.
     Marked,
-    /// A [`MetadataUpdate`].
+    /// A [`MetadataUpdate`] was saved.
     MetadataSaved,
-    /// The log with its new bootstrap entry.
+    /// The bootstrap entry was replaced.
     Rebootstrapped,
-    /// Everything, and the hard state says so. The log thread has nothing more to do.
+    /// Everything is durable, and the hard state records a clean shutdown. The log thread can exit.
     Stopped,
 }
 
-/// Whether a write began a new segment.
+/// Whether a write started a new segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SegmentRotation {
-    /// No: the open segment had space.
+    /// The write fit in the open segment.
     None,
-    /// Yes, in a spare that was ready.
+    /// The log rotated to a preallocated spare.
     WithSpare,
-    /// Yes, but no spare was ready, so the log thread had to make one. That is slow.
+    /// No spare was ready, so the log thread had to allocate a segment, which is slow.
     WithoutSpare,
 }
 
 /// Work for [`FileWorker::perform`](super::FileWorker::perform).
 ///
-/// Each is one short step. Long work (building a snapshot, loading one) takes many steps, so that
-/// urgent work can run between them. The worker builds and loads at most one snapshot at a time.
+/// Each request is one short step. Long operations, such as building or loading a snapshot, take
+/// many steps, so that urgent work can be interleaved. The worker builds and loads at most one
+/// snapshot at a time.
 #[derive(Debug)]
 pub enum FileWork {
-    /// Make a spare segment for the log thread, or continue with the one that was begun.
+    /// Preallocate a spare segment for the log thread, or continue with the pending one.
     CreateSpare,
     /// Read entries that were reported as written.
     ReadEntries {
-        /// The caller's number for this request.
+        /// Chosen by the caller and echoed in the report.
         request_id: u64,
         first: Index,
-        /// The last entry wanted.
+        /// The last entry to read.
         last: Index,
-        /// Stop before the entries take more than this many bytes. At least one is returned.
+        /// The size limit for the result. At least one entry is returned regardless.
         max_bytes: u64,
     },
-    /// Begin to write a snapshot. An unfinished one is discarded.
+    /// Start writing a snapshot, discarding any unfinished one.
     StartSnapshot { header: SnapshotHeader, source: Box<dyn SnapshotSource> },
     /// Continue writing the snapshot.
     ContinueSnapshot {
-        /// About how many bytes to write or to read back.
+        /// The approximate number of bytes to write or verify.
         budget: u64,
     },
     /// Read a chunk of a snapshot.
     ReadChunk {
-        /// The caller's number for this request.
+        /// Chosen by the caller and echoed in the report.
         request_id: u64,
         snapshot: SnapshotId,
         offset: u64,
-        /// How many bytes at most; never more than
+        /// The size limit for the result, capped at
         /// [`MAX_CHUNK_BYTES`](raft_model::MAX_CHUNK_BYTES).
         max_bytes: usize,
     },
-    /// Store a chunk of a snapshot that is being received. If it belongs to another snapshot than
-    /// the previous chunks, those are discarded, unless they are being loaded. An empty chunk only
-    /// asks how much has been received.
+    /// Store a chunk of an incoming snapshot. Chunks received for a different snapshot are
+    /// discarded, unless that snapshot is being loaded. An empty chunk only queries the transfer
+    /// progress.
     StoreChunk {
         snapshot: SnapshotId,
         offset: u64,
-        /// The bytes. They are only stored if they follow what has been received.
+        /// The chunk data. It is stored only if it directly follows the bytes received so far.
         bytes: Bytes,
     },
     /// Discard a partly received snapshot that isn't being loaded.
     DiscardReceived { snapshot: SnapshotId },
-    /// Begin to verify and load the snapshot that was received.
+    /// Start verifying and loading the received snapshot.
     LoadReceived { snapshot: SnapshotId, sink: Box<dyn SnapshotSink> },
-    /// Begin to load a snapshot that is kept. Damage to it is an error.
+    /// Start loading a retained snapshot. Corruption in it is an error.
     LoadRetained { snapshot: SnapshotId, sink: Box<dyn SnapshotSink> },
     /// Continue loading.
     ContinueLoad {
-        /// About how many bytes to read.
+        /// The approximate number of bytes to read.
         budget: u64,
     },
-    /// Remove all snapshots except these, the oldest first. The list must contain those that are
-    /// being sent to a peer, and one that covers all entries before the beginning of the log.
+    /// Remove all snapshots that aren't in `keep`, oldest first. The list must include every
+    /// snapshot that is being sent to a peer, and one that covers all entries before the start of
+    /// the log.
     DropSnapshots {
         /// The snapshots to keep. Missing ones are ignored.
         keep: Vec<SnapshotId>,
     },
-    /// Remove the segments that contain only entries up to `through`, unless `wanted` keeps them,
-    /// and those that a [`LogWork::Reset`] or [`LogWork::Rebootstrap`] has voided.
+    /// Remove the segments that contain only entries up to `through`, subject to `retain_after`,
+    /// and the segments that a [`LogWork::Reset`] or [`LogWork::Rebootstrap`] has made obsolete.
     Compact {
         /// The last entry that may be removed. Both of the two newest snapshots must cover it.
         through: Index,
-        /// Entries above this one are still wanted, for example by a follower that lags.
+        /// Entries above this index should be retained, for example for a lagging follower.
         retain_after: Index,
-        /// Wanted entries up to `through` stay only while the log takes at most this many bytes.
+        /// `retain_after` is honoured only while the log fits in this many bytes.
         max_bytes: u64,
     },
-    /// Measure the space of the file system.
+    /// Measure the available disk space.
     MeasureSpace,
-    /// Write the outline of a finished segment, so that a start needn't read it.
+    /// Write the outline (summary) of a sealed segment, so that startup can skip reading the
+    /// segment.
     WriteOutline,
     /// Drop this value. It may be large, and freeing its memory takes time.
     Free(Box<dyn Any + Send>),
 }
 
-/// What [`FileWorker::perform`](super::FileWorker::perform) did.
+/// The result of [`FileWorker::perform`](super::FileWorker::perform).
 #[derive(Debug)]
 pub enum FileReport {
     /// A spare is ready, or there were enough already.
     SpareReady,
-    /// A spare was begun and isn't ready yet: give the same work again.
+    /// The spare isn't ready yet. Submit the same work again.
     SparePending,
     /// There is no space for a spare. The log continues in its existing segments.
     NoSpaceForSpare(StorageError),
     /// The entries, verified.
     Entries {
         request_id: u64,
-        /// At least one entry, beginning with the first one asked for.
+        /// At least one entry, starting at the requested index.
         batch: Batch,
     },
-    /// The log doesn't hold the first entry, perhaps not any more.
+    /// The log doesn't contain the first requested entry, or no longer does.
     EntriesUnavailable { request_id: u64 },
-    /// The data can't be read or is damaged. None of it may be used. If the node itself needs the
+    /// The data can't be read or is corrupt. None of it may be used. If the node itself needs the
     /// data, the process must exit. Before that, it may do anything that doesn't read these files.
     ReadFailed { request_id: u64, error: StorageError },
     /// A part of the snapshot is written. It isn't finished yet.
     SnapshotPending {
-        /// The length of its file so far.
+        /// The length of the file so far.
         bytes: u64,
-        /// The source, once it has been read completely. Freeing it may take long.
+        /// The source, once it has been read completely. Dropping it may be slow.
         drained_source: Option<Box<dyn SnapshotSource>>,
     },
     /// There is no space for the snapshot. The unfinished file was removed.
@@ -220,7 +225,7 @@ pub enum FileReport {
         /// At least one byte, and no more than the rest of the chunk.
         bytes: Bytes,
     },
-    /// The snapshot was removed, is damaged, or ends before the chunk.
+    /// The snapshot was removed, is corrupt, or ends before the chunk.
     ChunkUnavailable { request_id: u64 },
     /// The chunk was stored, or ignored because it doesn't follow what has been received.
     ChunkStored {
@@ -228,7 +233,7 @@ pub enum FileReport {
         /// The offset of the next missing byte. It may be lower after a crash.
         next_offset: u64,
     },
-    /// There is no space for a chunk. The previous ones stay.
+    /// There is no space for the chunk. Earlier chunks are kept.
     NoSpaceForChunk {
         snapshot: SnapshotId,
         /// The offset of the next missing byte.
@@ -244,9 +249,9 @@ pub enum FileReport {
     },
     /// The received snapshot was verified and loaded, is durable, and can be used from now on.
     ReceivedLoaded { snapshot: SnapshotId, header: SnapshotHeader, sink: Box<dyn SnapshotSink> },
-    /// The kept snapshot was loaded.
+    /// The retained snapshot was loaded.
     RetainedLoaded { header: SnapshotHeader, sink: Box<dyn SnapshotSink> },
-    /// The received snapshot is damaged, or the sink refused it. It can't be used.
+    /// The received snapshot is unusable: it is corrupt, or the sink rejected it.
     ReceivedInvalid {
         snapshot: SnapshotId,
         reason: SnapshotFileError,
@@ -258,16 +263,16 @@ pub enum FileReport {
     /// Segments were removed.
     Compacted {
         segments: usize,
-        /// Whether more can be removed right away: give the same work again.
+        /// Whether more segments can be removed now by submitting the same work again.
         has_more: bool,
-        /// The log now begins after this entry.
+        /// The log now starts after this entry.
         base: LogId,
         log_bytes: u64,
     },
-    /// The space of the file system. `None` if it couldn't be measured, for example because the log
-    /// thread has renamed a file meanwhile.
+    /// The available disk space, or `None` if it couldn't be measured, for example because the log
+    /// thread renamed a file concurrently.
     Space(Option<DiskSpace>),
-    /// A segment was outlined, if one needed that. There may be `more`.
+    /// An outline was written, if one was needed. With `has_more`, other segments may need one too.
     OutlineWritten { has_more: bool },
     /// The value was dropped.
     Freed,

@@ -1,4 +1,5 @@
-//! Questions about a node itself. They are sent as reads, since every version of the protocol has those.
+//! Administrative requests, which address the node itself rather than its state machine. They are
+//! sent as read queries, which every protocol version supports.
 
 use bytes::Bytes;
 use raft_model::{AuditRecord, ByteReader, DecodeError, Index, PutBytes};
@@ -6,7 +7,7 @@ use raft_model::{AuditRecord, ByteReader, DecodeError, Index, PutBytes};
 use super::GateAnnouncement;
 use super::archive::{ArchiverStatus, LegacyArchiveReport, put_age, read_age};
 
-/// The first bytes of the questions. The queries of the state machine have lower ones.
+// The tag (first byte) of each request. State machine queries use lower tags.
 const EVENTS: u8 = 64;
 const LOG_LEVELS: u8 = 65;
 const CLIENTS: u8 = 66;
@@ -18,57 +19,60 @@ const ANNOUNCE_GATE: u8 = 71;
 const ARCHIVER_REPORT: u8 = 72;
 const PEER_STATE: u8 = 73;
 
-/// The most incidents of a report.
+/// The maximum number of audit records in one report.
 #[doc(hidden)]
 pub const MAX_AUDIT_RECORDS: usize = 255;
 
-/// The longest text of a log filter.
+/// The maximum length of a log filter.
 const MAX_FILTER_BYTES: u8 = 255;
 
-/// A question about the node that is asked, or a setting of this one process.
+/// A request that inspects the receiving node, or changes a setting of that one process.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum AdminRequest {
-    /// What the node has recorded, a page at a time.
+    /// Reads one page of the node's event log.
     Events {
-        /// Where the page begins: 0, or the end of the page before.
+        /// The first event of the page: 0, or where the previous page ended.
         from: u64,
     },
-    /// Which events the node logs.
+    /// Gets or sets the node's log filter.
     LogLevels {
-        /// What it is to log from now on, in the form of `--log`. Empty: as it was started.
+        /// The new filter, in the syntax of `--log`. An empty string restores the filter that the
+        /// node started with.
         set: Option<String>,
     },
-    /// The clients that ask most.
+    /// Lists the busiest clients.
     Clients,
-    /// Whether the client may do this. The answer is empty, or the text of the refusal.
+    /// Checks whether the client may perform an action. The response is empty if so, and otherwise
+    /// the rejection text.
     #[doc(hidden)]
     CheckPermission(IntendedAction),
-    /// What a gate has refused its clients, at most [`MAX_AUDIT_RECORDS`].
+    /// Reports what a gate has denied its clients, in at most [`MAX_AUDIT_RECORDS`] records.
     #[doc(hidden)]
     AuditReport(Vec<AuditRecord>),
-    /// The node's [`ArchiveState`](super::ArchiveState). An archiver of version 0.9 sends its report with this.
+    /// Gets the node's [`ArchiveState`](super::ArchiveState). An archiver of version 0.9 includes
+    /// its report.
     #[doc(hidden)]
     Archive { report: Option<LegacyArchiveReport> },
-    /// At which IP addresses the node sees the members that have host names.
+    /// Gets the IP addresses at which the node observes the members that have host names.
     #[doc(hidden)]
     ObservedAddresses,
-    /// A gate announces itself, and gets the [`AnnounceGate`](super::AnnounceGate) of its group.
+    /// Announces a gate, and gets the [`GateRoster`](super::GateRoster) of its group.
     #[doc(hidden)]
     AnnounceGate(GateAnnouncement),
-    /// An archiver reports, and gets the node's [`ArchiveState`](super::ArchiveState).
+    /// Reports an archiver's status, and gets the node's [`ArchiveState`](super::ArchiveState).
     #[doc(hidden)]
     ArchiverReport(ArchiverStatus),
-    /// The node's [`PeerState`](super::PeerState), for the repair of another node.
+    /// Gets the node's [`PeerState`](super::PeerState), in order to repair another node.
     #[doc(hidden)]
     PeerState,
 }
 
-/// What a client would like to do.
+/// An action for which a client wants to check its permission.
 #[doc(hidden)]
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum IntendedAction {
-    /// Send this command.
+    /// Submit this command.
     Write(Bytes),
     Transfer,
     TakeSnapshot,
@@ -78,7 +82,7 @@ pub enum IntendedAction {
 }
 
 impl IntendedAction {
-    /// In the order of their numbers, from 1 on. A write has 0.
+    /// The variants without a payload, ordered by wire tag starting at 1. `Write` has tag 0.
     const UNIT_VARIANTS: [IntendedAction; 5] = [
         IntendedAction::Transfer,
         IntendedAction::TakeSnapshot,
@@ -151,7 +155,7 @@ impl AdminRequest {
         }
     }
 
-    /// Reads what [`AdminRequest::encode`] wrote; nothing may follow it.
+    /// Decodes the output of [`AdminRequest::encode`]. Trailing bytes are an error.
     pub fn decode(bytes: &[u8]) -> Result<AdminRequest, DecodeError> {
         let mut reader = ByteReader::new(bytes);
         let request = match reader.u8("question")? {
@@ -183,7 +187,7 @@ impl AdminRequest {
         Ok(request)
     }
 
-    /// Whether an encoded query is a question about the node.
+    /// Whether the first byte of an encoded query marks it as an admin request.
     #[must_use]
     pub fn matches_tag(query: &[u8]) -> bool {
         query.first().is_some_and(|tag| *tag >= EVENTS)

@@ -1,23 +1,24 @@
-//! Frames with entries. Each receiver gets its own frame header, and all share the entries.
+//! Zero-copy encoding of AppendEntries frames. Each follower gets its own frame header, while the
+//! encoded entries are shared among all followers.
 
 use bytes::{BufMut, BytesMut};
 use raft_model::{AppendEntries, Batch, Index, LogId, Term};
 
 use super::{FRAME_HEADER_BYTES, FrameBuilder, FrameKind, MAX_BULK_FRAME_BYTES, fields};
 
-/// The length of an append's body before its entries: term, log id before them, commit index.
+/// The size of the fields that precede the entries: term, previous log id, commit index.
 pub(super) const APPEND_HEADER_BYTES: usize = 8 + 16 + 8;
 
-/// The most bytes of entries in a frame, if it holds more than one.
+/// The maximum total size of the entries in a frame that holds more than one.
 const MAX_BATCH_BYTES: usize = MAX_BULK_FRAME_BYTES - FRAME_HEADER_BYTES - APPEND_HEADER_BYTES;
 
-/// How much memory is allocated for headers at a time.
+/// The buffer capacity that is reserved for headers at a time.
 const HEADER_BUFFER_BYTES: usize = 4 << 10;
 
-/// Appends the frame of an append to `out`, except for the entries.
+/// Writes an AppendEntries frame to `out`, without its entries.
 ///
-/// The caller must send the bytes of the batch right after it. The leader has given each entry its
-/// own checksum, so they are neither copied nor checksummed here.
+/// The caller must send the bytes of the batch immediately afterwards. Each entry already has a
+/// checksum from the leader, so the entries are neither copied nor checksummed here.
 ///
 /// ```
 /// use bytes::BytesMut;
@@ -43,9 +44,9 @@ const HEADER_BUFFER_BYTES: usize = 4 << 10;
 ///
 /// # Panics
 ///
-/// If the batch is longer than a frame can be. [`split_append`] makes none of those.
+/// If the batch exceeds the maximum frame size. [`split_append`] never produces such a batch.
 pub fn encode_append_header(term: Term, append: &AppendEntries, out: &mut BytesMut) {
-    // Headers are split off one by one, so memory for many of them is allocated at once.
+    // The caller splits headers off one by one, so reserve space for many at once.
     if out.capacity() - out.len() < FRAME_HEADER_BYTES + APPEND_HEADER_BYTES {
         out.reserve(HEADER_BUFFER_BYTES);
     }
@@ -56,14 +57,14 @@ pub fn encode_append_header(term: Term, append: &AppendEntries, out: &mut BytesM
     frame.finish_with_trailing(append.batch.as_ref().map_or(0, Batch::bytes_len), out);
 }
 
-/// Splits `batch`, which follows the entry `prev`, into appends. Their frames hold at most
-/// [`MAX_BULK_FRAME_BYTES`], or a single entry. Nothing is copied.
+/// Splits `batch`, which follows the entry `prev`, into AppendEntries messages without copying.
+/// Each frame holds at most [`MAX_BULK_FRAME_BYTES`], or a single entry.
 #[must_use]
 pub fn split_append(prev: LogId, commit: Index, batch: Batch) -> SplitAppend {
     SplitAppend { prev, commit, remaining: Some(batch) }
 }
 
-/// The appends that [`split_append`] makes, in order.
+/// An iterator over AppendEntries messages in log order, returned by [`split_append`].
 #[derive(Clone, Debug)]
 pub struct SplitAppend {
     prev: LogId,
@@ -87,7 +88,7 @@ impl Iterator for SplitAppend {
     }
 }
 
-/// How many entries fit into a frame, counted from the first one. At least one.
+/// Returns how many leading entries of `batch` fit into one frame, but at least 1.
 fn count_fitting_entries(batch: &Batch) -> usize {
     if batch.bytes_len() <= MAX_BATCH_BYTES {
         return batch.len();

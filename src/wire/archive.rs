@@ -1,43 +1,47 @@
-//! What an archiver and a node tell each other about the continuous backup.
+//! Status messages about the continuous backup, exchanged between a node and an *archiver*: the
+//! process that copies the log to the backup archive.
 
 use std::time::Duration;
 
 use raft_model::{ByteReader, DecodeError, Index, PutBytes};
 
-/// All that archivers and nodes of version 0.9 know of an [`ArchiverStatus`].
+/// The subset of [`ArchiverStatus`] that archivers and nodes of version 0.9 understand.
 #[doc(hidden)]
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct LegacyArchiveReport {
-    /// How long ago the archive had all committed entries.
+    /// The time since the archive last contained all committed entries.
     pub age: Duration,
-    /// The archiver still wants the entries after this one.
+    /// The last archived entry. The archiver still needs all later entries.
     pub last: Index,
 }
 
-/// How far an archiver has got, and whether its archive is whole.
+/// An archiver's progress, and the health of its archive.
 #[doc(hidden)]
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct ArchiverStatus {
-    /// Random for each start, and 0 if unknown.
+    /// A random id that the archiver picks at each start, or 0 if unknown.
     pub archiver: u32,
-    /// It still wants the entries after this one.
+    /// The last archived entry. The archiver still needs all later entries.
     pub last: Index,
-    /// How long ago the archive had all committed entries; `None` unless it can be restored up to there.
+    /// The time since the archive last contained all committed entries. `None` if the archive can't
+    /// be restored up to that point.
     pub age: Option<Duration>,
-    /// How long ago the target listed all files that this restore needs.
+    /// The time since a listing of the backup target last showed all files that such a restore
+    /// needs.
     pub audit_age: Duration,
-    /// The newest entries follow no base without a break.
+    /// Whether no full backup connects to the newest entries without a gap.
     pub is_broken: bool,
     pub is_base_overdue: bool,
 }
 
-/// What a node knows of the continuous backup.
+/// A node's view of the continuous backup.
 #[doc(hidden)]
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ArchiveState {
-    /// Whether its raft.ini has `MaxArchiveAge`.
+    /// Whether the node's raft.ini sets `MaxArchiveAge`.
     pub is_configured: bool,
-    /// How long ago the archive had all committed entries; `None` if no archiver has told the node.
+    /// The time since the archive last contained all committed entries. `None` if no archiver has
+    /// reported to the node.
     pub age: Option<Duration>,
 }
 
@@ -48,7 +52,8 @@ impl From<LegacyArchiveReport> for ArchiverStatus {
 }
 
 impl ArchiverStatus {
-    /// A node of version 0.9 can be alarmed only by silence.
+    /// Converts the status for a node of version 0.9. Returns `None` if the archive can't be
+    /// restored, because such a node only raises an alert when reports stop arriving.
     #[must_use]
     pub fn to_legacy_report(&self) -> Option<LegacyArchiveReport> {
         self.age.map(|age| LegacyArchiveReport { age, last: self.last })
@@ -84,7 +89,7 @@ impl ArchiveState {
         out
     }
 
-    /// Ignores what a later version may append.
+    /// Decodes the state, ignoring trailing fields that a later version may add.
     pub fn decode(bytes: &[u8]) -> Result<ArchiveState, DecodeError> {
         let mut reader = ByteReader::new(bytes);
         Ok(ArchiveState { is_configured: reader.bool("configured")?, age: read_age(&mut reader)? })

@@ -1,53 +1,56 @@
-//! The messages by which the initial members of a cluster pass on its first entry.
+//! The messages by which the initial members of a cluster distribute the *bootstrap entry*, the
+//! first entry of the log.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use raft_model::{Batch, BootstrapEntry, ByteReader, ClusterId};
 
 use super::{Frame, FrameBuilder, FrameKind, WireError, fields};
 
-/// The longest bootstrap entry. It has room for 64 members with the longest addresses.
+/// The maximum size of a bootstrap entry. It fits 64 members with addresses of maximum length.
 pub(super) const MAX_BOOTSTRAP_BYTES: usize = 32 << 10;
 
+// Wire tags of the `BootstrapReply` variants.
 const STORED: u8 = 1;
 const PREFERS: u8 = 2;
 const REJECTED: u8 = 3;
 
-/// Appends a frame to `out` that offers the first entry of a cluster.
+/// Appends a frame to `out` that offers a bootstrap entry to a peer.
 ///
 /// # Panics
 ///
-/// If the entry is longer than a bootstrap entry can be.
+/// If the entry exceeds the maximum size of a bootstrap entry.
 pub fn encode_bootstrap(entry: &BootstrapEntry, out: &mut BytesMut) {
     let frame = FrameBuilder::start(FrameKind::Founding, out);
     out.put_slice(&entry.batch().bytes());
     frame.finish(out);
 }
 
-/// Reads the entry that a frame offers.
+/// Decodes the bootstrap entry that a frame offers.
 pub(super) fn decode_bootstrap(frame: &Frame) -> Result<BootstrapEntry, WireError> {
     let mut reader = frame.body_reader();
     read_entry(frame, &mut reader)
 }
 
-/// The answer to an offered bootstrap entry.
+/// The response to an offered bootstrap entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum BootstrapReply {
-    /// The sender has stored these exact bytes, durably.
+    /// The sender has durably stored exactly the offered entry.
     Stored {
         /// The cluster id in the entry, as a check.
         cluster: ClusterId,
     },
     /// The sender keeps this other bootstrap entry, which takes precedence over the offered one.
     Prefers(BootstrapEntry),
-    /// The sender refuses the entry.
+    /// The sender rejects the entry.
+    #[doc(alias = "Rejected")]
     Refused {
-        /// The reason, for people.
+        /// A human-readable reason.
         text: String,
     },
 }
 
 impl BootstrapReply {
-    /// Appends the frame of this answer to `out`.
+    /// Appends this reply to `out` as a frame.
     pub fn encode(&self, out: &mut BytesMut) {
         let frame = FrameBuilder::start(FrameKind::FoundingReply, out);
         match self {
@@ -89,8 +92,8 @@ impl BootstrapReply {
 /// Reads the bootstrap entry that fills the rest of a frame.
 fn read_entry(frame: &Frame, reader: &mut ByteReader<'_>) -> Result<BootstrapEntry, WireError> {
     let start = reader.offset();
-    // The entry is copied. A node may keep it for long, and it would otherwise keep a whole receive
-    // buffer in memory.
+    // Copy the entry. A node may hold it for a long time, and a slice would pin the whole receive
+    // buffer.
     let bytes = Bytes::copy_from_slice(&frame.take_remaining(reader));
     frame.map_entries_error(start, Batch::parse(bytes).and_then(BootstrapEntry::new))
 }

@@ -1,4 +1,5 @@
-//! Reads the messages that one side of a connection has sent, without being told which side it is.
+//! Decodes a capture of one direction of a connection, for `raft-ctl log wire`. The direction is
+//! detected from the first bytes.
 
 use std::io::{self, BufRead, Read};
 
@@ -9,7 +10,8 @@ use super::{
     TrafficKind, WireError,
 };
 
-/// One direction of a connection, from its handshake or any later frame on. It holds one frame at a time.
+/// Reads the messages in one direction of a connection, starting at the handshake or at any later
+/// frame. Buffers one frame at a time.
 #[derive(Debug)]
 pub struct CaptureReader<R> {
     source: R,
@@ -17,20 +19,20 @@ pub struct CaptureReader<R> {
     describe: DescribeFn,
 }
 
-/// Why the rest of a capture can't be read.
+/// An error that prevents reading the rest of a capture.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum CaptureError {
-    /// Its source has failed.
+    /// Reading from the source failed.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// Its bytes violate the protocol, or end within a message.
+    /// The captured bytes violate the protocol, or end in the middle of a message.
     #[error(transparent)]
     Wire(#[from] WireError),
 }
 
 impl<R: BufRead> CaptureReader<R> {
-    /// Reads the first bytes, which tell the side.
+    /// Creates a reader, and detects the direction from the first bytes of `source`.
     pub fn open(mut source: R, describe: DescribeFn) -> io::Result<CaptureReader<R>> {
         let mut first_bytes = Vec::new();
         source.by_ref().take(FRAME_HEADER_BYTES as u64).read_to_end(&mut first_bytes)?;
@@ -39,8 +41,8 @@ impl<R: BufRead> CaptureReader<R> {
         Ok(CaptureReader { source, reader, describe })
     }
 
-    /// The offset and the summary of the next message, or `None` at the end. It waits for no bytes beyond that
-    /// message, so the source can be a live connection.
+    /// Returns the offset and summary of the next message, or `None` at the end of the stream.
+    /// Never waits for bytes beyond that message, so the source can be a live connection.
     pub fn next_message(&mut self) -> Result<Option<(u64, MessageSummary)>, CaptureError> {
         loop {
             if let Some(message) = self.next_buffered_message()? {
@@ -78,9 +80,10 @@ impl<R: BufRead> CaptureReader<R> {
     }
 }
 
+/// Creates a frame reader for the kind of stream that starts with `first_bytes`.
 fn detect_reader(first_bytes: &[u8]) -> FrameReader {
     if first_bytes.starts_with(&HELLO_REPLY_MAGIC) {
-        // The answer will name the real purpose.
+        // The connection kind is a placeholder until the hello reply is decoded.
         return FrameReader::outbound(ConnectionKind::Client);
     }
     let matches_header =
@@ -88,6 +91,6 @@ fn detect_reader(first_bytes: &[u8]) -> FrameReader {
     let traffic = [TrafficKind::Peers, TrafficKind::Requests, TrafficKind::Replies]
         .into_iter()
         .find(matches_header);
-    // The reader of hellos also recognises other protocols.
+    // Otherwise expect a hello. That reader also detects foreign protocols.
     traffic.map_or_else(FrameReader::inbound, FrameReader::after_handshake)
 }

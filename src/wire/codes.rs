@@ -1,10 +1,10 @@
-//! The reasons for which a connection or a request can be refused.
+//! The error codes with which a node rejects a request or a connection.
 
-/// Declares the codes for refused requests: number, name, whether a retry is safe and may help,
-/// meaning.
+/// Declares the codes for rejected requests. Each row has: variant, number, name, whether a retry
+/// is safe and may succeed, description.
 macro_rules! rejection_codes {
     ($($variant:ident $number:literal $name:literal $retry_safe:literal $meaning:literal)*) => {
-        /// Why a request was refused. A refused request never has an effect.
+        /// The reason why a request was rejected. A rejected request never takes effect.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
         #[repr(u16)]
         pub enum RejectionCode {
@@ -15,7 +15,7 @@ macro_rules! rejection_codes {
             /// All codes, ordered by number.
             pub const ALL: &[RejectionCode] = &[$(RejectionCode::$variant),*];
 
-            /// The code with this number.
+            /// Returns the code with the given wire number, if there is one.
             #[must_use]
             pub const fn from_number(number: u16) -> Option<RejectionCode> {
                 match number { $($number => Some(RejectionCode::$variant),)* _ => None }
@@ -34,7 +34,7 @@ macro_rules! rejection_codes {
                 match self { $(RejectionCode::$variant => $retry_safe),* }
             }
 
-            /// The explanation in docs/wire-protocol.md.
+            /// The description of the code, as it appears in docs/wire-protocol.md.
             #[must_use]
             pub const fn meaning(self) -> &'static str {
                 match self { $(RejectionCode::$variant => $meaning),* }
@@ -93,33 +93,35 @@ rejection_codes! {
         "The scan took too long and its state was released; the text names the next key."
 }
 
-/// How the text of a refusal begins if the client lacks a permission. Its code is
-/// [`RejectionCode::Unsupported`], because clients of earlier versions can't read new codes.
+/// The prefix of the rejection text if the client lacks a permission. The code is
+/// [`RejectionCode::Unsupported`], because older clients can't decode new codes.
 pub const PERMISSION_DENIED: &str = "permission denied: ";
 
-/// How it begins if the client hasn't shown that it is a user, or is no longer one.
+/// The prefix of the rejection text if the client hasn't authenticated as a user, or is no longer a
+/// user.
 pub const UNKNOWN_USER: &str = "permission denied: a client that isn't a user";
 
-/// The whole text if the request names a session that another user has opened.
+/// The complete rejection text if the request names a session that another user has opened.
 pub const FOREIGN_SESSION: &str = "permission denied: the session belongs to another user; nothing \
                                    was done: use a session of another name";
 
-/// How the text of a refusal begins if the nodes have no memory for more data. Its code is
-/// [`RejectionCode::DiskFull`], for the same reason.
+/// The prefix of the rejection text if the nodes have no memory for more data. The code is
+/// [`RejectionCode::DiskFull`], because older clients can't decode new codes.
 pub const MEMORY_FULL: &str = "no memory is left for more data: ";
 
-/// How the text of a [`RejectionCode::DiskFull`] begins if deletions still work.
+/// The prefix of a [`RejectionCode::DiskFull`] text if the leader's volume is full but deletions
+/// still work.
 pub const VOLUME_FULL: &str = "the leader's disk is too small for more data: ";
 
-/// How the text of an `unsupported` begins if the request is for another state machine.
+/// The prefix of an `unsupported` text if the request is meant for a different state machine.
 pub const WRONG_STATE_MACHINE: &str = "this cluster runs ";
 
-/// A cause of a refusal that shares its [`RejectionCode`] with others. On the wire, only the beginning of the text
-/// tells it, because clients of earlier versions can't read new codes.
+/// Distinguishes rejections that share a [`RejectionCode`]. On the wire, only the prefix of the
+/// text identifies the cause, because older clients can't decode new codes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum RejectionCause {
-    /// The client hasn't shown that it is a user, or is no longer one.
+    /// The client hasn't authenticated as a user, or is no longer a user.
     UnknownUser,
     /// The request names a session that another user has opened.
     ForeignSession,
@@ -127,18 +129,19 @@ pub enum RejectionCause {
     MissingPermission,
     /// The nodes have no memory for more data.
     MemoryFull,
-    /// The request is for another state machine.
+    /// The request is meant for a different state machine.
     OtherMachine,
-    /// The leader's volume has no room for more data. Deletions still work.
+    /// The leader's volume has no space for more data. Deletions still work.
     VolumeFull,
 }
 
 impl RejectionCause {
-    /// Decodes a refusal. `None` if its code says all that is known.
+    /// Derives the cause from a rejection's code and text. Returns `None` if there is no cause more
+    /// specific than the code.
     #[must_use]
     pub fn from_rejection(code: RejectionCode, text: &str) -> Option<RejectionCause> {
         let prefixes: &[(&str, RejectionCause)] = match code {
-            // The first two also begin like the third, so the order matters.
+            // The order matters: the first two prefixes also start with `PERMISSION_DENIED`.
             RejectionCode::Unsupported => &[
                 (UNKNOWN_USER, RejectionCause::UnknownUser),
                 (FOREIGN_SESSION, RejectionCause::ForeignSession),
@@ -155,14 +158,14 @@ impl RejectionCause {
         matching.map(|(_, cause)| *cause)
     }
 
-    /// Whether there is no room for more data. Deletions still work, and make room.
+    /// Whether memory or disk space is exhausted. Deletions still work, and free up space.
     #[doc(hidden)]
     #[must_use]
     pub const fn is_out_of_space(self) -> bool {
         matches!(self, RejectionCause::MemoryFull | RejectionCause::VolumeFull)
     }
 
-    /// Whether the client may not make the request.
+    /// Whether the client isn't authorized to make the request.
     #[must_use]
     pub const fn is_permission_denied(self) -> bool {
         match self {
@@ -176,19 +179,19 @@ impl RejectionCause {
     }
 }
 
-/// Declares the codes for refused connections: number, name, whether the code protects data,
-/// meaning.
+/// Declares the codes for rejected connections. Each row has: constant, number, name, whether the
+/// code is a safety guard (see `is_guard`), description.
 macro_rules! hello_rejections {
     ($($constant:ident $number:literal $name:literal $guard:literal $meaning:literal)*) => {
-        /// Why a hello was refused. Newer nodes may have other reasons, so this is a number, with
-        /// names for the known ones.
+        /// The reason why a hello (the handshake message) was rejected. Newer nodes may send other
+        /// codes, so this is a number with constants for the known values.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
         pub struct HelloRejection(pub u16);
 
         impl HelloRejection {
             $(#[doc = $meaning] pub const $constant: HelloRejection = HelloRejection($number);)*
 
-            /// The codes that this program knows, ordered by number.
+            /// The codes that this build knows, ordered by number.
             pub const ALL: &[HelloRejection] = &[$(HelloRejection::$constant),*];
 
             /// The name in logs and documentation. `None` for a code that a newer version added.
@@ -197,15 +200,15 @@ macro_rules! hello_rejections {
                 match self.0 { $($number => Some($name),)* _ => None }
             }
 
-            /// Whether the sender must stop, because it could break a promise that it, or an
-            /// earlier incarnation of the same node, has given. A node stops when a quorum refuses
-            /// it with such a code.
+            /// Whether this code is a safety guard: the rejected node must stop, because it could
+            /// break a promise made by itself or by an earlier incarnation. A node stops when a
+            /// quorum rejects it with such a code.
             #[must_use]
             pub const fn is_guard(self) -> bool {
                 match self.0 { $($number => $guard,)* _ => false }
             }
 
-            /// The explanation in docs/wire-protocol.md.
+            /// The description of the code, as it appears in docs/wire-protocol.md.
             #[must_use]
             pub const fn meaning(self) -> &'static str {
                 match self.0 {
@@ -274,7 +277,7 @@ mod tests {
     use super::RejectionCode::{BadRequest, DiskFull, Unsupported};
     use super::*;
 
-    /// The texts are those that released nodes send.
+    /// These texts are the ones that released nodes send.
     #[test]
     fn rejection_cause_is_derived_from_code_and_text_prefix() {
         let foreign_session_text = "permission denied: the session belongs to another user; \

@@ -1,4 +1,4 @@
-//! Errors in the bytes that arrive on a connection.
+//! Protocol errors in received bytes, and detection of foreign protocols such as HTTP or TLS.
 
 use std::fmt;
 
@@ -7,54 +7,57 @@ use raft_model::{BatchError, DecodeError};
 use super::{FrameKind, TrafficKind};
 
 /// The received bytes violate the protocol. The caller must close this connection; other
-/// connections aren't affected. No part of the frame that the error names was carried out.
+/// connections aren't affected. No part of the offending frame was processed.
 ///
 /// `offset` counts from the first byte of the connection. Offsets within a frame count from the
 /// first byte of the frame.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum WireError {
-    /// The stream doesn't begin with a hello or its answer.
+    /// The stream doesn't start with a handshake message, so it uses a different protocol.
     #[error("the other side {0}; this port speaks raft's own protocol only")]
     Foreign(ForeignProtocol),
-    /// A hello arrived instead of an answer, or the reverse.
+    /// Unexpected handshake message: a hello arrived instead of a hello reply, or vice versa.
     #[error("received {found} instead of {expected}")]
+    #[doc(alias = "UnexpectedHandshake")]
     Crossed {
         /// The message that should have arrived.
         expected: &'static str,
         /// The message that arrived.
         found: &'static str,
     },
-    /// A hello or answer is too long or too short.
+    /// A handshake message is too long or too short.
     #[error("{what}: length at offset 8: {found} isn't {least}..{most}")]
     HelloLength {
-        /// Whether it is the hello or the answer.
+        /// The name of the handshake message.
         what: &'static str,
-        /// The length that it claims to have.
+        /// The length in the message header.
         found: u32,
-        /// The shortest length that is possible.
+        /// The minimum valid length.
+        #[doc(alias = "min")]
         least: usize,
-        /// The longest length that is allowed.
+        /// The maximum valid length.
+        #[doc(alias = "max")]
         most: usize,
     },
-    /// The checksum of a hello or answer doesn't match its bytes.
+    /// The checksum of a handshake message doesn't match its bytes.
     #[error("{what}: checksum {found:08x} found, {computed:08x} computed")]
     HelloChecksum {
-        /// Whether it is the hello or the answer.
+        /// The name of the handshake message.
         what: &'static str,
         /// The checksum in the message.
         found: u32,
         /// The checksum of the bytes that arrived.
         computed: u32,
     },
-    /// A hello or answer with a matching checksum has the wrong layout.
+    /// A handshake message has a valid checksum, but is malformed.
     #[error("{what}: {error}")]
     Hello {
-        /// Whether it is the hello or the answer.
+        /// The name of the handshake message.
         what: &'static str,
-        /// The field that is wrong.
+        /// Identifies the invalid field.
         error: DecodeError,
     },
-    /// This version of the protocol doesn't know the kind of the frame.
+    /// The frame kind is unknown in this protocol version.
     #[error("frame at offset {offset}: unknown kind 0x{found:02x}")]
     UnknownKind {
         /// The offset of the frame.
@@ -62,31 +65,33 @@ pub enum WireError {
         /// The number of the unknown kind.
         found: u8,
     },
-    /// The other side may not send this kind of frame on this connection.
+    /// The remote side may not send this kind of frame on this connection.
     #[error("frame at offset {offset}: unexpected {kind}, this connection only takes {traffic}")]
     Unexpected {
         /// The offset of the frame.
         offset: u64,
         /// The kind of the frame.
         kind: FrameKind,
-        /// The frames that the other side may send.
+        /// The frames that the remote side may send.
         traffic: TrafficKind,
     },
-    /// A frame of this kind can't have this length. No memory was allocated for it.
+    /// The frame's length is out of bounds for its kind. No memory was allocated for the frame.
     #[error("frame at offset {offset}: {kind}: length {found} isn't {least}..{most}")]
     Length {
         /// The offset of the frame.
         offset: u64,
         /// The kind of the frame.
         kind: FrameKind,
-        /// The length that it claims to have.
+        /// The length in the frame header.
         found: u32,
-        /// The shortest length that is possible.
+        /// The minimum valid length.
+        #[doc(alias = "min")]
         least: usize,
-        /// The longest length that is allowed.
+        /// The maximum valid length.
+        #[doc(alias = "max")]
         most: usize,
     },
-    /// This version doesn't know the flags of the frame.
+    /// The frame has flags that are unknown in this protocol version.
     #[error("frame at offset {offset}: {kind}: unknown flags 0x{found:02x}")]
     Flags {
         /// The offset of the frame.
@@ -110,18 +115,18 @@ pub enum WireError {
         /// The checksum of the bytes that arrived.
         computed: u32,
     },
-    /// A frame with a matching checksum doesn't have the layout of its kind.
+    /// A frame has a valid checksum, but its body is malformed.
     #[error("frame at offset {offset}: {kind}: {error}")]
     Body {
         /// The offset of the frame.
         offset: u64,
         /// The kind of the frame.
         kind: FrameKind,
-        /// The field that is wrong.
+        /// Identifies the invalid field.
         error: DecodeError,
     },
-    /// The entries in a frame can't be read or don't follow each other. Offsets in `error` count
-    /// from the first entry, which is at offset `start` of the frame.
+    /// The entries in a frame are malformed or not consecutive. Offsets in `error` count from the
+    /// first entry, which is at offset `start` of the frame.
     #[error("frame at offset {offset}: {kind}: entries from {start}: {error}")]
     Entries {
         /// The offset of the frame.
@@ -130,22 +135,23 @@ pub enum WireError {
         kind: FrameKind,
         /// The offset of the first entry in the frame.
         start: usize,
-        /// The entry that is wrong.
+        /// Identifies the invalid entry.
         error: BatchError,
     },
-    /// The stream ended within a hello or a frame.
+    /// Truncated input: the stream ended in the middle of a handshake message or a frame.
     #[error("the stream ended {have} bytes into {what} at offset {offset}")]
+    #[doc(alias = "Truncated", alias = "UnexpectedEof")]
     Cut {
-        /// What was cut off: a hello, its answer or a frame.
+        /// The name of the truncated message: a hello, a hello reply or a frame.
         what: &'static str,
-        /// The offset at which it begins.
+        /// The offset at which the message starts.
         offset: u64,
-        /// How many bytes of it arrived.
+        /// The number of bytes of the message that were received.
         have: usize,
     },
 }
 
-/// The protocol of a stream that doesn't begin as this protocol does.
+/// The detected protocol of a stream that doesn't start with this protocol's magic bytes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ForeignProtocol {
     /// An HTTP client or server.
@@ -158,7 +164,7 @@ pub enum ForeignProtocol {
     Redis(FirstBytes),
     /// Some other text.
     Text(FirstBytes),
-    /// The first byte is right, but the following ones aren't.
+    /// The first magic byte matches, but the following bytes don't.
     Magic(FirstBytes),
     /// Anything else.
     Binary(FirstBytes),
@@ -172,7 +178,7 @@ pub struct FirstBytes {
 }
 
 impl FirstBytes {
-    /// The first eight bytes of `stream`, or fewer if it is shorter.
+    /// Copies up to eight bytes from the start of `stream`.
     fn from_stream(stream: &[u8]) -> FirstBytes {
         let len = stream.len().min(8);
         let mut bytes = [0; 8];
@@ -193,7 +199,7 @@ impl fmt::Debug for FirstBytes {
     }
 }
 
-/// The first bytes of HTTP requests and responses. `PRI` begins version 2 without TLS.
+/// The prefixes of HTTP requests and responses. `PRI` starts cleartext HTTP/2.
 const HTTP_PREFIXES: [&[u8]; 11] = [
     b"GET ",
     b"HEAD ",
@@ -209,7 +215,7 @@ const HTTP_PREFIXES: [&[u8]; 11] = [
 ];
 
 impl ForeignProtocol {
-    /// Recognises the protocol of a stream by its first bytes, which aren't those of raft.
+    /// Detects the protocol of a stream whose first bytes don't match this protocol's magic bytes.
     #[must_use]
     pub fn detect(stream: &[u8]) -> ForeignProtocol {
         let first_bytes = FirstBytes::from_stream(stream);

@@ -1,17 +1,18 @@
-//! The answer to [`AdminRequest::Events`](super::AdminRequest::Events).
+//! The response to [`AdminRequest::Events`](super::AdminRequest::Events).
 
 use bytes::Bytes;
 use raft_model::{ByteReader, DecodeError, PutBytes};
 
-/// Some of the events that a node has recorded, in their order.
+/// One page of a node's event log, oldest event first.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct EventPage {
-    /// The number of the first event. If it isn't the one that was asked for, the node has been
-    /// started again since, or no longer keeps that event: the page then begins with the oldest one.
+    /// The sequence number of the first event. If it differs from the requested number, the node
+    /// has restarted or has discarded that event, and the page starts with the oldest retained
+    /// event.
     pub first: u64,
-    /// The number of the event after the last one: where the next page begins.
+    /// The sequence number at which the next page starts.
     pub next: u64,
-    /// The events, each a line of the log in its JSON format.
+    /// The events, as log lines in JSON format.
     pub lines: Bytes,
 }
 

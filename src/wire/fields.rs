@@ -1,4 +1,6 @@
 //! Encoding and decoding of fields that several messages share.
+//!
+//! Each `read_*` function takes the names of the fields that it reads, for use in error messages.
 
 use std::time::Duration;
 
@@ -10,7 +12,7 @@ use raft_model::{
 
 use super::{MAX_COUNTER, MAX_TEXT_BYTES};
 
-/// A term, index, round or boot number: eight bytes, at most [`MAX_COUNTER`].
+/// Reads a term, index, round or boot count: eight bytes, at most [`MAX_COUNTER`].
 pub(super) fn read_counter(
     reader: &mut ByteReader<'_>,
     field: &'static str,
@@ -32,7 +34,7 @@ pub(super) fn read_index(
     read_counter(reader, field).map(Index)
 }
 
-/// The id of an entry: its term, then its index.
+/// Reads a log id: the term, then the index.
 pub(super) fn read_log_id(
     reader: &mut ByteReader<'_>,
     [term_field, index_field]: [&'static str; 2],
@@ -40,7 +42,8 @@ pub(super) fn read_log_id(
     Ok(LogId { term: read_term(reader, term_field)?, index: read_index(reader, index_field)? })
 }
 
-/// The id of an entry in the sender's log. Its term can't be above the sender's own.
+/// Reads the id of an entry in the sender's log, and checks that its term doesn't exceed
+/// `sender_term`.
 pub(super) fn read_bounded_log_id(
     reader: &mut ByteReader<'_>,
     field_names: [&'static str; 2],
@@ -61,7 +64,7 @@ pub(super) fn put_log_id(id: LogId, out: &mut BytesMut) {
     out.put_u64_le(id.index.0);
 }
 
-/// A node number, from 1.
+/// Reads a node id, which must not be 0.
 pub(super) fn read_node_id(
     reader: &mut ByteReader<'_>,
     field: &'static str,
@@ -70,7 +73,7 @@ pub(super) fn read_node_id(
     NodeId::new(raw_id).ok_or_else(|| reader.invalid(field, 2, 0))
 }
 
-/// A node number, where 0 means none.
+/// Reads a node id, where 0 means `None`.
 pub(super) fn read_optional_node_id(
     reader: &mut ByteReader<'_>,
     field: &'static str,
@@ -82,7 +85,7 @@ pub(super) fn put_optional_node_id(node: Option<NodeId>, out: &mut BytesMut) {
     out.put_u16_le(node.map_or(0, NodeId::number));
 }
 
-/// A node number and an incarnation.
+/// Reads a node id and an incarnation.
 pub(super) fn read_member(
     reader: &mut ByteReader<'_>,
     [node_field, incarnation_field]: [&'static str; 2],
@@ -96,7 +99,7 @@ pub(super) fn put_member(member: Member, out: &mut BytesMut) {
     out.put_u128_le(member.incarnation.0);
 }
 
-/// A log time in nanoseconds.
+/// Reads a log time in nanoseconds.
 pub(super) fn read_log_time(
     reader: &mut ByteReader<'_>,
     field: &'static str,
@@ -104,7 +107,7 @@ pub(super) fn read_log_time(
     reader.u64(field).map(LogTime)
 }
 
-/// A duration in nanoseconds.
+/// Reads a duration in nanoseconds.
 pub(super) fn read_duration(
     reader: &mut ByteReader<'_>,
     field: &'static str,
@@ -116,7 +119,7 @@ pub(super) fn put_duration(duration: Duration, out: &mut BytesMut) {
     out.put_u64_le(u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX));
 }
 
-/// A byte that says whether there is a duration, then the duration or 0.
+/// Reads a presence flag and a duration, which must be 0 if the flag is unset.
 pub(super) fn read_optional_duration(
     reader: &mut ByteReader<'_>,
     [present_field, field]: [&'static str; 2],
@@ -134,7 +137,7 @@ pub(super) fn put_optional_duration(duration: Option<Duration>, out: &mut BytesM
     put_duration(duration.unwrap_or_default(), out);
 }
 
-/// A two-byte length and as many bytes.
+/// Reads at most `bound` bytes with a two-byte length prefix.
 pub(super) fn read_bytes<'a>(
     reader: &mut ByteReader<'a>,
     field: &'static str,
@@ -149,7 +152,7 @@ pub(super) fn read_bytes<'a>(
     reader.take(field, length)
 }
 
-/// A two-byte length and a text of at most [`MAX_TEXT_BYTES`].
+/// Reads a string of at most [`MAX_TEXT_BYTES`] with a two-byte length prefix.
 pub(super) fn read_text(
     reader: &mut ByteReader<'_>,
     field: &'static str,
@@ -159,7 +162,7 @@ pub(super) fn read_text(
     decode_printable(bytes, field, start).map(str::to_owned)
 }
 
-/// A one-byte length and a text of at most 255 bytes.
+/// Reads a string of at most 255 bytes with a one-byte length prefix.
 pub(super) fn read_short_text(
     reader: &mut ByteReader<'_>,
     field: &'static str,
@@ -167,8 +170,8 @@ pub(super) fn read_short_text(
     reader.short_text(field, u8::MAX).map(str::to_owned)
 }
 
-/// Writes what [`read_text`] reads. The text is cut to [`MAX_TEXT_BYTES`], and control characters become
-/// spaces.
+/// Writes a string with a two-byte length prefix. Truncates it to [`MAX_TEXT_BYTES`], and replaces
+/// control characters with spaces.
 pub(super) fn put_text(text: &str, out: &mut BytesMut) {
     let start = out.len();
     out.put_u16_le(0);
@@ -177,8 +180,8 @@ pub(super) fn put_text(text: &str, out: &mut BytesMut) {
     out[start..start + 2].copy_from_slice(&length.to_le_bytes());
 }
 
-/// Writes what [`short_text`] reads. The text is cut to 255 bytes, and control characters become
-/// spaces.
+/// Writes a string with a one-byte length prefix. Truncates it to 255 bytes, and replaces control
+/// characters with spaces.
 pub(super) fn put_short_text(text: &str, out: &mut BytesMut) {
     let start = out.len();
     out.put_u8(0);
@@ -195,14 +198,14 @@ fn put_printable(text: &str, out: &mut BytesMut) {
     }
 }
 
-/// The longest part at the start of `text` that fits into `max_len` bytes.
+/// Returns the longest prefix of `text` that fits into `max_len` bytes.
 fn truncate_str(text: &str, max_len: usize) -> &str {
     let end = (0..=max_len.min(text.len())).rev().find(|&end| text.is_char_boundary(end));
     &text[..end.unwrap_or(0)]
 }
 
-/// Reads tagged fields up to the end: tag (2 bytes), length (2), and as many bytes, with rising
-/// tags. Each field is given to `on_field`, which ignores unknown tags.
+/// Reads tag-length-value fields until the input ends. Tag and length take two bytes each, and tags
+/// must be strictly ascending. Each field is passed to `on_field`, which ignores unknown tags.
 pub(super) fn read_tagged_fields(
     reader: &mut ByteReader<'_>,
     mut on_field: impl FnMut(u16, &[u8]) -> Result<(), DecodeError>,

@@ -1,4 +1,4 @@
-//! Frames: everything after the handshake is sent in them.
+//! Length-prefixed, checksummed frames, which carry everything that follows the handshake.
 
 use std::fmt;
 
@@ -18,13 +18,15 @@ use super::{reply, request};
 /// The length of a frame's header: length (4), CRC-32 (4), kind (1), flags (1).
 pub const FRAME_HEADER_BYTES: usize = 10;
 
-/// The checksum covers the length, and everything from this offset on.
+/// The offset just past the checksum field. The checksum covers the length field, and the bytes
+/// from this offset on.
 const CHECKSUM_END: usize = 8;
 
-/// Space for the fields of a request or reply other than the command, query or answer.
+/// Space for the fields of a request or reply other than the command, query or response payload.
 const CLIENT_FIELDS_BYTES: usize = 4096;
 
-/// Declares the kinds of frames: number, name, shortest and longest body in bytes, meaning.
+/// Declares the frame kinds. Each row has: variant, number, name, minimum and maximum body size in
+/// bytes, description.
 macro_rules! frame_kinds {
     ($($variant:ident $number:literal $name:literal $least:expr, $most:expr, $meaning:literal)*) => {
         /// The kind of a frame.
@@ -38,7 +40,7 @@ macro_rules! frame_kinds {
             /// All kinds, ordered by number.
             pub const ALL: &[FrameKind] = &[$(FrameKind::$variant),*];
 
-            /// The kind with this number.
+            /// Returns the kind with the given wire number, if there is one.
             #[must_use]
             pub const fn from_number(number: u8) -> Option<FrameKind> {
                 match number { $($number => Some(FrameKind::$variant),)* _ => None }
@@ -50,14 +52,14 @@ macro_rules! frame_kinds {
                 match self { $(FrameKind::$variant => $name),* }
             }
 
-            /// The shortest and the longest frame of this kind, header included.
+            /// The minimum and maximum size of a frame of this kind, including the header.
             #[must_use]
             pub const fn bounds(self) -> (usize, usize) {
                 let (min_len, max_len) = match self { $(FrameKind::$variant => ($least, $most)),* };
                 (FRAME_HEADER_BYTES + min_len, FRAME_HEADER_BYTES + max_len)
             }
 
-            /// The explanation in docs/wire-protocol.md.
+            /// The description of the kind, as it appears in docs/wire-protocol.md.
             #[must_use]
             pub const fn meaning(self) -> &'static str {
                 match self { $(FrameKind::$variant => $meaning),* }
@@ -102,8 +104,8 @@ frame_kinds! {
 }
 
 impl FrameKind {
-    /// How many bytes of a body of this length the frame's checksum covers. Entries have checksums
-    /// of their own.
+    /// Returns how many bytes of the body the frame checksum covers. Appended entries are excluded,
+    /// since they have their own checksums.
     const fn checksummed_len(self, body_len: usize) -> usize {
         match self {
             FrameKind::Append => APPEND_HEADER_BYTES,
@@ -118,16 +120,16 @@ impl fmt::Display for FrameKind {
     }
 }
 
-/// The frames that the other side of a connection may send.
+/// The class of frames that the remote side of a connection may send.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TrafficKind {
-    /// No frames. The purpose of the connection isn't known yet, or this version doesn't know it.
+    /// No frames. The connection kind isn't known yet, or this version doesn't support it.
     Nothing,
     /// Messages between members.
     Peers,
-    /// Requests of a client to a node.
+    /// Requests from a client to a node.
     Requests,
-    /// Replies of a node to a client.
+    /// Replies from a node to a client.
     Replies,
 }
 
@@ -157,7 +159,7 @@ impl fmt::Display for TrafficKind {
 
 /// A frame that is being written at the end of a buffer.
 ///
-/// If it is dropped, an unfinished frame remains in the buffer.
+/// Dropping the builder leaves an unfinished frame in the buffer.
 #[must_use]
 #[derive(Debug)]
 pub struct FrameBuilder {
@@ -166,7 +168,7 @@ pub struct FrameBuilder {
 }
 
 impl FrameBuilder {
-    /// Begins a frame. The caller appends its body to `out`.
+    /// Starts a frame. The caller then appends the body to `out`.
     #[inline]
     pub(super) fn start(kind: FrameKind, out: &mut BytesMut) -> FrameBuilder {
         let start = out.len();
@@ -176,18 +178,18 @@ impl FrameBuilder {
         FrameBuilder { start, kind }
     }
 
-    /// Completes the frame with its length and checksum.
+    /// Finishes the frame by filling in its length and checksum.
     ///
     /// # Panics
     ///
-    /// If the body is longer than its kind allows. Commands, queries and answers are limited where
-    /// they are made.
+    /// If the body is longer than its kind allows. The sizes of commands, queries and responses are
+    /// limited where they are created.
     pub fn finish(self, out: &mut BytesMut) {
         self.finish_with_trailing(0, out);
     }
 
-    /// Completes the frame. The caller must send `trailing_len` more bytes after it, which have checksums
-    /// of their own.
+    /// Finishes a frame whose last `trailing_len` bytes aren't in `out`. The caller must send those
+    /// bytes next; they have their own checksums.
     #[inline]
     pub(super) fn finish_with_trailing(self, trailing_len: usize, out: &mut BytesMut) {
         let frame = &mut out[self.start..];
@@ -204,8 +206,8 @@ impl FrameBuilder {
     }
 }
 
-/// The checksum of a frame. It covers the length, and everything after the checksum up to `checksummed_len`
-/// bytes from the start of the frame.
+/// Computes the checksum of the first `checksummed_len` bytes of a frame, skipping the checksum
+/// field.
 #[inline(always)]
 fn checksum(frame: &[u8], checksummed_len: usize) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
@@ -214,7 +216,7 @@ fn checksum(frame: &[u8], checksummed_len: usize) -> u32 {
     hasher.finalize()
 }
 
-/// The header of a frame, whose kind, flags and length were checked.
+/// A frame header whose kind, flags and length have been validated.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct FrameHeader {
     pub(super) kind: FrameKind,
@@ -222,8 +224,8 @@ pub(super) struct FrameHeader {
 }
 
 impl FrameHeader {
-    /// Reads the header at the start of `bytes`. `None` if it isn't complete yet. `offset` is the
-    /// position of the frame in the stream.
+    /// Parses the header at the start of `bytes`. Returns `None` if it is incomplete. `offset` is
+    /// the position of the frame in the stream.
     #[inline]
     pub(super) fn parse(
         bytes: &[u8],
@@ -289,7 +291,7 @@ impl Frame {
         self.offset
     }
 
-    /// The length in bytes, with the header.
+    /// The length in bytes, including the header.
     pub(super) const fn length(&self) -> usize {
         self.bytes.len()
     }
@@ -334,12 +336,14 @@ impl Frame {
         })
     }
 
-    /// The sender's state, if this frame reports it.
+    /// Returns the sender's state, if this frame carries one.
     #[must_use]
     pub fn peer_state(&self) -> Option<PeerState> {
         (self.kind == FrameKind::PointReport).then(|| self.decode_checkpoint_report().ok()?.2)?
     }
 
+    /// Returns the checkpoint index, the state hash, and the peer state that a report for index 0
+    /// may carry.
     fn decode_checkpoint_report(&self) -> Result<(Index, u128, Option<PeerState>), DecodeError> {
         let mut reader = self.body_reader();
         let index = fields::read_index(&mut reader, "index")?;
@@ -350,7 +354,8 @@ impl Frame {
         Ok((index, hash, state))
     }
 
-    /// A reader at the first field of the body. Its offsets count from the start of the frame.
+    /// Returns a reader positioned at the start of the body. Its offsets count from the start of
+    /// the frame.
     #[inline]
     pub(super) fn body_reader(&self) -> ByteReader<'_> {
         let mut reader = ByteReader::new(&self.bytes);
@@ -358,7 +363,7 @@ impl Frame {
         reader
     }
 
-    /// The bytes that `reader` hasn't read yet. They share the frame's buffer.
+    /// Consumes the rest of `reader`, and returns it as a slice of the frame's buffer.
     #[inline]
     pub(super) fn take_remaining(&self, reader: &mut ByteReader<'_>) -> Bytes {
         let start = reader.offset();
@@ -372,7 +377,7 @@ impl Frame {
         result.map_err(|error| WireError::Body { offset, kind, error })
     }
 
-    /// Like [`Frame::map_body_error`], for the entries that begin at offset `start` of the frame.
+    /// Like [`Frame::map_body_error`], for the entries at offset `start` of the frame.
     pub(super) fn map_entries_error<T>(
         &self,
         start: usize,
@@ -386,36 +391,41 @@ impl Frame {
 /// A decoded frame.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum DecodedFrame {
-    /// A message of a member. Sender and receiver are known from the connection's handshake.
+    /// A Raft message from a peer. Sender and receiver are known from the connection's handshake.
     Message {
         /// The sender's term.
         term: Term,
         /// The content of the message.
         body: MessageBody,
     },
-    /// The hash of the sender's state at a checkpoint.
+    /// A checkpoint report: the hash of the sender's state at a checkpoint, an entry at which all
+    /// nodes compare their states.
+    #[doc(alias = "CheckpointReport")]
     PointReport {
         /// The index of the checkpoint.
         index: Index,
         /// The hash of the state after that entry.
         hash: u128,
     },
-    /// The leader that the sender follows. The receiver may not know of it.
+    /// A leader hint: the leader that the sender follows, which the receiver may not know.
+    #[doc(alias = "LeaderHint")]
     Follows {
         /// The leader.
         leader: Member,
-        /// The leader's own address, as `host:port`.
+        /// The leader's address, as `host:port`.
         address: String,
     },
-    /// The first entry of the cluster, to be stored.
+    /// A bootstrap entry (the cluster's first log entry) for the receiver to store.
+    #[doc(alias = "Bootstrap")]
     Founding(BootstrapEntry),
-    /// The answer to an offered first entry.
+    /// A bootstrap reply: the response to an offered bootstrap entry.
+    #[doc(alias = "BootstrapReply")]
     FoundingReply(BootstrapReply),
     /// A client's request.
     Request(Request),
     /// A node's reply to a request.
     Reply(Reply),
-    /// The other side closes the connection. The text gives the reason.
+    /// The remote side is closing the connection, for the given reason.
     Goodbye(String),
 }
 

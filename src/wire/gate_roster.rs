@@ -1,13 +1,14 @@
-//! How gates with a Sentinel port find each other: each announces itself to the leader, and gets the roster.
+//! Discovery messages for gates (`raft-gate` proxies) that emulate Redis Sentinel. Each gate
+//! announces itself to the leader, and receives the *roster*: the list of gates in its group.
 
 use bytes::BufMut;
 use raft_model::{ByteReader, DecodeError, PutBytes};
 
-/// Where clients reach one port of a gate.
+/// An address at which clients reach a gate.
 #[doc(hidden)]
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct GateEndpoint {
-    /// Empty if the gate listens at a wildcard address, and its host isn't known.
+    /// Empty if the gate listens on a wildcard address and its host is unknown.
     pub host: String,
     pub port: u16,
 }
@@ -16,30 +17,33 @@ pub struct GateEndpoint {
 #[doc(hidden)]
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct GateInfo {
-    /// A random number of this start.
+    /// A random id that the gate picks at each start.
     pub id: u64,
+    /// The endpoint for Redis commands.
     pub data: GateEndpoint,
+    /// The endpoint for Sentinel commands.
     pub sentinel: GateEndpoint,
 }
 
-/// What a gate tells the leader.
+/// The message with which a gate registers at the leader.
 #[doc(hidden)]
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct GateAnnouncement {
-    /// Gates see only those with the same number.
+    /// The group id. A gate only sees the gates in its own group.
     pub group: u64,
-    /// Its index in the last roster, or [`GateAnnouncement::UNRANKED`]. A new leader restores the order from it.
+    /// The gate's position in the last roster, or [`GateAnnouncement::UNRANKED`]. A new leader
+    /// restores the order from the ranks.
     pub rank: u8,
     pub gate: GateInfo,
 }
 
-/// The gates of a group that reach the leader.
+/// The gates of one group that can reach the leader.
 #[doc(hidden)]
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct GateRoster {
-    /// Whether every gate has had the time to announce itself to this leader.
+    /// Whether every gate has had time to announce itself to this leader.
     pub is_complete: bool,
-    /// The one that has been present longest comes first.
+    /// The gates, starting with the one that has been present longest.
     pub gates: Vec<GateInfo>,
 }
 
@@ -72,6 +76,7 @@ impl GateInfo {
 }
 
 impl GateAnnouncement {
+    /// The rank of a gate that has no position in a roster yet. It sorts last.
     pub const UNRANKED: u8 = u8::MAX;
 
     pub(super) fn encode(&self, out: &mut impl PutBytes) {
@@ -90,7 +95,7 @@ impl GateAnnouncement {
 }
 
 impl GateRoster {
-    /// The most gates that are listed. Some clients connect to each.
+    /// The maximum number of gates in a roster. Some clients connect to every listed gate.
     pub const MAX_GATES: usize = 32;
 
     #[must_use]
@@ -103,7 +108,7 @@ impl GateRoster {
         out
     }
 
-    /// Ignores what a later version may append.
+    /// Decodes a roster, ignoring trailing fields that a later version may add.
     pub fn decode(bytes: &[u8]) -> Result<GateRoster, DecodeError> {
         let mut reader = ByteReader::new(bytes);
         let is_complete = reader.bool("whether complete")?;

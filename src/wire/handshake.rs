@@ -1,4 +1,5 @@
-//! The parts that a hello and its answer have in common: magic bytes, length and checksum.
+//! The framing shared by both handshake messages, the hello and its reply: magic bytes, length and
+//! checksum.
 
 use bytes::{BufMut, BytesMut};
 use raft_model::ByteReader;
@@ -7,16 +8,17 @@ use super::{ForeignProtocol, HELLO_MAGIC, HELLO_REPLY_MAGIC, MAX_HELLO_BYTES, Wi
 
 const MAGIC_BYTES: usize = 8;
 
-/// The length of magic bytes, length field and checksum.
+/// The combined size of the magic bytes, the length field and the checksum.
 pub(super) const HEADER_BYTES: usize = 16;
 
-/// The shortest hello: header, the party's fixed fields, two empty texts, and an authentication
-/// without a proof.
+/// The minimum size of a hello: the header, the fixed-size fields, two empty strings, and an
+/// authentication method with an empty proof.
 const MIN_HELLO_BYTES: usize = HEADER_BYTES + FIXED_FIELDS_BYTES + 2 + 3;
 
-/// The length of all fields from the protocol versions to the hash of the nodes.
+/// The size of the fields from the protocol versions through the node list hash.
 const FIXED_FIELDS_BYTES: usize = 16 + 16 + 8 + 18 + 8 + 8 + 8 + 16 + 18 + 1 + 8;
 
+/// Writes a header with placeholders for the length and checksum. Returns its offset in `out`.
 pub(super) fn start_message(magic: [u8; 8], out: &mut BytesMut) -> usize {
     let start = out.len();
     out.put_slice(&magic);
@@ -24,6 +26,7 @@ pub(super) fn start_message(magic: [u8; 8], out: &mut BytesMut) -> usize {
     start
 }
 
+/// Fills in the length and checksum of the message at offset `start`.
 pub(super) fn finish_message(start: usize, out: &mut BytesMut) {
     let message = &mut out[start..];
     let length = message.len() as u32;
@@ -32,7 +35,7 @@ pub(super) fn finish_message(start: usize, out: &mut BytesMut) {
     message[12..HEADER_BYTES].copy_from_slice(&crc.to_le_bytes());
 }
 
-/// The checksum of everything except the checksum itself.
+/// Computes the checksum of a message, skipping the checksum field.
 fn checksum(message: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(&message[..12]);
@@ -75,14 +78,14 @@ impl HandshakeKind {
         }
     }
 
-    /// Whether a stream with these first bytes can still turn out to be this message.
+    /// Whether the bytes received so far match this message's magic bytes.
     pub(super) fn matches_magic_prefix(self, stream: &[u8]) -> bool {
         let prefix_len = stream.len().min(MAGIC_BYTES);
         stream[..prefix_len] == self.magic()[..prefix_len]
     }
 
-    /// The length of the message at the start of `stream`. `None` if it isn't complete yet.
-    /// Verifies its checksum.
+    /// Verifies the header and checksum of the message at the start of `stream`, and returns its
+    /// length. Returns `None` if the message is incomplete.
     pub(super) fn verified_len(self, stream: &[u8]) -> Result<Option<usize>, WireError> {
         if stream.len() >= MAGIC_BYTES && !self.matches_magic_prefix(stream) {
             return Err(self.bad_magic_error(stream));

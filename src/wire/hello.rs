@@ -1,4 +1,7 @@
-//! The handshake: the hello and its answer. Their layout is the same in all versions.
+//! The handshake messages: the *hello*, sent by the side that dials, and the reply to it.
+//!
+//! Their layout is the same in all versions. Optional fields are appended as *tagged fields* (tag,
+//! length, value), which a receiver skips if it doesn't know the tag.
 
 use std::fmt;
 
@@ -13,77 +16,77 @@ use super::identity::IdentityTags;
 use super::snapshot::SNAPSHOT_ID_BYTES;
 use super::{HelloRejection, ObservedAddress, fields};
 
-/// The first bytes of the side that opened the connection. The first byte is neither ASCII nor the
-/// start of TLS. The line break shows whether something treated the stream as text.
+/// The magic bytes that start a hello. The first byte is neither ASCII nor the start of a TLS
+/// record. The CRLF reveals whether the stream was mangled as text.
 pub const HELLO_MAGIC: [u8; 8] = *b"\xf7RAFT\r\nH";
 
-/// The first bytes of the side that accepted the connection.
+/// The magic bytes that start a hello reply.
 pub const HELLO_REPLY_MAGIC: [u8; 8] = *b"\xf7RAFT\r\nA";
 
-/// The longest hello or answer in bytes.
+/// The maximum size of a hello or hello reply, in bytes.
 pub const MAX_HELLO_BYTES: usize = 8192;
 
-/// The longest authentication proof in bytes.
+/// The maximum size of an authentication proof, in bytes.
 const MAX_PROOF_BYTES: usize = 4096;
 
-/// The tag of the field with the snapshot to restore.
+/// Tags the snapshot that the sender is restoring.
 const TAG_RESTORE_SNAPSHOT: u16 = 1;
 
-/// The tag of the field with the most memory that the sender may take.
+/// Tags the sender's memory limit.
 const TAG_MAX_MEMORY: u16 = 2;
 
-/// The tag of the field with the name of the sender's state machine.
+/// Tags the name of the sender's state machine.
 const TAG_STATE_MACHINE: u16 = 3;
 
-/// The tag of the field with the sender's priority as a leader.
+/// Tags the sender's leader priority.
 const TAG_PRIORITY: u16 = 4;
 
-/// The tag of the field with the feature level at which the sender holds the cluster.
+/// Tags the sender's cap on the cluster's feature level.
 const TAG_MAX_FEATURE_LEVEL: u16 = 5;
 
-/// The tag of the field with which the sender asks to become a member.
+/// Tags the sender's request to join the cluster.
 const TAG_JOIN_REQUEST: u16 = 6;
 
-/// The tag of the field that tells an applicant where the leader is.
+/// Tags the leader's id and address, for a node that wants to join.
 const TAG_LEADER: u16 = 7;
 
-/// The tag of the field that tells where the sender sees the other members.
+/// Tags the addresses at which the sender has observed other members.
 const TAG_OBSERVED_ADDRESSES: u16 = 8;
 
-/// A node with an empty directory asks to become a member.
+/// A request to join the cluster, from a node with an empty data directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct JoinRequest {
-    /// Whether its raft.ini makes it a voter.
+    /// Whether the node's raft.ini configures it as a voter.
     pub is_voter: bool,
-    /// The only cluster that it would join, if its raft.ini names one.
+    /// The only cluster that the node may join, if its raft.ini names one.
     pub cluster: Option<ClusterId>,
 }
 
-/// The tagged fields that [`PeerInfo`] lacks.
+/// The tagged fields of a handshake message that aren't part of [`PeerInfo`].
 #[derive(Clone, Debug, Default)]
 pub struct HelloTags {
-    /// The most memory that the sender may take, in bytes.
+    /// The sender's memory limit, in bytes.
     pub max_memory: Option<u64>,
-    /// The sender's state machine; `None` for the key-value store.
+    /// The name of the sender's state machine; `None` for the key-value store.
     pub state_machine: Option<String>,
-    /// The sender's priority as a leader.
+    /// The sender's leader priority.
     pub priority: u16,
-    /// The feature level at which the sender holds the cluster.
+    /// The sender's cap on the cluster's feature level.
     pub max_feature_level: Option<u32>,
     /// The sender's request to become a member.
     pub join_request: Option<JoinRequest>,
     /// The leader that the sender follows, and its address.
     pub leader: Option<(NodeId, String)>,
-    /// Where the sender has seen other members.
+    /// The addresses at which the sender has observed other members.
     pub observed_addresses: Vec<ObservedAddress>,
-    /// The fields of the rollback protocol.
+    /// The fields used by the rollback protocol; see docs/rollback-protocol.md.
     pub identity: IdentityTags,
 }
 
 const KIND_PEER: u8 = 1;
 const KIND_CLIENT: u8 = 2;
 
-/// A range of versions or feature levels, both ends included.
+/// An inclusive range of protocol versions or feature levels.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct VersionRange {
     /// The lowest version in the range.
@@ -93,7 +96,7 @@ pub struct VersionRange {
 }
 
 impl VersionRange {
-    /// The highest version that is in both ranges, which is the one to use.
+    /// Returns the highest version in both ranges, which is the one to use.
     ///
     /// ```
     /// # mod raft_node { pub use raft_wire as wire; }
@@ -116,53 +119,53 @@ impl VersionRange {
     }
 }
 
-/// The purpose of a connection. In the hello it is called the role.
+/// The kind of a connection. docs/wire-protocol.md calls this field the role.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ConnectionKind {
     /// Messages between members.
     Peer,
-    /// Requests of a client.
+    /// Client requests and their replies.
     Client,
-    /// A purpose that a newer version added. Such a connection is refused.
+    /// A kind that a newer version added. Such a connection is rejected.
     Unknown(u8),
 }
 
-/// What each side tells about itself in the handshake.
+/// The information that each side of a connection sends about itself in the handshake.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PeerInfo {
-    /// The protocol versions that it supports.
+    /// The supported protocol versions.
     pub protocol: VersionRange,
-    /// The feature levels that it supports.
+    /// The supported feature levels.
     pub features: VersionRange,
-    /// The id of its cluster. `None` if it isn't in a cluster yet.
+    /// The cluster id. `None` if the sender isn't in a cluster yet.
     pub cluster: Option<ClusterId>,
-    /// The epoch of its cluster.
+    /// The cluster epoch.
     pub epoch: Epoch,
-    /// Its node number and incarnation. `None` for a client.
+    /// The node id and incarnation (the identity of the data directory). `None` for a client.
     pub member: Option<Member>,
-    /// How many times its data directory was started.
+    /// The boot count: how many times a node has started on this data directory.
     pub boot: Boot,
-    /// The random number that it chose at this start.
+    /// A random number that the process picked at startup.
     pub start: StartNumber,
-    /// The term that is durable on its disk.
+    /// The durable term.
     pub term: Term,
-    /// The last durable entry of its log.
+    /// The last durable log entry.
     pub last: LogId,
-    /// A hash of the nodes in its raft.ini.
+    /// A hash of the node list in the sender's raft.ini.
     pub nodes_hash: u64,
-    /// The name of the cluster in its raft.ini.
+    /// The cluster name in the sender's raft.ini.
     pub cluster_name: String,
-    /// Where it is reached, as `host:port`. This is a hint and doesn't identify the node. Empty for
-    /// a client.
+    /// The advertised address, as `host:port`. This is a hint and doesn't identify the node. Empty
+    /// for a client.
     pub address: String,
-    /// The snapshot that it restores into a new cluster, if it is forming one from a backup.
+    /// The snapshot being restored, if the sender is bootstrapping a new cluster from a backup.
     pub restores: Option<SnapshotId>,
 }
 
-/// The node that a hello or its answer is for, as far as its sender knows.
+/// The intended recipient of a handshake message, as far as the sender knows it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Recipient {
-    /// The number of the node.
+    /// The id of the node.
     pub id: Option<NodeId>,
     /// The incarnation of the node.
     pub incarnation: Option<Incarnation>,
@@ -171,8 +174,9 @@ pub struct Recipient {
 /// The authentication method of a client that sends a token. The proof is the token's text.
 pub const AUTH_TOKEN: u8 = 1;
 
-/// The authentication method of an admin that acts as another user. The proof is the length of that user's
-/// name in one byte, the name, and the admin's token unless its certificate counts.
+/// The authentication method of an admin that impersonates another user. The proof is that user's
+/// name with a one-byte length prefix, followed by the admin's token unless a certificate
+/// identifies the admin.
 const AUTH_ON_BEHALF: u8 = 2;
 
 /// The sender's proof of its identity.
@@ -184,19 +188,21 @@ pub struct Authentication {
     pub proof: Vec<u8>,
 }
 
-/// What a client says of itself.
+/// The identity that a client claims in its hello, before verification.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 pub struct ClientClaim<'a> {
     /// The token that authenticates the client.
     pub token: Option<&'a [u8]>,
-    /// The user as whom it wants to act.
+    /// The user that the client wants to impersonate.
     pub on_behalf_of: Option<&'a str>,
 }
 
 impl ClientClaim<'_> {
+    /// Encodes the claim as an authentication method and proof.
+    ///
     /// # Panics
     ///
-    /// If the name has more than 255 bytes.
+    /// If the user name is longer than 255 bytes.
     pub fn encode(self) -> Authentication {
         let token = self.token.unwrap_or_default();
         match self.on_behalf_of {
@@ -214,7 +220,8 @@ impl ClientClaim<'_> {
 }
 
 impl Authentication {
-    /// What a client claims with it. `None` if the method is unknown, or the proof is malformed.
+    /// Decodes the client's claim. Returns `None` if the method is unknown or the proof is
+    /// malformed.
     pub fn claim(&self) -> Option<ClientClaim<'_>> {
         match self.method {
             0 => Some(ClientClaim::default()),
@@ -231,7 +238,7 @@ impl Authentication {
 }
 
 impl fmt::Debug for Authentication {
-    /// Leaves out the proof, which is a secret.
+    /// Omits the proof, which is a secret.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Authentication").field("method", &self.method).finish_non_exhaustive()
     }
@@ -240,47 +247,53 @@ impl fmt::Debug for Authentication {
 /// The first message on a connection, from the side that opened it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Hello {
-    /// The sender.
+    /// Information about the sender.
+    #[doc(alias = "peer_info")]
     pub party: PeerInfo,
     /// The node that the sender wants to reach.
     pub to: Recipient,
-    /// The purpose of the connection.
+    /// The connection kind.
+    #[doc(alias = "connection_kind")]
     pub purpose: ConnectionKind,
     /// The sender's proof of its identity.
     pub authentication: Authentication,
 }
 
-/// The answer to a [`Hello`].
+/// The reply to a [`Hello`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct HelloReply {
-    /// The node that answers.
+    /// Information about the replying node.
+    #[doc(alias = "peer_info")]
     pub party: PeerInfo,
     /// The sender of the hello.
     pub to: Recipient,
-    /// The purpose of the connection, as in the hello.
+    /// The connection kind, echoed from the hello.
+    #[doc(alias = "connection_kind")]
     pub purpose: ConnectionKind,
-    /// Whether the connection is accepted.
+    /// The result: whether the connection is accepted.
+    #[doc(alias = "result")]
     pub verdict: HelloResult,
 }
 
 /// Whether a connection is accepted.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum HelloResult {
-    /// It is accepted, and frames follow.
+    /// The connection is accepted, and frames follow.
     Accepted {
         /// The protocol version that both sides use from here on.
         protocol: u32,
-        /// The feature level of the cluster. If the cluster hasn't formed, the highest level that
-        /// both sides support.
+        /// The cluster's feature level. Before bootstrap, the highest level that both sides
+        /// support.
         feature_level: u32,
     },
-    /// It is refused. The answering side then closes the connection.
+    /// The connection is rejected, and the replying side closes it.
+    #[doc(alias = "Rejected")]
     Refused {
         /// The reason.
         code: HelloRejection,
-        /// The index of the log entry that is the reason, or 0.
+        /// The index of the log entry that causes the rejection, or 0.
         index: Index,
-        /// The reason, for people.
+        /// A human-readable reason.
         text: String,
     },
 }
@@ -295,8 +308,8 @@ impl Hello {
         self.encode_with_max_memory(None, out);
     }
 
-    /// Appends the hello of a node that may take so many bytes of memory. The other side finds them
-    /// in [`FrameReader::max_memory`](super::FrameReader::max_memory).
+    /// Appends the hello to `out`, with the sender's memory limit in bytes. The receiver gets the
+    /// limit from [`FrameReader::max_memory`](super::FrameReader::max_memory).
     ///
     /// # Panics
     ///
@@ -318,7 +331,7 @@ impl Hello {
         finish_message(start, out);
     }
 
-    /// Reads a complete hello, whose magic bytes, length and checksum were verified.
+    /// Decodes a complete hello whose magic bytes, length and checksum have been verified.
     pub(super) fn decode(bytes: &[u8]) -> Result<(Hello, HelloTags), DecodeError> {
         let mut reader = body_reader(bytes);
         let (mut peer_info, recipient, kind) = read_peer_info(&mut reader)?;
@@ -335,12 +348,12 @@ impl Hello {
 }
 
 impl HelloReply {
-    /// Appends the answer to `out`.
+    /// Appends the reply to `out`.
     pub fn encode(&self, out: &mut BytesMut) {
         self.encode_with_max_memory(None, out);
     }
 
-    /// Appends the answer of a node that may take so many bytes of memory.
+    /// Appends the reply to `out`, with the sender's memory limit in bytes.
     pub fn encode_with_max_memory(&self, max_memory: Option<u64>, out: &mut BytesMut) {
         self.encode_with_tags(&HelloTags { max_memory, ..HelloTags::default() }, out);
     }
@@ -361,7 +374,7 @@ impl HelloReply {
         finish_message(start, out);
     }
 
-    /// Reads a complete answer, as [`Hello::decode`] does.
+    /// Decodes a complete, verified reply, like [`Hello::decode`].
     pub(super) fn decode(bytes: &[u8]) -> Result<(HelloReply, HelloTags), DecodeError> {
         let mut reader = body_reader(bytes);
         let (mut peer_info, recipient, kind) = read_peer_info(&mut reader)?;
@@ -394,7 +407,7 @@ fn put_result(
     fields::put_text(text, out);
 }
 
-/// The offset of the sender's node number.
+/// The offset of the sender's node id in a hello.
 const SENDER_OFFSET: usize = HEADER_BYTES + 16 + 16 + 8;
 
 fn put_peer_info(
@@ -429,7 +442,7 @@ fn put_peer_info(
     fields::put_short_text(&peer_info.address, out);
 }
 
-/// Appends the tagged fields, which are at the end of both the hello and the answer.
+/// Appends the tagged fields that end both handshake messages.
 fn put_tagged_fields(peer_info: &PeerInfo, tags: &HelloTags, out: &mut BytesMut) {
     if let Some(snapshot) = &peer_info.restores {
         out.put_u16_le(TAG_RESTORE_SNAPSHOT);
@@ -477,7 +490,8 @@ fn put_tagged_fields(peer_info: &PeerInfo, tags: &HelloTags, out: &mut BytesMut)
     tags.identity.encode(out);
 }
 
-/// Reads the tagged fields.
+/// Reads the tagged fields. The snapshot being restored is stored in `peer_info`, and the other
+/// fields are returned.
 fn read_tagged_fields(
     peer_info: &mut PeerInfo,
     reader: &mut ByteReader<'_>,
@@ -581,8 +595,8 @@ fn read_version_range(
     Ok(VersionRange { lowest, highest })
 }
 
-/// Reads a node number and an incarnation, each 0 if it isn't known. An incarnation without a node
-/// is an error.
+/// Reads a node id and an incarnation, each 0 if unknown. An incarnation without a node id is an
+/// error.
 fn read_optional_member(
     reader: &mut ByteReader<'_>,
     [node_field, incarnation_field]: [&'static str; 2],

@@ -1,4 +1,6 @@
-//! The tagged fields of a handshake that say whose history a node holds, and what it knows of the other side.
+//! The tagged handshake fields with which nodes detect a rolled-back or cloned data directory; see
+//! docs/rollback-protocol.md. They identify the sender's log, and report what the sender knows
+//! about the recipient.
 
 use bytes::{BufMut, BytesMut};
 use raft_model::{
@@ -17,66 +19,73 @@ const TAG_ADDRESS_HASHES: u16 = 14;
 const TAG_PEER_STATE: u16 = 15;
 const TAG_ADMITTED_START: u16 = 16;
 
-/// Nodes up to version 0.9 send none of these.
+/// The handshake fields of the rollback protocol. Nodes up to version 0.9 send none of them.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct IdentityTags {
-    /// The history of the sender's cluster.
+    /// The history id of the sender's cluster, which is derived from its first log entry.
     pub history: Option<HistoryId>,
-    /// The branch of the sender's log.
+    /// The recent terms of the sender's log, used to detect forks.
     pub lineage: Option<Lineage>,
-    /// What the sender knows of this incarnation of the addressed node.
+    /// The replication progress that the sender has recorded for this incarnation of the recipient.
     pub known_progress: Option<(Incarnation, KnownProgress)>,
-    /// With a guard's refusal, unless no member has the number of the refused node. [`MemberState::Replaceable`] needs no refusal.
+    /// The state of the member with the recipient's node id, if there is such a member. Sent with a
+    /// safety-guard rejection; `MemberState::Replaceable` may also be sent without a rejection.
     pub member_state: Option<MemberState>,
     /// Whether the sender runs release 0.10, and has withdrawn because it has lost durable state.
     pub is_regressed: bool,
-    /// From an empty node: hashes of the addresses in its raft.ini, if that lists other nodes.
+    /// Sent by a node with an empty data directory: the hashes of the addresses in its raft.ini, if
+    /// that file lists other nodes.
     pub address_hashes: Vec<u64>,
-    /// Absent up to release 0.10. A sender of this field also sends and accepts frames with the state.
+    /// The sender's state; absent up to release 0.10. A node that sends this field also sends and
+    /// accepts peer state frames.
     pub state: Option<PeerState>,
-    /// The process of the addressed node that the sender has admitted under the boot of the known progress.
+    /// The start number of the recipient's process that the sender admitted under the boot count in
+    /// `known_progress`.
     pub admitted_start: Option<StartNumber>,
 }
 
-/// What leaders have reported about a member's log, and the boot in which it acknowledged that.
+/// A member's replication progress as reported by leaders, and the boot count at which the member
+/// acknowledged it.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct KnownProgress {
-    /// The latest term in which it acknowledged entries.
+    /// The latest term in which the member acknowledged entries.
     pub term: Term,
-    /// The last entry that it acknowledged in that term.
+    /// The last entry that the member acknowledged in `term`.
     pub matched: Index,
-    /// The last entry that it acknowledged, in any term, and that its leader had committed. Such an
-    /// entry is never replaced, so the member must still have it.
+    /// The last entry, in any term, that the member acknowledged and its leader had committed. Such
+    /// an entry is never replaced, so the member must still have it.
     pub committed_floor: Index,
-    /// The highest boot number seen.
+    /// The highest boot count seen.
     pub boot: Boot,
 }
 
 impl KnownProgress {
-    /// Adds a report of the leader of `term`, which has committed up to `commit`.
+    /// Records a report from the leader of `term`, whose commit index is `commit`.
     pub fn record(&mut self, term: Term, commit: Index, report: PeerMatch) {
         self.boot = self.boot.max(report.boot);
         self.committed_floor = self.committed_floor.max(report.matched.min(commit));
-        // A leader reports zero for a member that it hasn't heard in its term.
+        // A leader reports zero for a member that hasn't responded in its term.
         if report.matched > Index::ZERO {
             (self.term, self.matched) = (self.term, self.matched).max((term, report.matched));
         }
     }
 }
 
-/// The state of the member that has the number of a refused node.
+/// The state of the cluster member that has the same node id as a rejected node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MemberState {
-    /// Another process answers under that number.
+    /// Another process is responding under that node id.
     InUse = 1,
-    /// None is known to, but the cluster may still need the refused directory.
+    /// No such process is known, but the cluster may still need the rejected node's data directory.
     Reserved = 2,
-    /// The sender leads, has long heard no such process, and has a majority without it.
+    /// The sender is the leader, has had no contact with such a process for a long time, and has a
+    /// majority without it.
     Replaceable = 3,
 }
 
 impl IdentityTags {
-    /// The state of the sender, which describes itself as `peer_info`.
+    /// Returns the sender's state. For older releases, which don't send it, the state is derived
+    /// from `peer_info`.
     pub fn peer_state(&self, peer_info: &PeerInfo) -> PeerState {
         self.state
             .clone()
@@ -124,7 +133,7 @@ impl IdentityTags {
         }
     }
 
-    /// Reads the value of a field, unless its tag is unknown.
+    /// Decodes one tagged field into `self`. Unknown tags are ignored.
     pub(super) fn decode_field(
         &mut self,
         tag: u16,

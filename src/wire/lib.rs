@@ -1,8 +1,9 @@
-//! The wire protocol: the handshake, length-prefixed frames, Raft's messages, and client requests.
+//! The wire protocol: the handshake, length-prefixed frames, Raft messages, and client requests.
 //!
-//! A connection begins with a [`Hello`] and its [`HelloReply`], whose layout is the same in all versions. Then
-//! [`Frame`]s follow: messages between members, or a client's [`Request`]s and their [`Reply`]s. This crate only
-//! encodes and decodes; the caller owns the sockets. docs/wire-protocol.md describes every byte.
+//! A connection starts with a handshake, a [`Hello`] and its [`HelloReply`], whose layout is the
+//! same in all versions. [`Frame`]s follow: either messages between peers, or a client's
+//! [`Request`]s and their [`Reply`]s. This crate only encodes and decodes; the caller owns the
+//! sockets. docs/wire-protocol.md describes every byte.
 //!
 //! # Guarantees
 //!
@@ -108,27 +109,30 @@ pub use request::{encode_read, encode_write};
 pub use status::{HealthReason, MissingNode, PeerReport, StatusReply, StatusRole, StorageKind};
 pub use summary::{DescribeFn, MessageSummary, SummaryValue};
 
-/// The protocol versions that this program supports.
+/// The protocol versions that this build supports.
 pub const PROTOCOL_VERSIONS: VersionRange = VersionRange { lowest: 1, highest: 1 };
 
-/// The longest frame with entries, unless it holds a single longer entry. It is short, so a
-/// heartbeat that is sent after it isn't delayed for long.
+/// The maximum size of an AppendEntries frame, unless it holds a single larger entry. The limit is
+/// small so that a heartbeat queued behind such a frame isn't delayed for long.
 pub const MAX_BULK_FRAME_BYTES: usize = 64 << 10;
 
-/// The longest request with a batch of Redis commands: the 16 MiB that a gate takes from a client, and a
-/// script. It may be longer than an entry, since the log gets only its effects.
+/// The maximum size of a request that carries a batch of Redis commands: the 16 MiB that a gate
+/// (`raft-gate`, the proxy) accepts from a client, plus a script. A batch may exceed the entry size
+/// limit, since only its effects are logged.
 pub const MAX_REDIS_BATCH_BYTES: usize = 17 << 20;
 
-/// The feature level from which on all nodes read such requests. Earlier ones close the connection.
+/// The feature level from which all nodes accept Redis batches that exceed the entry size limit.
+/// Older nodes close the connection.
 pub const LARGE_REDIS_BATCH_LEVEL: u32 = 9;
 
-/// The id of the ping with which a client asks to be told which of its requests the node has been executing for long.
-/// It is told so in [`ReplyBody::Part`]s with this id.
+/// The request id of the ping by which a client subscribes to reports of its long-running requests.
+/// The node sends the reports as [`ReplyBody::Part`]s with this id.
 pub const SLOW_REQUESTS_PING_ID: u64 = 0;
 
-/// The longest text in a refusal or goodbye, in bytes. Longer texts are cut before they are sent.
+/// The maximum length of the text in a rejection or goodbye, in bytes. The sender truncates longer
+/// texts.
 pub const MAX_TEXT_BYTES: usize = 1024;
 
-/// The highest term, index, round or boot number that is accepted. No running cluster gets there,
-/// and calculations with lower numbers can't overflow.
+/// The maximum accepted term, index, round or boot count. No real cluster reaches it, and
+/// arithmetic on smaller values can't overflow.
 pub const MAX_COUNTER: u64 = 1 << 62;

@@ -1,37 +1,41 @@
-//! Parts of a node's log, sent to a node that has lost them.
+//! The request and reply with which a node that has lost log entries fetches them from another
+//! node.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use raft_model::{ByteReader, DecodeError, LogId, PutBytes, Term};
 
 use super::{Frame, fields};
 
-/// The most positions that a request for entries can name.
+/// The maximum number of anchors (candidate starting positions) in a request for log entries.
 pub const MAX_LOG_ANCHORS: usize = 128;
 
-/// A request for entries of a node's log.
+/// A request for entries from a node's log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LogRequest {
-    /// Possible ids of the entry before the first one wanted, at most [`MAX_LOG_ANCHORS`]. The node uses
-    /// the first one that its log holds.
+    /// The anchors: candidate ids of the entry that precedes the first requested one, at most
+    /// [`MAX_LOG_ANCHORS`]. The node uses the first anchor that is in its log.
+    #[doc(alias = "anchors")]
     pub behind: Vec<LogId>,
-    /// If this is set, only a node whose log holds this entry may answer with entries, and only
-    /// with those up to it.
+    /// If set, the node returns entries only if its log contains this entry, and returns none
+    /// beyond it.
     pub until: Option<LogId>,
 }
 
-/// Entries of a node's log, and the state of that node at the same moment.
+/// A page of entries from a node's log, with the node's state at the time of the read.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LogPage {
     /// The node's term.
     pub term: Term,
-    /// Whether the node leads in that term.
+    /// Whether the node is the leader of `term`.
+    #[doc(alias = "is_leader")]
     pub leads: bool,
-    /// The id of the entry before the first one of its log.
+    /// The id of the entry that precedes the first entry in the node's log.
     pub base: LogId,
-    /// The id of the last entry of its log, durable or not.
+    /// The id of the last entry in the node's log, durable or not.
     pub last: LogId,
-    /// The id of the entry before the first one in `entries`. `None` if the log holds none of the
-    /// ids in [`LogRequest::behind`], or not the one in [`LogRequest::until`].
+    /// The matching anchor: the id of the entry that precedes `entries`. `None` if the log contains
+    /// none of the ids in [`LogRequest::behind`], or lacks [`LogRequest::until`].
+    #[doc(alias = "anchor")]
     pub behind: Option<LogId>,
     /// Consecutive entries: as many as are on disk and fit into one reply.
     pub entries: Bytes,

@@ -1,4 +1,4 @@
-//! Messages between members, as frames.
+//! Encoding and decoding of the Raft messages that peers exchange.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use raft_model::{
@@ -11,12 +11,14 @@ use super::append::encode_append_header;
 use super::snapshot::{put_chunk, put_chunk_reply, read_chunk, read_chunk_reply};
 use super::{Frame, FrameBuilder, FrameKind, WireError, fields};
 
-/// The length of one `PeerMatch` in a heartbeat: node, incarnation, match, boot.
+/// The encoded size of one `PeerMatch` in a heartbeat: node id, incarnation, match index, boot
+/// count.
 pub(super) const PEER_MATCH_BYTES: usize = 2 + 16 + 8 + 8;
 
 /// The offset of the term in an encoded entry.
 const ENTRY_TERM_OFFSET: usize = 20;
 
+// Wire tags of the `AppendEntriesReply` variants.
 const ACCEPTED: u8 = 1;
 const CONFLICT: u8 = 2;
 const BUSY: u8 = 3;
@@ -24,11 +26,11 @@ const BUSY: u8 = 3;
 const LAST_FIELD_NAMES: [&str; 2] = ["last term", "last index"];
 const PREV_FIELD_NAMES: [&str; 2] = ["previous term", "previous index"];
 
-/// Appends the frame of a message to `out`.
+/// Appends a Raft message to `out` as a frame.
 ///
-/// For an [`AppendEntries`], `out` only gets the start of the frame. The caller must send the bytes of the
-/// batch right after it, without copying them. A batch that may be longer than one frame must be
-/// split first, see [`split_append`](super::split_append).
+/// For an [`AppendEntries`], only the start of the frame is written. The caller must send the bytes
+/// of the batch immediately afterwards, which avoids copying them. A batch that may exceed one
+/// frame must first be split with [`split_append`](super::split_append).
 pub fn encode_message(term: Term, body: &MessageBody, out: &mut BytesMut) {
     if let MessageBody::Append(append) = body {
         return encode_append_header(term, append, out);
@@ -131,7 +133,7 @@ fn put_peer_matches(matches: &[PeerMatch], out: &mut BytesMut) {
     }
 }
 
-/// Reads the body of a message's frame.
+/// Decodes a frame that carries a Raft message. Returns the sender's term and the message body.
 pub(super) fn decode(frame: &Frame) -> Result<(Term, MessageBody), WireError> {
     let mut reader = frame.body_reader();
     let term = frame.map_body_error(fields::read_term(&mut reader, "term"))?;
@@ -192,7 +194,8 @@ fn decode_read_index_id(reader: &mut ByteReader<'_>) -> Result<ReadIndexId, Deco
     Ok(ReadIndexId { boot, number: fields::read_counter(reader, "number")? })
 }
 
-/// Whether an index is confirmed at all, then index and log time, or zeros.
+/// Reads a confirmation flag, then the read index and log time, which must be zero if the flag is
+/// unset.
 fn read_confirmed_index(
     reader: &mut ByteReader<'_>,
 ) -> Result<Option<(Index, LogTime)>, DecodeError> {
@@ -228,7 +231,7 @@ fn read_append_reply(
     }
 }
 
-/// Reads a matched index, and the index up to which that part is durable.
+/// Reads a follower's match index and durable index, and checks that `durable <= matched`.
 fn read_progress(reader: &mut ByteReader<'_>) -> Result<(Index, Index), DecodeError> {
     let matched = fields::read_index(reader, "matched index")?;
     let offset = reader.offset();
@@ -253,8 +256,8 @@ fn read_peer_matches(reader: &mut ByteReader<'_>) -> Result<Vec<PeerMatch>, Deco
     Ok(matches)
 }
 
-/// Entries with fewer bytes than this are copied. Entries are kept for long, and without the copy they
-/// would keep a receive buffer of up to 256 KiB in memory, of which they fill less than half.
+/// Batches smaller than this are copied out of the receive buffer. Entries are long-lived, and
+/// would otherwise pin a buffer of up to 256 KiB while using less than half of it.
 const MIN_ZERO_COPY_BYTES: usize = 128 << 10;
 
 fn read_append(

@@ -1,4 +1,5 @@
-//! Where a node sees the other members. A cache of DNS may give a member's old IP address for a long time.
+//! The IP addresses at which a node observes other members. Nodes share them because a DNS cache
+//! may keep returning a member's old IP address for a long time.
 
 use std::net::{IpAddr, Ipv6Addr};
 
@@ -7,24 +8,25 @@ use raft_model::{Boot, ByteReader, DecodeError, Member};
 
 use super::fields;
 
-/// The longest list, which leaves room for the rest of an answer to a hello.
+/// The maximum size of an encoded list, which leaves space for the rest of a hello reply.
 const MAX_LIST_BYTES: usize = 5 << 10;
 
-/// The other end of a node's connection to a member. Behind NAT or a proxy, nobody may reach it there.
+/// The remote address of a node's connection to a member. Behind NAT or a proxy, the member may be
+/// unreachable at this address.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ObservedAddress {
-    /// The member that was seen.
+    /// The observed member.
     pub member: Member,
-    /// Its boot number at that time.
+    /// The member's boot count at the time.
     pub boot: Boot,
-    /// The address in the member's hello, as `name:port`.
+    /// The address that the member advertised in its hello, as `name:port`.
     pub address: String,
-    /// The address at which it was seen.
+    /// The IP address at which the member was observed.
     pub ip: IpAddr,
 }
 
 impl ObservedAddress {
-    /// Encodes as many as fit into `MAX_LIST_BYTES`.
+    /// Encodes as many addresses as fit into `MAX_LIST_BYTES`.
     pub fn encode_list(observations: &[ObservedAddress]) -> BytesMut {
         let mut out = BytesMut::new();
         for observation in observations {
@@ -37,7 +39,7 @@ impl ObservedAddress {
         out
     }
 
-    /// Reads sightings until the reader is empty.
+    /// Decodes addresses until `reader` is empty.
     pub fn decode_list(reader: &mut ByteReader<'_>) -> Result<Vec<ObservedAddress>, DecodeError> {
         let mut observations = Vec::new();
         while reader.remaining() > 0 {

@@ -1,36 +1,38 @@
-//! What a member tells its peers about its log, so that they can detect forks and recover from a rollback.
+//! The log state that a member reports to its peers, so that they can detect forks and recover from
+//! a rolled-back disk. See docs/rollback-protocol.md.
 
 use bytes::{BufMut, BytesMut};
 use raft_model::{ByteReader, Configuration, DecodeError, Lineage, LogId, Term};
 
 use super::{FrameBuilder, FrameKind, PeerInfo, fields};
 
-/// An upper bound for the encoding, most of which is the configuration.
+/// An upper bound on the encoded size, which is dominated by the configuration.
 pub(super) const MAX_PEER_STATE_BYTES: usize = 34 << 10;
 
-/// A member's state, including what isn't durable yet.
+/// A member's state, including changes that aren't durable yet.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct PeerState {
-    /// Its current term.
+    /// The current term.
     pub term: Term,
-    /// The last entry of its log.
+    /// The last log entry.
     pub last: LogId,
-    /// Whether it is the leader of `term`.
+    /// Whether the member is the leader of `term`.
     pub is_leader: bool,
-    /// Whether it is part of a quorum that has committed an entry in `term`, and still has its leader.
+    /// Whether the member is part of a quorum that has committed an entry in `term`, and still has
+    /// its leader.
     pub is_serving: bool,
-    /// Whether it may have lost state, and hasn't caught up since.
+    /// Whether the member may have lost state, and hasn't caught up since.
     pub is_in_doubt: bool,
-    /// Whether this is only what a hello of release 0.10 or earlier shows.
+    /// Whether this is a partial state, derived from the hello of release 0.10 or earlier.
     pub is_legacy: bool,
-    /// The latest terms of its log.
+    /// The most recent terms in the log.
     pub lineage: Lineage,
-    /// Its latest configuration. A handshake has no space for it.
+    /// The latest configuration. Omitted in the handshake, where it wouldn't fit.
     pub configuration: Option<Configuration>,
 }
 
 impl PeerState {
-    /// The state of a node of release 0.10 or earlier, as far as its hello shows it.
+    /// Derives a partial state from the hello of a node of release 0.10 or earlier.
     pub(crate) fn from_legacy_hello(peer_info: &PeerInfo, lineage: Option<&Lineage>) -> PeerState {
         let mut lineage = lineage.cloned().unwrap_or_default();
         lineage.commit_term = Some(peer_info.term);
@@ -43,8 +45,8 @@ impl PeerState {
         }
     }
 
-    /// Appends a frame with this state. [`FrameKind`] is exhaustive and can't grow, so it is a checkpoint report for
-    /// index 0, where no checkpoint can be.
+    /// Appends this state to `out` as a frame. [`FrameKind`] is exhaustive and can't gain variants,
+    /// so the state is sent as a checkpoint report for index 0, which is never a checkpoint.
     pub fn encode_frame(&self, out: &mut BytesMut) {
         let frame = FrameBuilder::start(FrameKind::PointReport, out);
         out.put_u64_le(0);
@@ -75,7 +77,7 @@ impl PeerState {
         PeerState::decode_after_lineage(Lineage::decode(reader)?, reader)
     }
 
-    /// Reads what follows the lineage.
+    /// Decodes the fields that follow the lineage.
     pub(super) fn decode_after_lineage(
         mut lineage: Lineage,
         reader: &mut ByteReader<'_>,

@@ -1,12 +1,14 @@
-//! Reading from a non-blocking stream with one system call less.
+//! A wrapper for non-blocking streams that skips the final `read` system call, which would only
+//! return `WouldBlock`.
 
 use std::io::{self, Read};
 
-/// A non-blocking stream that is read until a read returns fewer bytes than it had room for.
+/// A non-blocking stream that is considered drained after a short read.
 ///
-/// Such a read has taken everything that was there. The next poll reports new data, if it reports
-/// each arrival as edge-triggered epoll does. So the usual last read, which finds nothing, isn't
-/// necessary. That saves one system call for each message when messages arrive one by one.
+/// A read that doesn't fill its buffer has consumed all available data. The next poll reports any
+/// new data, provided that it reports every arrival, as edge-triggered epoll does. The usual final
+/// read that returns `WouldBlock` is therefore unnecessary. That saves one system call per message
+/// when messages arrive one at a time.
 ///
 /// ```
 /// use std::io::{ErrorKind, Read};
@@ -25,8 +27,9 @@ pub struct PolledStream<'a, S> {
 }
 
 impl<'a, S: Read> PolledStream<'a, S> {
-    /// For the reads after one poll. If the poll reported an end or an error, the stream is read up
-    /// to that point, because no later poll reports it again.
+    /// Wraps `stream` for the reads that follow one poll. Set `is_closed` if the poll reported EOF
+    /// or an error. The stream is then read up to that point, because no later poll reports it
+    /// again.
     pub fn new(stream: &'a mut S, is_closed: bool) -> PolledStream<'a, S> {
         PolledStream { stream, is_closed, is_drained: false }
     }
@@ -47,7 +50,7 @@ impl<S: Read> Read for PolledStream<'_, S> {
 mod tests {
     use super::*;
 
-    /// Returns these numbers of bytes, the last first, then the end of the stream.
+    /// Returns reads of the given lengths, from last to first, and then EOF.
     struct ChunkedReader(Vec<usize>);
 
     impl Read for ChunkedReader {

@@ -1,4 +1,4 @@
-//! Turns a stream of bytes into a hello and frames.
+//! Buffers a byte stream, and splits it into a handshake message (a hello or its reply) and frames.
 
 use std::io::{self, Read};
 
@@ -12,24 +12,24 @@ use super::{
     WireError,
 };
 
-/// The buffer space for the first read of a connection. It doubles when a read fills it.
+/// The initial read size of a connection. It doubles whenever a read fills the buffer.
 const INITIAL_READ_BYTES: usize = 4 << 10;
 
-/// The most buffer space for one read from a client. It is small, since there may be many clients.
+/// The maximum read size on a client connection. It is small, since there may be many clients.
 const MAX_CLIENT_READ_BYTES: usize = 64 << 10;
 
-/// The most buffer space for one read from a member. It is large, so that several frames of entries
-/// are read at once.
+/// The maximum read size on a peer connection. It is large, so that one read can return several
+/// AppendEntries frames.
 const MAX_PEER_READ_BYTES: usize = 256 << 10;
 
-/// Less buffer space than this isn't worth a read.
+/// The minimum free buffer space that is worth a read.
 const MIN_READ_BYTES: usize = 2 << 10;
 
-/// Reads one side of a connection: first a hello or its answer, then frames.
+/// Reads one direction of a connection: first a hello or hello reply, then frames.
 ///
-/// Frames share the buffer that the stream was read into. Whatever arrives, the reader holds at
-/// most one unfinished frame and 256 KiB, or 64 KiB from a client. The buffer for a long frame
-/// grows with the bytes that have arrived, so a large length field alone costs no memory.
+/// Frames share the buffer that the stream was read into. For any input, the reader holds at most
+/// one incomplete frame plus 256 KiB, or plus 64 KiB on a client connection. The buffer for a large
+/// frame grows as its bytes arrive, so a large length field alone costs no memory.
 ///
 /// ```
 /// use bytes::BytesMut;
@@ -47,18 +47,17 @@ const MIN_READ_BYTES: usize = 2 << 10;
 /// ```
 #[derive(Debug)]
 pub struct FrameReader {
-    /// Bytes that were read but not taken yet, then free space that was zeroed once. `filled <=
-    /// buffer.len()`.
+    /// The first `filled` bytes have been read but not consumed yet. The rest is free space, which
+    /// is zeroed only once. Invariant: `filled <= buffer.len()`.
     buffer: BytesMut,
     filled: usize,
-    /// How many bytes of the stream were taken out of the buffer.
+    /// The number of bytes consumed since the start of the stream.
     stream_offset: u64,
-    /// The buffer space for the next read.
+    /// The target size of the next read.
     read_size: usize,
-    /// The message of the handshake that must arrive before any frame. `None` once it has been
-    /// read.
+    /// The handshake message that must arrive before any frame. `None` once it has been read.
     pending_handshake: Option<HandshakeKind>,
-    /// What the other side has said in its tagged fields.
+    /// The tagged fields of the remote side's handshake message.
     tags: HelloTags,
     traffic: TrafficKind,
 }
@@ -79,20 +78,20 @@ pub enum FillStopReason {
     Blocked,
     /// The budget or the buffer space is used up. There may be more data.
     Budget,
-    /// The other side has closed its end. See [`FrameReader::check_eof`].
+    /// The remote side has closed the connection. See [`FrameReader::check_eof`].
     Closed,
 }
 
 impl FrameReader {
-    /// A reader for the side that accepts a connection. It expects a hello first, which determines
-    /// the frames that may follow.
+    /// Creates a reader for an accepted connection. It first expects a hello, which determines the
+    /// frames that may follow.
     #[must_use]
     pub fn inbound() -> FrameReader {
         FrameReader::new(Some(HandshakeKind::Hello), TrafficKind::Nothing)
     }
 
-    /// A reader for the side that opens a connection for this purpose. It expects the answer to the
-    /// hello first.
+    /// Creates a reader for a dialed connection of the given kind. It first expects the hello
+    /// reply.
     #[must_use]
     pub fn outbound(kind: ConnectionKind) -> FrameReader {
         let mut reader = FrameReader::new(Some(HandshakeKind::Reply), TrafficKind::Nothing);
@@ -100,7 +99,7 @@ impl FrameReader {
         reader
     }
 
-    /// Accepts the frames that a node sends to a caller with this purpose.
+    /// Allows the frames that may arrive on an outbound connection of the given kind.
     pub(super) const fn set_outbound_kind(&mut self, kind: ConnectionKind) {
         self.traffic = match kind {
             ConnectionKind::Peer => TrafficKind::Peers,
@@ -109,13 +108,13 @@ impl FrameReader {
         };
     }
 
-    /// A reader for a stream of frames after the handshake.
+    /// Creates a reader for a stream whose handshake is already complete.
     #[must_use]
     pub fn after_handshake(traffic: TrafficKind) -> FrameReader {
         FrameReader::new(None, traffic)
     }
 
-    /// The earlier name of [`FrameReader::after_handshake`].
+    /// The former name of [`FrameReader::after_handshake`].
     #[doc(hidden)]
     #[must_use]
     pub fn behind_greeting(traffic: TrafficKind) -> FrameReader {
@@ -135,14 +134,14 @@ impl FrameReader {
         }
     }
 
-    /// Reads from `source` until it would block or has ended, `budget` bytes were read, or the
-    /// buffer space is used up and there is something to take. Take everything before the next
-    /// call, which may otherwise read nothing.
+    /// Reads from `source` until it would block or reaches EOF, until `budget` bytes have been
+    /// read, or until the buffer is full and holds a message to consume. Consume all buffered
+    /// messages before the next call, which may otherwise read nothing.
     ///
     /// # Errors
     ///
-    /// Those of the source. An interrupted read is repeated. Bytes that were read before the error
-    /// are kept.
+    /// Returns I/O errors from `source`, except that interrupted reads are retried. Bytes read
+    /// before the error stay buffered.
     pub fn fill(&mut self, source: &mut impl Read, budget: usize) -> io::Result<FillResult> {
         let mut total_read = 0;
         while total_read < budget && self.reserve_read_space() {
@@ -168,13 +167,14 @@ impl FrameReader {
         Ok(FillResult { bytes: total_read, end: FillStopReason::Budget })
     }
 
-    /// The message of the handshake that must arrive before any frame, until it was taken.
+    /// The handshake message that must arrive before any frame, or `None` once it has been
+    /// consumed.
     pub(super) const fn pending_handshake(&self) -> Option<HandshakeKind> {
         self.pending_handshake
     }
 
-    /// The hello, once it has arrived completely. After it, the reader accepts the frames that fit
-    /// the hello's purpose.
+    /// Consumes the hello, or returns `None` if it is incomplete. Afterwards the reader accepts the
+    /// frames for the hello's connection kind.
     pub fn read_hello(&mut self) -> Result<Option<Hello>, WireError> {
         let Some(bytes) = self.take_handshake(HandshakeKind::Hello)? else { return Ok(None) };
         let message_name = HandshakeKind::Hello.name();
@@ -190,7 +190,7 @@ impl FrameReader {
         Ok(Some(hello))
     }
 
-    /// The answer to the hello, once it has arrived completely.
+    /// Consumes the hello reply, or returns `None` if it is incomplete.
     pub fn read_hello_reply(&mut self) -> Result<Option<HelloReply>, WireError> {
         let Some(bytes) = self.take_handshake(HandshakeKind::Reply)? else { return Ok(None) };
         let message_name = HandshakeKind::Reply.name();
@@ -201,59 +201,63 @@ impl FrameReader {
         Ok(Some(reply))
     }
 
-    /// The most memory that the other side may take, in bytes, if it is a node that has said so in its
-    /// hello or answer.
+    /// The remote node's memory limit in bytes, if it sent one in the handshake.
     #[must_use]
     pub const fn max_memory(&self) -> Option<u64> {
         self.tags.max_memory
     }
 
-    /// The other side's priority as a leader; 0 if it has told none.
+    /// The remote node's leader priority, or 0 if it sent none.
     pub const fn priority(&self) -> u16 {
         self.tags.priority
     }
 
-    /// The feature level at which the other side holds the cluster, if it does.
+    /// The remote node's cap on the cluster's feature level, if it has one.
     pub const fn max_feature_level(&self) -> Option<u32> {
         self.tags.max_feature_level
     }
 
-    /// The other side's request to become a member, if it has made one.
+    /// The remote node's request to join the cluster, if it sent one.
     pub const fn join_request(&self) -> Option<super::JoinRequest> {
         self.tags.join_request
     }
 
-    /// The other side's leader and its address, if it has answered an applicant.
+    /// The id and address of the remote node's leader, if it sent them to a node that wants to
+    /// join.
     pub const fn leader(&self) -> Option<&(raft_model::NodeId, String)> {
         self.tags.leader.as_ref()
     }
 
-    /// Where the other side sees the other members, if it is a node that has accepted a hello.
+    /// The addresses at which the remote node observes other members. Only a node that accepts a
+    /// hello sends them.
     pub fn observed_addresses(&self) -> &[ObservedAddress] {
         &self.tags.observed_addresses
     }
 
-    /// Whose history the other side holds, and what it knows of this one.
+    /// The remote node's rollback protocol fields: its history id, and what it knows about the
+    /// local node.
     pub const fn identity(&self) -> &super::identity::IdentityTags {
         &self.tags.identity
     }
 
-    /// The name of the other side's state machine, if it is a node that doesn't run the key-value store.
+    /// The name of the remote node's state machine, if it runs a custom one.
     #[must_use]
     pub fn state_machine(&self) -> Option<&str> {
         self.tags.state_machine.as_deref()
     }
 
-    /// The next frame, once it has arrived completely. Its checksum was verified.
+    /// Consumes the next frame and verifies its checksum. Returns `None` if the frame is
+    /// incomplete.
     ///
     /// # Panics
     ///
-    /// If the hello or its answer wasn't taken yet.
+    /// If the handshake message hasn't been consumed yet.
     #[inline(always)]
     pub fn next_frame(&mut self) -> Result<Option<Frame>, WireError> {
         assert!(self.pending_handshake.is_none(), "frames follow the handshake");
         let offset = self.stream_offset;
-        // The header is checked before the body has arrived, so an impossible length fails at once.
+        // Validate the header without waiting for the body, so that an invalid length fails
+        // immediately.
         let Some(header) = FrameHeader::parse(&self.buffer[..self.filled], offset, self.traffic)?
         else {
             return Ok(None);
@@ -265,20 +269,19 @@ impl FrameReader {
         Frame::verify(header, bytes, offset).map(Some)
     }
 
-    /// The frames that the other side may send.
+    /// The frames that the remote side may send.
     #[must_use]
     pub const fn traffic(&self) -> TrafficKind {
         self.traffic
     }
 
-    /// How many bytes were read but not taken yet.
+    /// The number of buffered bytes that haven't been consumed yet.
     #[must_use]
     pub const fn pending_bytes(&self) -> usize {
         self.filled
     }
 
-    /// Checks whether the other side may close its end here. It is an error if that leaves
-    /// something unfinished.
+    /// Checks that the stream may end here. Returns an error if a partial message is buffered.
     pub fn check_eof(&self) -> Result<(), WireError> {
         let (offset, buffered_len) = (self.stream_offset, self.filled);
         match self.pending_handshake {
@@ -313,29 +316,29 @@ impl FrameReader {
         self.stream_offset += length as u64;
         let bytes = self.buffer.split_to(length);
         if length > self.max_read_size() {
-            // The remaining bytes would keep the memory of the long frame for as long as the
-            // connection lasts.
+            // Copy the remaining bytes, which would otherwise pin the large frame's allocation for
+            // the life of the connection.
             self.buffer = BytesMut::from(&self.buffer[..self.filled]);
         }
         bytes
     }
 
-    /// Makes sure that there is buffer space for a read, and returns whether there is. No space is
-    /// added while there is something to take, because that would copy it. New space is zeroed
-    /// once.
+    /// Tries to reserve buffer space for a read, and returns whether there is enough. The buffer
+    /// doesn't grow while it holds a message to consume, because growing would copy that message.
+    /// New space is zeroed once.
     fn reserve_read_space(&mut self) -> bool {
         let spare_len = self.buffer.len() - self.filled;
         let Some(missing) = self.missing_bytes() else { return spare_len >= MIN_READ_BYTES };
-        // If only little would be copied, a read gets at least half of its full space, so that all
-        // available data is read at once.
+        // If growing would copy only a few bytes, require at least half the read size, so that one
+        // read gets all available data.
         let is_cheap_to_copy = self.filled <= MIN_READ_BYTES;
         let min_spare_len =
             if is_cheap_to_copy { self.read_size / 2 } else { missing.min(MIN_READ_BYTES) };
         if spare_len < min_spare_len {
-            // The space for a frame that is longer than one read doubles with the bytes that have
-            // arrived.
+            // For a frame that is larger than one read, double the buffer as the bytes arrive.
             let new_spare_len = self.read_size.max(missing.min(self.filled));
-            // A long reply is moved only once. Its spare capacity isn't touched until it is needed.
+            // Reserve all of a long reply, so that it is moved only once. The spare capacity isn't
+            // touched until it is needed.
             let is_long_reply =
                 self.traffic == TrafficKind::Replies && self.filled >= MAX_CLIENT_READ_BYTES;
             self.buffer.truncate(self.filled);
@@ -349,8 +352,8 @@ impl FrameReader {
         true
     }
 
-    /// How many bytes the next message lacks, as far as is known. `None` if it is complete or known
-    /// to be invalid.
+    /// Estimates how many more bytes the next message needs. Returns `None` if it is complete or
+    /// known to be invalid.
     fn missing_bytes(&self) -> Option<usize> {
         let buffered = &self.buffer[..self.filled];
         if let Some(handshake) = self.pending_handshake {

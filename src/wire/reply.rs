@@ -1,4 +1,4 @@
-//! Replies of nodes to clients.
+//! The replies that nodes send to clients, and their encoding.
 
 use std::time::Duration;
 
@@ -8,6 +8,7 @@ use raft_model::{ByteReader, DecodeError, Index, LogId, LogTime, NodeId, Snapsho
 use super::log_page::{self, LogPage};
 use super::{Frame, FrameBuilder, FrameKind, RejectionCode, StatusReply, fields, snapshot, status};
 
+// Wire tags of the `ReplyBody` variants.
 const WRITE_RESULT: u8 = 1;
 const READ_RESULT: u8 = 2;
 const REJECTED: u8 = 3;
@@ -23,7 +24,7 @@ const READ_PART: u8 = 12;
 const EVENTS: u8 = 13;
 const COMPACTED: u8 = 14;
 
-/// The most snapshots in one reply.
+/// The maximum number of snapshots in one reply.
 const MAX_SNAPSHOTS: u32 = 64;
 
 /// The reply to a [`Request`](super::Request).
@@ -35,89 +36,98 @@ pub struct Reply {
     pub body: ReplyBody,
 }
 
-/// The result of a request. A write ends in one of three ways: done, refused or unknown.
+/// The result of a request. A write has one of three outcomes: applied (`Done`), rejected
+/// (`Refused`) or `Unknown`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ReplyBody {
-    /// The command was carried out, durably, by the entry `at`.
+    /// The result of a write: the command is durable, and was applied as the entry `at`.
     Done {
-        /// The id of that entry.
+        /// The id of the command's log entry.
         at: LogId,
-        /// The state machine's answer, in its own encoding.
+        /// The state machine's response, in its own encoding.
+        #[doc(alias = "response")]
         answer: Bytes,
     },
     /// The result of a read.
     Answer {
         /// The last entry whose effect the read sees.
         read_index: Index,
-        /// The log time that a new entry would carry, as far as the node knows. Unless the read was
-        /// stale, the answer shows no key that had expired by then.
+        /// The log time (leader-assigned timestamp) that a new entry would carry, as far as the
+        /// node knows. Unless the read was stale, the response contains no key that had expired by
+        /// then.
         log_time: LogTime,
-        /// How long ago the node last heard from a leader. Zero on the leader itself, `None` if it
-        /// hasn't heard from one since its start.
+        /// The time since the node's last contact with a leader. Zero on the leader itself, and
+        /// `None` if there has been no contact since startup.
+        #[doc(alias = "last_contact")]
         heard_ago: Option<Duration>,
-        /// The state machine's answer, in its own encoding.
+        /// The state machine's response, in its own encoding.
+        #[doc(alias = "response")]
         answer: Bytes,
     },
-    /// The request was refused. It has no effect, now or later.
+    /// The request was rejected. It has no effect, now or later.
+    #[doc(alias = "Rejected")]
     Refused {
         /// The reason.
         code: RejectionCode,
         /// The leader, if the node knows it.
         leader: Option<LeaderHint>,
-        /// The reason, for people.
+        /// A human-readable reason.
         text: String,
     },
-    /// The node can't tell whether the command was or will be carried out.
+    /// The outcome is unknown: the command may or may not be applied.
     Unknown {
-        /// The reason, for people.
+        /// A human-readable reason.
         text: String,
     },
-    /// The state of the node.
+    /// The node's status.
     Status(Box<StatusReply>),
     /// Leadership was transferred.
     Transferred {
         /// The new leader.
         leader: NodeId,
-        /// The term in which it leads.
+        /// The new leader's term.
         term: Term,
     },
-    /// The answer to a ping.
+    /// The reply to a ping.
     Pong,
-    /// The snapshots that the node keeps, the newest first. Or the one that it was asked to take.
+    /// The node's retained snapshots, newest first. In reply to `TakeSnapshot`, only the new
+    /// snapshot.
     Snapshots(Vec<RetainedSnapshot>),
-    /// Bytes of a snapshot file.
+    /// A chunk of a snapshot file.
+    #[doc(alias = "SnapshotChunk")]
     Piece(Bytes),
-    /// The wanted change of members is complete, or is committed and continues by itself. The
-    /// status shows how far it is.
+    /// The requested membership change is complete, or is committed and will finish automatically.
+    /// The node's status shows its progress.
     Members {
         /// The log index of the configuration.
         index: Index,
     },
-    /// Entries of the node's log.
+    /// A page of entries from the node's log.
     Log(LogPage),
-    /// A part of the result of a read. More replies to the request follow, up to an
-    /// [`Answer`](ReplyBody::Answer). All have the same read index.
+    /// One part of a multi-part read result. More replies follow, ending with an
+    /// [`Answer`](ReplyBody::Answer). All parts have the same read index.
     Part {
         /// The last entry whose effect the read sees.
         read_index: Index,
         /// The log time that a new entry would have carried at the time of the read.
         log_time: LogTime,
-        /// How long before the read the node had last heard from a leader.
+        /// The time between the node's last contact with a leader and the read.
         heard_ago: Option<Duration>,
-        /// The state machine's answer, in its own encoding.
+        /// The state machine's response, in its own encoding.
         answer: Bytes,
     },
-    /// Changes of the keys that are watched. More replies to the request follow.
+    /// Watch events: changes to the watched keys. More replies to the request follow.
     Events {
-        /// All changes by entries up to this one were sent. Some changes by the next entry may be
-        /// included.
+        /// All changes up to and including this index have been sent. Some changes of the next
+        /// entry may be included.
         through: Index,
         /// The events, in the state machine's encoding. There may be none.
         events: Bytes,
     },
-    /// The watch ends, because this node no longer remembers what the next entries changed.
+    /// Compacted: the watch ends because the node no longer retains the changes that it needs next.
+    #[doc(alias = "Compacted")]
     Gone {
-        /// The first entry whose changes it still remembers.
+        /// The first entry whose changes the node still retains.
         first: Index,
     },
 }
@@ -127,27 +137,27 @@ pub enum ReplyBody {
 pub struct RetainedSnapshot {
     /// Identifies the snapshot.
     pub id: SnapshotId,
-    /// The log time of its last entry.
+    /// The log time of the snapshot's last entry.
     pub log_time: LogTime,
 }
 
 /// The leader and its address.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LeaderHint {
-    /// The number of the leader.
+    /// The leader's node id.
     pub id: NodeId,
-    /// The term in which it leads.
+    /// The leader's term.
     pub term: Term,
     /// The leader's address, as `host:port`.
     pub address: String,
 }
 
 impl Reply {
-    /// Appends the frame of this reply to `out`.
+    /// Appends this reply to `out` as a frame.
     ///
     /// # Panics
     ///
-    /// If the answer is too long for a frame.
+    /// If the response is too large for a frame.
     pub fn encode(&self, out: &mut BytesMut) {
         let id = self.id;
         match &self.body {
@@ -218,18 +228,18 @@ impl Reply {
     }
 }
 
-/// Appends the frame of [`ReplyBody::Done`] to `out`, without owning the answer.
+/// Appends a [`ReplyBody::Done`] frame to `out`, from a borrowed response.
 ///
 /// # Panics
 ///
-/// If the answer is too long for a frame.
+/// If the response is too large for a frame.
 pub fn encode_write_reply(id: u64, entry_id: LogId, response: &[u8], out: &mut BytesMut) {
     let frame = start_write_reply(id, entry_id, out);
     out.put_slice(response);
     frame.finish(out);
 }
 
-/// Begins the frame of a [`ReplyBody::Done`]. The caller appends the answer to `out` and then seals
+/// Starts a [`ReplyBody::Done`] frame. The caller appends the response to `out` and then finishes
 /// the frame.
 ///
 /// ```
@@ -254,11 +264,11 @@ pub fn start_write_reply(id: u64, entry_id: LogId, out: &mut BytesMut) -> FrameB
     frame
 }
 
-/// Appends the frame of [`ReplyBody::Answer`] to `out`, without owning the answer.
+/// Appends a [`ReplyBody::Answer`] frame to `out`, from a borrowed response.
 ///
 /// # Panics
 ///
-/// If the answer is too long for a frame.
+/// If the response is too large for a frame.
 pub fn encode_read_reply(
     id: u64,
     read_index: Index,
@@ -272,7 +282,7 @@ pub fn encode_read_reply(
     frame.finish(out);
 }
 
-/// Begins the frame of a [`ReplyBody::Answer`], as [`start_write_reply`] does.
+/// Starts a [`ReplyBody::Answer`] frame, like [`start_write_reply`].
 pub fn start_read_reply(
     id: u64,
     read_index: Index,
@@ -285,8 +295,8 @@ pub fn start_read_reply(
     frame
 }
 
-/// An unfinished frame with a part of the result of a read. It becomes a [`ReplyBody::Part`], or an
-/// [`ReplyBody::Answer`] if it turns out to be the last one.
+/// Builds the frame for one part of a read result. The frame becomes a [`ReplyBody::Part`], or a
+/// [`ReplyBody::Answer`] if it turns out to be the last part.
 #[must_use]
 #[derive(Debug)]
 pub struct ReadPartBuilder {
@@ -294,7 +304,7 @@ pub struct ReadPartBuilder {
     outcome_offset: usize,
 }
 
-/// Begins a frame with a part of the result of a read, as [`start_write_reply`] does.
+/// Starts the frame for one part of a read result, like [`start_write_reply`].
 pub fn start_read_part(
     id: u64,
     read_index: Index,
@@ -309,18 +319,18 @@ pub fn start_read_part(
 }
 
 impl ReadPartBuilder {
-    /// Completes the frame. The last one is an [`ReplyBody::Answer`].
+    /// Finishes the frame, as a [`ReplyBody::Answer`] if `is_last` is set.
     ///
     /// # Panics
     ///
-    /// If the answer is too long for a frame.
+    /// If the response is too large for a frame.
     pub fn finish(self, is_last: bool, out: &mut BytesMut) {
         out[self.outcome_offset] = if is_last { READ_RESULT } else { READ_PART };
         self.frame.finish(out);
     }
 }
 
-/// Appends the index and time of a read.
+/// Appends the fields that precede the response in a read reply.
 fn put_read_header(
     read_index: Index,
     log_time: LogTime,
@@ -332,8 +342,8 @@ fn put_read_header(
     fields::put_optional_duration(since_leader_contact, out);
 }
 
-/// An unfinished frame of [`ReplyBody::Events`]. Up to which entry everything was sent is known
-/// only when all its events are written.
+/// Builds a [`ReplyBody::Events`] frame. Its `through` index is filled in last, since it is only
+/// known once all events are written.
 #[must_use]
 #[derive(Debug)]
 pub struct EventsReplyBuilder {
@@ -341,8 +351,8 @@ pub struct EventsReplyBuilder {
     through_offset: usize,
 }
 
-/// Begins the frame of a [`ReplyBody::Events`]. The caller appends the events to `out` and then
-/// seals the frame.
+/// Starts a [`ReplyBody::Events`] frame. The caller appends the events to `out` and then finishes
+/// the frame.
 pub fn start_events_reply(id: u64, out: &mut BytesMut) -> EventsReplyBuilder {
     let frame = start_reply(id, EVENTS, out);
     let through_offset = out.len();
@@ -351,18 +361,19 @@ pub fn start_events_reply(id: u64, out: &mut BytesMut) -> EventsReplyBuilder {
 }
 
 impl EventsReplyBuilder {
-    /// Completes the frame. With it, all changes by entries up to `through` were sent.
+    /// Finishes the frame. `through` is the last entry whose changes have all been sent, counting
+    /// this frame.
     ///
     /// # Panics
     ///
-    /// If the events are too long for a frame.
+    /// If the events are too large for a frame.
     pub fn finish(self, through: Index, out: &mut BytesMut) {
         out[self.through_offset..self.through_offset + 8].copy_from_slice(&through.0.to_le_bytes());
         self.frame.finish(out);
     }
 }
 
-/// Appends the frame of [`ReplyBody::Refused`] to `out`.
+/// Appends a [`ReplyBody::Refused`] frame to `out`.
 pub fn encode_rejection(
     id: u64,
     code: RejectionCode,
@@ -387,7 +398,7 @@ fn start_reply(id: u64, outcome: u8, out: &mut BytesMut) -> FrameBuilder {
     frame
 }
 
-/// Reads the body of a reply's frame.
+/// Decodes the body of a reply frame.
 pub(super) fn decode(frame: &Frame) -> Result<Reply, DecodeError> {
     let mut reader = frame.body_reader();
     let id = reader.u64("request id")?;

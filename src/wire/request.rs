@@ -1,4 +1,4 @@
-//! Requests of clients.
+//! The requests that clients send to nodes, and their encoding.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use raft_model::{ByteReader, Configuration, DecodeError, Index, NodeId, SnapshotId};
@@ -6,6 +6,7 @@ use raft_model::{ByteReader, Configuration, DecodeError, Index, NodeId, Snapshot
 use super::log_page::{self, LogRequest};
 use super::{Frame, FrameBuilder, FrameKind, fields, snapshot};
 
+// Wire tags of the `RequestBody` variants.
 const WRITE: u8 = 1;
 const READ: u8 = 2;
 const STATUS: u8 = 3;
@@ -19,86 +20,87 @@ const LOG: u8 = 10;
 const SCAN: u8 = 11;
 const WATCH: u8 = 12;
 
-/// A request of a client. A connection can have many pending requests, and each reply is sent as
-/// soon as it is ready.
+/// A client request. A connection can have many pending requests, and each reply is sent as soon as
+/// it is ready.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Request {
-    /// A number that the client chooses. The reply has the same one.
+    /// An id that the client chooses, and that the reply echoes.
     pub id: u64,
     /// How long the client waits, in milliseconds. 0 means the node's default.
     pub timeout_ms: u32,
-    /// What the client wants.
+    /// The requested operation.
     pub body: RequestBody,
 }
 
 /// The content of a [`Request`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RequestBody {
-    /// Change the state, by a command in the state machine's encoding.
+    /// Apply a command, given in the state machine's encoding.
     Write(Bytes),
     /// Read the state.
     Read {
-        /// How recent the answer must be.
+        /// The consistency level of the read.
         consistency: Consistency,
         /// A query in the state machine's encoding.
         query: Bytes,
     },
-    /// Return the state of this node.
+    /// Return this node's status.
     Status,
-    /// Transfer leadership, to the named node or to any.
+    /// Transfer leadership to the given node, or to any node if `None`.
     Transfer(Option<NodeId>),
-    /// Check whether the node answers.
+    /// Check whether the node responds.
     Ping,
     /// Take a snapshot on every node, after the same entry.
     TakeSnapshot,
-    /// List the snapshots that this node keeps.
+    /// List the snapshots that this node retains.
     Snapshots,
-    /// Read a snapshot file from an offset on, at most
+    /// Read a chunk of a snapshot file, of at most
     /// [`MAX_CHUNK_BYTES`](raft_model::MAX_CHUNK_BYTES).
+    #[doc(alias = "SnapshotChunk")]
     SnapshotPiece {
         /// The snapshot to read.
         snapshot: SnapshotId,
-        /// The offset in its file, before the end.
+        /// The offset of the chunk, which must be less than the file length.
         offset: u64,
     },
-    /// Change the members of the cluster. The cluster completes the change by itself.
+    /// Start a membership change, which the cluster then completes automatically.
     ChangeMembers {
-        /// The log index of the configuration that the client has seen. If another one is in force,
-        /// the node refuses the request, unless the members are already the wanted ones or are
-        /// changing to them.
+        /// The log index of the configuration that the client last saw. If a different
+        /// configuration is active, the node rejects the request, unless the membership already
+        /// equals `members` or is changing to it.
         expected: Index,
-        /// The wanted members. Each is a voter or a learner.
+        /// The target membership. Each member is a voter or a learner.
         members: Configuration,
     },
     /// Read entries of this node's log, for a node that has lost them.
     Log(LogRequest),
     /// Read keys in order, page by page, all at the same index. Each page is a reply.
     Scan {
-        /// How recent the state must be.
+        /// The consistency level of the scan.
         consistency: Consistency,
         /// A scan or an inspection, as a query in the state machine's encoding.
         query: Bytes,
     },
-    /// Report every change of these keys as it happens. There is no last reply.
+    /// Stream every change to the given keys as it happens. There is no final reply.
     Watch {
-        /// The first entry whose changes are wanted. `None` begins with the next entry that this
-        /// node applies.
+        /// The first entry whose changes to report. `None` starts at the next entry that this node
+        /// applies.
         from: Option<Index>,
-        /// Which keys, and in which form, in the state machine's encoding.
+        /// The keys to watch and the event format, in the state machine's encoding.
         keys: Bytes,
     },
 }
 
-/// How recent the answer to a read must be.
+/// The consistency level of a read.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Consistency {
-    /// The answer includes everything that was acknowledged before the read began. The leader
-    /// confirms that with a quorum.
+    /// The response reflects every write that was acknowledged before the read started. The leader
+    /// confirms this with a quorum.
     Linearizable = 0,
-    /// As linearizable, if all clocks run at nearly the same speed: the leader may rely on its
-    /// lease. Only the leader answers.
+    /// Linearizable, provided that all clocks run at nearly the same rate: the leader may rely on
+    /// its lease. Only the leader serves such reads.
     Lease = 1,
-    /// Whatever this node has, which may be out of date.
+    /// Reads the node's local state, which may be out of date.
     Stale = 2,
 }
 
@@ -115,7 +117,7 @@ impl Consistency {
 }
 
 impl Request {
-    /// Appends the frame of this request to `out`.
+    /// Appends this request to `out` as a frame.
     ///
     /// # Panics
     ///
@@ -171,7 +173,7 @@ impl Request {
     }
 }
 
-/// Appends the frame of a write to `out`, without owning the command.
+/// Appends a write request frame to `out`, from a borrowed command.
 ///
 /// # Panics
 ///
@@ -182,7 +184,7 @@ pub fn encode_write(id: u64, timeout_ms: u32, command: &[u8], out: &mut BytesMut
     frame.finish(out);
 }
 
-/// Appends the frame of a read to `out`, without owning the query.
+/// Appends a read request frame to `out`, from a borrowed query.
 ///
 /// # Panics
 ///
@@ -208,7 +210,7 @@ fn start_request(id: u64, timeout_ms: u32, operation: u8, out: &mut BytesMut) ->
     frame
 }
 
-/// Reads the body of a request's frame.
+/// Decodes the body of a request frame.
 #[inline(always)]
 pub(super) fn decode(frame: &Frame) -> Result<Request, DecodeError> {
     let mut reader = frame.body_reader();

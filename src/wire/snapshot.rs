@@ -1,4 +1,5 @@
-//! Chunks of snapshots, which a leader sends to a follower.
+//! Encoding of InstallSnapshot messages, in which a leader sends a snapshot to a follower in
+//! chunks, and of their replies.
 
 use bytes::{BufMut, BytesMut};
 use raft_model::{
@@ -8,23 +9,24 @@ use raft_model::{
 
 use super::{Frame, WireError};
 
-/// The length of a chunk's body before its bytes: term, log id, length, hash, offset.
+/// The size of the fields that precede a chunk's data: term, snapshot id, file offset.
 pub(super) const CHUNK_HEADER_BYTES: usize = 8 + SNAPSHOT_ID_BYTES + 8;
 
-/// The length of a snapshot's id: log id, length, hash.
+/// The encoded size of a snapshot id: log id, file length, hash.
 pub(super) const SNAPSHOT_ID_BYTES: usize = 16 + 8 + 16;
 
+// Wire tags of the `SnapshotProgress` variants.
 const PROGRESS_PARTIAL: u8 = 1;
 const PROGRESS_DONE: u8 = 2;
 
-/// Appends a chunk, after the term.
+/// Writes the fields of an InstallSnapshot message that follow the term.
 pub(super) fn put_chunk(chunk: &InstallSnapshot, out: &mut BytesMut) {
     chunk.snapshot.encode(out);
     out.put_u64_le(chunk.offset);
     out.put_slice(&chunk.bytes);
 }
 
-/// Appends the answer to a chunk, after the term.
+/// Writes the fields of an InstallSnapshot reply that follow the term.
 pub(super) fn put_chunk_reply(reply: &InstallSnapshotReply, out: &mut BytesMut) {
     reply.snapshot.encode(out);
     match reply.receipt {
@@ -36,7 +38,8 @@ pub(super) fn put_chunk_reply(reply: &InstallSnapshotReply, out: &mut BytesMut) 
     }
 }
 
-/// Reads a chunk, after the term. It shares the frame's buffer.
+/// Reads the fields of an InstallSnapshot message that follow the term. The chunk's data shares the
+/// frame's buffer.
 pub(super) fn read_chunk(
     frame: &Frame,
     term: Term,
@@ -48,7 +51,7 @@ pub(super) fn read_chunk(
     Ok(InstallSnapshot { snapshot, offset, bytes: frame.take_remaining(reader) })
 }
 
-/// Reads the answer to a chunk, after the term.
+/// Reads the fields of an InstallSnapshot reply that follow the term.
 pub(super) fn read_chunk_reply(
     term: Term,
     reader: &mut ByteReader<'_>,
@@ -62,7 +65,7 @@ pub(super) fn read_chunk_reply(
     Ok(InstallSnapshotReply { snapshot, receipt })
 }
 
-/// Reads the id of a snapshot. The term of its last entry can't be above the sender's term.
+/// Reads a snapshot id, and checks that the term of its last entry doesn't exceed `sender_term`.
 fn read_snapshot_id(
     sender_term: Term,
     reader: &mut ByteReader<'_>,
@@ -76,8 +79,7 @@ fn read_snapshot_id(
     Ok(snapshot)
 }
 
-/// Reads the offset of `chunk_len` bytes in a file of `file_len` bytes. All of them must be within the
-/// file.
+/// Reads a file offset, and checks that `offset + chunk_len <= file_len`.
 pub(super) fn read_offset(
     file_len: u64,
     chunk_len: u64,

@@ -1,4 +1,4 @@
-//! The state of a node, as it reports it to clients.
+//! The status that a node reports to clients, and its encoding.
 
 use std::time::Duration;
 
@@ -10,79 +10,80 @@ use raft_model::{
 
 use super::fields;
 
-/// The most health problems in one status.
+/// The maximum number of health problems in one status reply.
 const MAX_HEALTH_REASONS: u32 = 16;
 
-/// The state of a node.
+/// The status of a node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StatusReply {
-    /// The node that answers.
+    /// The responding node.
     pub node: Member,
-    /// Its label in raft.ini.
+    /// The node's label in raft.ini.
     pub label: String,
-    /// Where it is reached, as `host:port`.
+    /// The advertised address, as `host:port`.
     pub address: String,
-    /// The version of its program.
+    /// The software version.
     pub version: String,
-    /// How many times its data directory was started.
+    /// The boot count: how many times a node has started on this data directory.
     pub boot: Boot,
-    /// How long it has been running.
+    /// The time since the process started.
     pub uptime: Duration,
-    /// The name of its cluster.
+    /// The cluster name.
     pub cluster_name: String,
-    /// The id of its cluster. `None` if the cluster hasn't formed.
+    /// The cluster id. `None` before bootstrap.
     pub cluster: Option<ClusterId>,
-    /// The epoch of its cluster.
+    /// The cluster epoch.
     pub epoch: Epoch,
-    /// Its present role.
+    /// The current role.
     pub role: StatusRole,
-    /// How long it has had this role.
+    /// The time spent in the current role.
     pub role_for: Duration,
-    /// Its term.
+    /// The current term.
     pub term: Term,
     /// The leader, if the node knows it.
     pub leader: Option<NodeId>,
-    /// How long ago it last heard from a leader. Zero if it leads, `None` if it hasn't heard from
-    /// one since its start.
+    /// The time since the last contact with a leader. Zero on the leader, and `None` if there has
+    /// been no contact since startup.
+    #[doc(alias = "last_contact")]
     pub heard_ago: Option<Duration>,
-    /// Whether it votes.
+    /// Whether the node is a voter.
     pub voter: bool,
-    /// The first index of its log.
+    /// The first index in the log.
     pub first: Index,
-    /// The last index of its log.
+    /// The last index in the log.
     pub last: Index,
-    /// The last index that is durable on its disk.
+    /// The last index that is durable on the node's disk.
     pub durable: Index,
-    /// The last index that it knows to be committed.
+    /// The commit index, as far as the node knows.
     pub commit: Index,
-    /// The last index that its state machine has applied.
+    /// The last index that the state machine has applied.
     pub applied: Index,
-    /// The log time of the last entry that it has applied.
+    /// The log time (leader-assigned timestamp) of the last applied entry.
     pub applied_time: LogTime,
-    /// The log time that a new entry would carry now, as far as it knows.
+    /// The log time that a new entry would carry now, as far as the node knows.
     pub log_time: LogTime,
-    /// The last index that its newest snapshot covers. 0 without a snapshot.
+    /// The last index that the newest snapshot covers, or 0 without a snapshot.
     pub snapshot: Index,
-    /// The log time of that entry.
+    /// The log time of the newest snapshot's last entry.
     pub snapshot_time: LogTime,
-    /// The size of its log in bytes.
+    /// The size of the log in bytes.
     pub log_bytes: u64,
-    /// The number of segments of its log.
+    /// The number of log segments.
     pub segments: u32,
-    /// How many writes to its log it has made since its start. Each write makes everything durable
-    /// that was waiting at that time.
+    /// The number of log writes since startup. Each write makes all data durable that was pending
+    /// at the time.
     pub writes: u64,
-    /// Where it keeps its log.
+    /// How the log is stored.
     pub storage: StorageKind,
-    /// Whether its disk works as it should.
+    /// Whether the disk is healthy.
     pub disk_ok: bool,
-    /// The 99th percentile of the duration of recent syncs. `None` if there were none.
+    /// The 99th percentile of recent sync latencies. `None` if there were no syncs.
     pub sync_p99: Option<Duration>,
     /// The feature level of the cluster.
     pub feature_level: u32,
-    /// The hash of its state at the latest checkpoint.
+    /// The state hash at the latest checkpoint, an entry at which all nodes compare their states.
     pub state_hash: u128,
-    /// The index of that checkpoint. 0 before the first.
+    /// The index of the latest checkpoint, or 0 before the first.
     pub state_hash_index: Index,
     /// The number of keys.
     pub keys: u64,
@@ -90,13 +91,14 @@ pub struct StatusReply {
     pub state_bytes: u64,
     /// The number of connected clients.
     pub clients: u32,
-    /// The log index of the configuration in force.
+    /// The log index of the active configuration.
     pub configuration_index: Index,
-    /// The configuration in force: members, their roles and their addresses.
+    /// The active configuration: the members, their roles and their addresses.
     pub configuration: Configuration,
-    /// The state of each other member. Only on a leader.
+    /// The replication progress of every other member. Empty unless the node is the leader.
     pub peers: Vec<PeerReport>,
-    /// The nodes that are missing to form the cluster.
+    /// The missing nodes that bootstrap is waiting for.
+    #[doc(alias = "missing_nodes")]
     pub waits_for: Vec<MissingNode>,
     /// The health problems that this node knows of.
     pub reasons: Vec<HealthReason>,
@@ -105,17 +107,18 @@ pub struct StatusReply {
 /// The role of a node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum StatusRole {
-    /// Waits for the other nodes, to form a cluster.
+    /// Bootstrapping: waits for the other initial members of the cluster.
+    #[doc(alias = "Bootstrapping")]
     Forming = 0,
     /// Follows a leader, or waits for one.
     Follower = 1,
-    /// Asks the others whether it would win an election.
+    /// Runs a pre-vote, to check whether it could win an election.
     PreCandidate = 2,
-    /// Stands for election.
+    /// Campaigns in an election.
     Candidate = 3,
     /// Leads the cluster.
     Leader = 4,
-    /// Receives the log without a vote.
+    /// Replicates the log, but doesn't vote.
     Learner = 5,
 }
 
@@ -134,12 +137,12 @@ impl StatusRole {
     }
 }
 
-/// Where a node keeps its log.
+/// How a node stores its log.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum StorageKind {
     /// In files that are synced before anything is acknowledged.
     Synced = 0,
-    /// In files that are never synced. A power cut may lose acknowledged data.
+    /// In files that are never synced. A power loss may destroy acknowledged data.
     Unsynced = 1,
     /// In memory. A restart loses everything.
     Memory = 2,
@@ -157,14 +160,14 @@ impl StorageKind {
     }
 }
 
-/// What a leader knows of another member.
+/// The leader's view of a peer's connection and replication progress.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PeerReport {
-    /// The member that this is about.
+    /// The peer.
     pub member: Member,
-    /// Whether there is a connection to it.
+    /// Whether the leader is connected to the peer.
     pub connected: bool,
-    /// The last index up to which its log equals the leader's and is durable.
+    /// The last index up to which the peer's log matches the leader's and is durable.
     pub matched: Index,
     /// The next entry to send.
     pub next: Index,
@@ -172,33 +175,36 @@ pub struct PeerReport {
     pub inflight_bytes: u64,
     /// The last round trip time of a heartbeat.
     pub round_trip: Option<Duration>,
-    /// How long ago it was last heard. `None` if it wasn't heard since leadership began.
+    /// The time since the last message from the peer. `None` if there has been none since this node
+    /// became leader.
+    #[doc(alias = "last_contact")]
     pub heard_ago: Option<Duration>,
 }
 
-/// A node that is missing to form the cluster.
+/// A node that the cluster's bootstrap is waiting for.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MissingNode {
-    /// The number of the node.
+    /// The id of the node.
     pub id: NodeId,
-    /// The address at which it is expected.
+    /// The address at which the node is expected.
     pub address: String,
-    /// What is missing, for people.
+    /// A human-readable reason why the node counts as missing.
+    #[doc(alias = "reason")]
     pub why: String,
 }
 
 /// A health problem.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct HealthReason {
-    /// Its name, in snake_case.
+    /// The name of the problem, in snake_case.
     pub code: String,
     /// The affected node, if there is one.
     pub node: Option<NodeId>,
-    /// A description for people.
+    /// A human-readable description.
     pub message: String,
 }
 
-/// Appends the fields of a status to `out`. Lists that are too long for a status are cut.
+/// Appends the fields of `status` to `out`, truncating lists that exceed their limits.
 pub(super) fn encode(status: &StatusReply, out: &mut BytesMut) {
     put_identity(status, out);
     put_log_fields(status, out);
@@ -220,7 +226,7 @@ pub(super) fn encode(status: &StatusReply, out: &mut BytesMut) {
     }
 }
 
-/// Writes the length of `list`, cut to `max_len` elements, and returns that part.
+/// Writes the length of `list`, capped at `max_len`, and returns the items to encode.
 fn put_list_len<'a, T>(list: &'a [T], max_len: u32, out: &mut BytesMut) -> &'a [T] {
     let items = &list[..list.len().min(max_len as usize)];
     out.put_u32_le(items.len() as u32);
@@ -270,8 +276,8 @@ fn put_storage_and_state(status: &StatusReply, out: &mut BytesMut) {
     out.put_u32_le(status.clients);
 }
 
-/// The length of one peer: node, incarnation, connected, match, next, bytes in flight, and two
-/// optional durations.
+/// The encoded size of a peer report: node id, incarnation, connected flag, match index, next
+/// index, bytes in flight, and two optional durations.
 const PEER_REPORT_BYTES: usize = 2 + 16 + 1 + 8 + 8 + 8 + 9 + 9;
 
 fn put_peer_report(peer: &PeerReport, out: &mut BytesMut) {
@@ -284,7 +290,7 @@ fn put_peer_report(peer: &PeerReport, out: &mut BytesMut) {
     fields::put_optional_duration(peer.heard_ago, out);
 }
 
-/// Reads the fields of a status, and skips the tagged fields after them.
+/// Decodes a status reply, skipping any trailing tagged fields.
 pub(super) fn decode(reader: &mut ByteReader<'_>) -> Result<StatusReply, DecodeError> {
     let status = StatusReply {
         node: fields::read_member(reader, ["node", "incarnation"])?,

@@ -1,7 +1,7 @@
-//! What a message says, in a few fields: for a node's trace, and for `raft-ctl log wire`.
+//! Short summaries of messages, for a node's trace log and for `raft-ctl log wire`.
 //!
-//! Each field is picked by name, and no message is printed as a whole. That keeps tokens and values out, also
-//! when a message gains a field.
+//! Fields are selected explicitly, and no message is printed as a whole. This keeps tokens and
+//! values out of the output, even when a message gains a field.
 
 use std::fmt::Display;
 
@@ -16,30 +16,32 @@ use super::{
     WireError,
 };
 
-/// A longer key is cut.
+/// Longer keys are truncated.
 const MAX_DISPLAYED_KEY_BYTES: usize = 64;
 
-/// Adds the fields that only a state machine can read, such as the name of a command.
+/// A function that adds the fields that only the state machine can decode, such as the name of a
+/// command.
 pub type DescribeFn = fn(MessageSummary, &DecodedFrame) -> MessageSummary;
 
-/// The kind of a message, and its most telling fields.
+/// The kind of a message and its most informative fields.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct MessageSummary {
     /// `hello`, `hello_answer`, or the kind of a frame.
     pub kind: &'static str,
-    /// No name is one that a log event or a line of raft-ctl has already, such as `term` and `offset`.
+    /// The fields, by name. Names must not collide with those that log events and raft-ctl output
+    /// already use, such as `term` and `offset`.
     pub fields: Vec<(&'static str, SummaryValue)>,
 }
 
-/// The value of a field.
+/// The value of a field in a message summary.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum SummaryValue {
     /// An index, a count or a length.
     Number(u64),
-    /// Yes or no.
+    /// A boolean.
     Flag(bool),
-    /// It has no characters that control a terminal.
+    /// Text without terminal control characters.
     Text(String),
 }
 
@@ -53,7 +55,7 @@ impl MessageSummary {
             .number("authentication", hello.authentication.method)
     }
 
-    /// Summarizes the answer to a hello.
+    /// Summarizes a hello reply.
     pub fn from_hello_reply(reply: &HelloReply) -> MessageSummary {
         let summary = MessageSummary::new("hello_answer").peer_info(reply.purpose, &reply.party);
         match &reply.verdict {
@@ -128,7 +130,7 @@ impl MessageSummary {
         self.field(name, SummaryValue::Text(escape_bytes(text.to_string().as_bytes())))
     }
 
-    /// Adds the beginning of a key, if there is one.
+    /// Adds the key, if there is one. A long key is truncated.
     pub fn key(self, key: Option<&[u8]>) -> MessageSummary {
         let text = match key {
             None => return self,
@@ -290,7 +292,8 @@ impl MessageSummary {
             ReplyBody::Part { read_index, .. } => {
                 summary.outcome("part").number("index", read_index.0)
             }
-            // The text may be the error of a program's own machine, which can quote a value.
+            // Omit the text: it may be an error from a custom state machine, which can quote a
+            // value.
             ReplyBody::Refused { code: code @ super::RejectionCode::BadRequest, .. } => {
                 summary.outcome("refused").text("code", code.name())
             }

@@ -17,7 +17,7 @@ use raft_wire::{
 };
 use rustix::process::{Signal, getpid, kill_process};
 
-/// How long anything here may take.
+/// The timeout for every operation in this test.
 const MAX_WAIT: Duration = Duration::from_secs(20);
 
 struct RawClient {
@@ -45,7 +45,7 @@ impl RawClient {
         (client, hello_reply)
     }
 
-    /// Waits for some bytes.
+    /// Blocks until bytes arrive, and feeds them to the frame reader.
     fn fill_reader(&mut self) {
         let available = self.stream.peek(&mut [0; 64 << 10]).expect("the node answers");
         assert!(available > 0, "the node has closed the connection");
@@ -109,7 +109,7 @@ fn get(key: &str) -> RequestBody {
     RequestBody::Read { consistency: Consistency::Linearizable, query: query.freeze() }
 }
 
-/// Repeats a put until it is done. The node refuses it while there is no leader.
+/// Retries a put until it is acknowledged. The node rejects it while there is no leader.
 fn put_until_acked(client: &mut RawClient, key: &str, value: &[u8]) {
     let started_at = Instant::now();
     loop {
@@ -125,7 +125,7 @@ fn put_until_acked(client: &mut RawClient, key: &str, value: &[u8]) {
     }
 }
 
-/// Waits until the other side closes the connection, whatever it sends before.
+/// Discards incoming data until the node closes the connection.
 fn wait_until_closed(stream: &mut TcpStream) {
     let mut rest = Vec::new();
     match stream.read_to_end(&mut rest) {
@@ -142,8 +142,8 @@ fn node_serves_clients_limits_connections_and_shuts_down_cleanly() {
     let value = vec![b'x'; 100 << 10];
     put_until_acked(&mut client, "k", &value);
 
-    // These answers are far larger than the node's buffer. It reads further requests as the client
-    // takes the answers.
+    // These responses far exceed the node's buffer. The node reads more requests as the client
+    // consumes the responses.
     let request_ids: Vec<u64> = (0..300).map(|_| client.send(get("k"))).collect();
     for _ in &request_ids {
         let ReplyBody::Answer { answer: response, .. } = client.receive().body else {
@@ -152,7 +152,8 @@ fn node_serves_clients_limits_connections_and_shuts_down_cleanly() {
         assert!(response.len() > value.len());
     }
 
-    // A silent connection is closed after a while, and one with another protocol at once.
+    // A silent connection is closed after a timeout, and one that speaks another protocol
+    // immediately.
     let mut silent = TcpStream::connect(address).expect("it works");
     silent.set_read_timeout(Some(MAX_WAIT)).expect("it works");
     let mut http_client = TcpStream::connect(address).expect("it works");
@@ -170,8 +171,8 @@ fn node_serves_clients_limits_connections_and_shuts_down_cleanly() {
         wait_until_closed(&mut short_lived.stream);
     }
 
-    // A client beyond the maximum can ask for the node's status, but can neither write nor read
-    // until another one disconnects.
+    // A client beyond `MaxConnections` can request the node's status, but can neither write nor
+    // read until another client disconnects.
     let other_clients = [RawClient::connect(address), RawClient::connect(address)];
     for body in [get("k"), put("k", b"v")] {
         let (mut excess_client, _) = RawClient::connect(address);
@@ -190,7 +191,7 @@ fn node_serves_clients_limits_connections_and_shuts_down_cleanly() {
     excess_client.send(get("k"));
     assert!(matches!(excess_client.receive().body, ReplyBody::Answer { .. }));
 
-    // The number of these guests is limited, too. The refusal says so.
+    // The number of such excess clients is limited too, and the rejection code reports that.
     let connections: Vec<(RawClient, HelloReply)> =
         (0..20).map(|_| RawClient::connect(address)).collect();
     let rejected = connections.iter().filter(|(_, response)| {

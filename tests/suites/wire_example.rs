@@ -1,12 +1,12 @@
-//! The worked example of tests/data/wire-vectors.md means what the page says: its opaque bytes are
-//! the command and the answer that docs/state-machine.md describes.
+//! Checks the worked example in tests/data/wire-vectors.md: its opaque bytes must decode to the
+//! command and the response that docs/state-machine.md describes.
 
 use raft_state::kv::{Command, Operation, Response};
 use raft_wire::{DecodedFrame, FrameReader, ReplyBody, RequestBody, TrafficKind};
 
 const WIRE_VECTORS: &str = include_str!("../data/wire-vectors.md");
 
-/// The message of the block of this name.
+/// Decodes the message in the hex block called `name`.
 fn decode_example(name: &str, traffic: TrafficKind) -> DecodedFrame {
     let fence = format!("```hex {name}");
     let block = WIRE_VECTORS.lines().skip_while(|line| *line != fence).skip(1);

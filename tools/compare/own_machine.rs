@@ -1,6 +1,7 @@
-//! A trivial state machine and its load generator, for library.py.
+//! A trivial custom state machine and its load generator, used by library.py.
 //!
-//! `own_machine load ENDPOINT PLAN` prints one figure. Anything else is the command line of a node.
+//! `own_machine load ENDPOINT PLAN` runs one measurement and prints its result. Any other arguments
+//! start a node.
 
 mod write_load;
 
@@ -12,7 +13,7 @@ use raft_node::client::{Endpoint, Options, Pipeline};
 use raft_node::machine::{BytesMut, Chunks, Context, StateMachine};
 use write_load::{LoadPlan, Result, next_key, open_loop, run_in_threads, writes_per_second};
 
-/// The connections that share the writes of a closed loop.
+/// The number of connections over which a closed-loop run spreads its writes.
 const PIPELINES: usize = 4;
 
 /// Counts the bytes of its commands.
@@ -72,7 +73,7 @@ fn connect(endpoint: &str, count: usize) -> Result<Vec<Pipeline>> {
     names.map(|name| Ok(Pipeline::open(options.clone(), name.as_bytes())?)).collect()
 }
 
-/// Returns the writes per second.
+/// Keeps a fixed number of writes in flight, and returns the writes per second.
 fn closed_loop(pipelines: Vec<Pipeline>, plan: LoadPlan) -> Result<f64> {
     let start = Instant::now();
     let writes = run_in_threads(pipelines, |mut pipeline| {

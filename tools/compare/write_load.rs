@@ -1,4 +1,5 @@
-//! What the load generators of hiqlite-node and own_machine.rs share, so that both measure alike.
+//! Load generation shared by hiqlite-node and own_machine.rs, so that both are measured the same
+//! way.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread;
@@ -7,16 +8,16 @@ use std::time::{Duration, Instant};
 pub type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
 const KEYS: u32 = 100_000;
-/// It has no factor in common with `KEYS`, so the writes visit all keys, out of order.
+/// Coprime with `KEYS`, so the writes visit every key, in non-sequential order.
 const KEY_STRIDE: u32 = 7919;
 
-/// One measurement.
+/// The parameters of one measurement.
 #[derive(Clone, Copy)]
 pub struct LoadPlan {
     pub value_bytes: usize,
     pub in_flight: usize,
     pub duration: Duration,
-    /// Writes per second in an open loop. `None` is a closed loop.
+    /// The writes per second of an open-loop run, or `None` for a closed loop.
     pub rate: Option<u32>,
 }
 
@@ -39,14 +40,14 @@ impl LoadPlan {
     }
 }
 
-/// A key of 16 bytes.
+/// Returns the next 16-byte key.
 pub fn next_key() -> String {
     static WRITES: AtomicU32 = AtomicU32::new(0);
     let position = WRITES.fetch_add(1, Ordering::Relaxed) % KEYS;
     format!("bench:{:010}", position * KEY_STRIDE % KEYS)
 }
 
-/// Gives each client a thread, and returns their results.
+/// Runs `work` for each client on its own thread, and returns the results.
 pub fn run_in_threads<C: Send, T: Send>(
     clients: Vec<C>,
     work: impl Fn(C) -> Result<T> + Sync,
@@ -58,8 +59,8 @@ pub fn run_in_threads<C: Send, T: Send>(
     })
 }
 
-/// Writes on a schedule, and returns the 99th percentile in microseconds, counted from the scheduled times.
-/// It uses threads, because tokio's timers would add up to a millisecond.
+/// Writes at a fixed `rate`, and returns the p99 latency in microseconds, measured from each
+/// write's scheduled time. Uses threads, because tokio's timers would add up to a millisecond.
 pub fn open_loop<C: Send>(
     rate: u32,
     duration: Duration,

@@ -1,5 +1,5 @@
-//! Makes a tag from all sources that influence what a seed does: those of the simulator and of the
-//! product.
+//! Computes the version tag that is printed with each seed: a hash of all sources that affect a
+//! simulation, both the simulator's and the product's.
 
 use std::env;
 use std::fs;

@@ -1,4 +1,5 @@
-//! The end of a node, for which any number of threads and tasks can wait.
+//! A one-shot latch that holds an embedded node's exit result. Any number of threads and tasks can
+//! wait for it.
 
 use std::sync::OnceLock;
 
@@ -33,7 +34,7 @@ impl ExitLatch {
 
     #[cfg(feature = "tokio")]
     pub(super) async fn wait_async(&self) -> Result<(), NodeStoppedError> {
-        // This precedes the check, so that no announcement falls between the two.
+        // Register before checking, so that a notification between the two steps isn't missed.
         let notified = self.notify.notified();
         if !self.is_set() {
             notified.await;

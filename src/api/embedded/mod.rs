@@ -1,5 +1,5 @@
-//! A node inside your own process. It handles no signals and installs no logger: its events go to the
-//! [`log`] crate. The [front page](crate) has an example.
+//! Runs a node inside your own process. The node handles no signals and installs no logger; its
+//! events go to the [`log`] crate. The [crate documentation](crate) has an example.
 
 mod exit_latch;
 mod settings;
@@ -30,33 +30,38 @@ use self::settings::InlineConfig;
 #[doc(hidden)]
 pub use self::{NodeStoppedError as Stopped, recording_logger as recording};
 
-/// How a [`Node`] starts.
+/// The startup options of a [`Node`].
 #[non_exhaustive]
 pub struct Options {
-    /// The raft.ini. [`Options::without_file`] doesn't use it.
+    /// The path of raft.ini. [`Options::without_file`] doesn't use it.
     pub config: PathBuf,
-    /// The number or label of this node in it.
+    /// The id or label of this node in raft.ini.
     pub node: String,
-    /// Keys that override the file, each as `Section.Key=value`.
+    /// Overrides for the settings in the file, each as `Section.Key=value`.
+    #[doc(alias = "overrides")]
     pub set: Vec<String>,
     /// Wait until a cluster adds this node, as with `--join`.
     pub join: bool,
-    /// Who the node's [clients](Node::client) are. By default, what `[Tls]` in the file says.
+    /// The credentials of the node's [clients](Node::client). The default comes from `[Tls]` in
+    /// raft.ini.
+    #[doc(alias = "auth")]
     pub access: Option<ClientAuth>,
-    /// Is told whether this node leads, and the term, whenever its role or term changes. It runs on the
-    /// event loop, so it must not block. A leader may have been deposed without knowing yet.
+    /// Called with `(is_leader, term)` whenever the node's role or term changes. It runs on the
+    /// event loop, so it must not block. A leader may have been deposed without knowing it yet.
     pub on_leadership: Box<dyn FnMut(bool, Term) + Send>,
-    /// Is told the last applied entry after each batch. A stale query of this node then shows at least that entry.
-    /// It must not block either.
+    /// Called with the last applied index after each batch. A stale query on this node then
+    /// reflects at least that entry. It must not block.
     pub on_applied: Box<dyn FnMut(Index) + Send>,
-    /// Returns your own metrics, as whole lines in the text format of Prometheus. They follow the node's at
-    /// `/metrics` and in [`Node::metrics`]. It must not block either.
+    /// Returns custom metrics as complete lines in the Prometheus text format. They are appended to
+    /// the node's metrics at `/metrics` and in [`Node::metrics`]. It must not block.
+    #[doc(alias = "custom_metrics")]
     pub own_metrics: Box<dyn Fn() -> String + Send>,
     inline_config: Option<InlineConfig>,
 }
 
 impl Options {
-    /// The default options for the node with this number or label in this raft.ini.
+    /// Creates default options for the node with the id or label `node` in the raft.ini at
+    /// `config`.
     pub fn new(config: impl Into<PathBuf>, node: impl Into<String>) -> Options {
         Options {
             config: config.into(),
@@ -71,8 +76,9 @@ impl Options {
         }
     }
 
-    /// Options that read neither a file nor the environment. `nodes` has the number and the `host:port` of each
-    /// node, also of this `node`, which keeps its data in `directory`. [`Options::set`] takes all other settings.
+    /// Creates options that read neither a file nor the environment. `nodes` lists the id and
+    /// `host:port` of every node, including the local `node`, which stores its data in `directory`.
+    /// All other settings go into [`Options::set`].
     pub fn without_file(
         node: u16,
         nodes: impl IntoIterator<Item = (u16, impl Into<String>)>,
@@ -84,12 +90,12 @@ impl Options {
     }
 }
 
-/// Why a node didn't start, or has stopped by itself.
+/// Why a node failed to start or stopped unexpectedly.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{text}")]
 #[non_exhaustive]
 pub struct NodeStoppedError {
-    /// The exit code that `raft` has for this reason.
+    /// The exit code that `raft` would return for this error.
     pub code: u8,
     /// What failed, what that means for the data, and what to do.
     pub text: String,
@@ -103,31 +109,32 @@ impl From<ExitReason> for NodeStoppedError {
 
 /// A running node with the state machine `M`. Dropping it shuts the node down, without waiting.
 pub struct Node<M> {
-    /// One end of a socket pair. The event loop polls the other end, and shuts the node down when this closes.
-    /// A byte only wakes it.
+    /// One end of a socket pair. The event loop polls the other end, and shuts the node down when
+    /// this end closes. Writing a byte only wakes the loop.
     control_socket: UnixStream,
-    /// Each request is where the event loop sends its answer.
+    /// Each request is a channel on which the event loop sends the metrics.
     metrics_requests: Sender<Sender<String>>,
     id: NodeId,
     thread: JoinHandle<()>,
     exit_latch: Arc<ExitLatch>,
-    /// How its clients reach the cluster.
+    /// The options and credentials for the node's clients.
     setup: raft_client::ClientSetup,
     machine: PhantomData<fn() -> M>,
 }
 
 impl<M: Machine> Node<M> {
-    /// Starts the node on threads of its own. Returns when it has read its data and listens; the
-    /// cluster may have no leader yet. The machine is dropped when the node has stopped.
+    /// Starts the node on its own threads. Returns once it has recovered its data and is listening;
+    /// the cluster may have no leader yet. The state machine is dropped when the node stops.
     ///
-    /// A machine on disk may keep its files in the folder `machine` of the node's data directory.
+    /// A disk-based state machine may keep its files in the `machine` subdirectory of the node's
+    /// data directory.
     pub fn start_with(options: Options, machine: M) -> Result<Node<M>, NodeStoppedError> {
         Node::launch(options, MachineType::custom(machine))
     }
 }
 
 impl<M: StateMachine> Node<M> {
-    /// Like [`Node::start_with`], for a machine that begins as its `Default`.
+    /// Like [`Node::start_with`], with the state machine's `Default` as the initial state.
     pub fn start(options: Options) -> Result<Node<M>, NodeStoppedError> {
         Node::launch(options, MachineType::of::<M>())
     }
@@ -165,7 +172,7 @@ impl<M> Node<M> {
                 } else {
                     BootstrapMode::AllNodes
                 },
-                // The node shows its banner as soon as it listens.
+                // The banner callback runs as soon as the node is listening.
                 on_started: Box::new(move |banner| {
                     banner.log(log_target::EMBEDDED);
                     let _ = listening_tx.send(());
@@ -189,21 +196,22 @@ impl<M> Node<M> {
         if listening_rx.recv().is_ok() {
             return Ok(node);
         }
-        // The sender was dropped: the thread has ended before the node listened. `shut_down` returns its
-        // error. Even a clean exit means that the node didn't start.
+        // The sender was dropped, so the thread exited before the node was listening. `shut_down`
+        // returns its error. Even a clean exit means that the node didn't start.
         node.shut_down()?;
         Err(ExitReason::Clean.into())
     }
 
-    /// A new client of the cluster, to [propose](Client::propose_bytes) and to query. It finds the
-    /// leader wherever that is. Give each thread its own, and open a session for exactly-once commands.
+    /// Creates a cluster client for [proposals](Client::propose_bytes) and queries. It finds the
+    /// leader on any node. Give each thread its own client, and open a session for exactly-once
+    /// commands.
     #[must_use]
     pub fn client(&self) -> Client {
         Client::from_setup(self.setup.clone())
     }
 
-    /// A new async client of the cluster. It begins at this node, and moves to the leader when it writes. It needs
-    /// the feature `tokio`.
+    /// Creates an async cluster client. It starts at this node, and moves to the leader when it
+    /// writes. Requires the `tokio` feature.
     ///
     /// # Panics
     ///
@@ -214,15 +222,17 @@ impl<M> Node<M> {
         raft_client::AsyncClient::with_preferred_node(self.setup.clone(), Some(self.id))
     }
 
-    /// The number of this node.
+    /// The id of this node.
     #[must_use]
     pub const fn id(&self) -> NodeId {
         self.id
     }
 
-    /// The node's metrics in the text format of Prometheus, as at `/metrics`. `None` if the node has stopped.
+    /// The node's metrics in the Prometheus text format, as served at `/metrics`. Returns `None` if
+    /// the node has stopped.
     ///
-    /// This blocks until the event loop has finished a turn. So never call it from a function in the [`Options`].
+    /// This blocks until the event loop finishes an iteration, so never call it from a callback in
+    /// the [`Options`].
     #[must_use]
     pub fn metrics(&self) -> Option<String> {
         let (response_tx, response_rx) = channel();
@@ -232,7 +242,7 @@ impl<M> Node<M> {
         response_rx.recv().ok()
     }
 
-    /// Whether the node has stopped. [`Node::wait`] and [`Node::shut_down`] then say why.
+    /// Whether the node has stopped. [`Node::wait`] and [`Node::shut_down`] then return the reason.
     #[must_use]
     pub fn has_stopped(&self) -> bool {
         self.exit_latch.is_set()
@@ -243,20 +253,22 @@ impl<M> Node<M> {
         self.exit_latch.wait()
     }
 
-    /// Like [`Node::wait`], for a task. You can drop the future at any time. It needs the feature `tokio`.
+    /// The async version of [`Node::wait`]. The future can be dropped at any time. Requires the
+    /// `tokio` feature.
     #[cfg(feature = "tokio")]
     pub async fn stopped(&self) -> Result<(), NodeStoppedError> {
         self.exit_latch.wait_async().await
     }
 
-    /// Like [`Node::shut_down`], without waiting. So it also works while others wait for the node.
+    /// Like [`Node::shut_down`], but doesn't wait, so it can be called while other threads are
+    /// waiting for the node.
     pub fn begin_shutdown(&self) {
         // This can fail only if the node has stopped already.
         let _ = self.control_socket.shutdown(Shutdown::Write);
     }
 
-    /// Answers the requests in flight, transfers leadership, and waits until the node has let go of its
-    /// directory and its port.
+    /// Completes the in-flight requests, transfers leadership, and waits until the node has
+    /// released its directory and its port.
     pub fn shut_down(self) -> Result<(), NodeStoppedError> {
         self.begin_shutdown();
         // The thread catches its panics.
@@ -265,7 +277,7 @@ impl<M> Node<M> {
     }
 }
 
-/// Starts the thread of the event loop, which announces its end even after a panic.
+/// Spawns the event loop thread, which sets `exit_latch` when it exits, even after a panic.
 fn spawn_event_loop(
     run: impl FnOnce() -> ExitReason + Send + 'static,
     exit_latch: Arc<ExitLatch>,
@@ -280,7 +292,8 @@ fn spawn_event_loop(
 /// Runs a node on this thread until it stops, and records its events.
 fn run_event_loop(start: StartOptions, source: EventSource, signals: Signals) -> ExitReason {
     let recorder = start.recorder.clone();
-    // From now on, a logger that was wrapped by `recording` passes this thread's events to this node's files.
+    // From now on, a logger wrapped by `recording_logger` forwards this thread's events to this
+    // node's event files.
     RECORDER.with(|slot| {
         slot.get_or_init(|| recorder.logger(source));
     });
@@ -297,13 +310,14 @@ fn run_event_loop(start: StartOptions, source: EventSource, signals: Signals) ->
 }
 
 thread_local! {
-    /// Keeps the events of the node whose event loop runs on this thread.
+    /// Records the events of the node whose event loop runs on this thread.
     static RECORDER: OnceCell<Logger> = const { OnceCell::new() };
 }
 
-/// Wraps your logger, so that the nodes of this process also keep their events for `raft-ctl explain`
-/// and `raft-ctl events`. Some of these have the level debug, so [`log::set_max_level`] should let
-/// that pass; your logger still gets only what it has [enabled](Log::enabled).
+/// Wraps your logger, so that the nodes in this process also record their events for
+/// `raft-ctl explain` and `raft-ctl events`. Some events are at debug level, so
+/// [`log::set_max_level`] should allow that level. Your logger still receives only the records that
+/// it has [enabled](Log::enabled).
 pub fn recording_logger(logger: impl Log + 'static) -> Box<dyn Log> {
     Box::new(RecordingLogger(logger))
 }
@@ -312,15 +326,16 @@ struct RecordingLogger<L>(L);
 
 impl<L: Log> Log for RecordingLogger<L> {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        // Events with this target are only for the node's files, never for the program's own log.
+        // Events with this target are only for the node's event files, never for the application's
+        // log.
         metadata.target() != RECORDER_TARGET && self.0.enabled(metadata)
     }
 
     fn log(&self, record: &Record<'_>) {
-        // Only this crate's events are recorded. The program's hooks run on the same thread, and may
-        // log, too.
+        // Record only this crate's events. The application's hooks run on the same thread, and may
+        // log too.
         if record.target().starts_with("raft_node::") {
-            // A thread that is ending has nothing more to record.
+            // This fails only on an exiting thread, which has nothing more to record.
             let _ = RECORDER.try_with(|slot| {
                 if let Some(recorder) = slot.get() {
                     recorder.log(record);

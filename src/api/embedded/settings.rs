@@ -1,4 +1,5 @@
-//! The settings of an embedded node: from raft.ini and the environment, or from the program alone.
+//! Loads the settings of an embedded node, either from raft.ini and the environment or from the
+//! application alone.
 
 use std::path::PathBuf;
 use std::{env, iter};
@@ -8,18 +9,18 @@ use raft_ops::config::{self, Address, LoadedConfig, Overrides};
 
 use super::Options;
 
-/// What messages call the settings, in place of a file's name.
+/// The source name that diagnostics use instead of a file name.
 const SOURCE_NAME: &str = "embedded::Options";
 
-/// What a program gives in place of a raft.ini.
+/// The configuration that an application supplies instead of a raft.ini.
 pub(super) struct InlineConfig {
-    /// The number and the address of each node.
+    /// The id and the address of each node.
     pub(super) nodes: Vec<(u16, String)>,
     pub(super) directory: PathBuf,
 }
 
 impl InlineConfig {
-    /// The nodes as a raft.ini, so that they get the checks of a file.
+    /// Renders the nodes as a raft.ini, so that they are validated like a file.
     fn to_ini(&self) -> Result<String, String> {
         let mut node_list = "[Nodes]\n".to_owned();
         let mut sections = String::new();
@@ -33,7 +34,7 @@ impl InlineConfig {
     }
 }
 
-/// Reads and checks the settings, and logs their warnings.
+/// Loads and validates the settings, and logs any warnings.
 pub(super) fn load(options: &Options) -> Result<(LoadedConfig, Overrides), String> {
     let node = Some(options.node.clone());
     let mut overrides = Overrides { set: options.set.clone(), node, ..Overrides::default() };

@@ -1,4 +1,5 @@
-//! Checks that the target still has a base and all entries after it, and fetches lost entries again.
+//! Periodically checks that the target still has a full backup and all entries after it, and
+//! re-fetches lost entries.
 
 use std::time::Duration;
 
@@ -10,22 +11,22 @@ use super::state::{ArchiverState, AuditResult, AuditStatus};
 use crate::catalog::MAX_CLOCK_SKEW;
 use crate::{ArchiveError, ArchiveTarget, Catalog, FileName};
 
-/// An audit follows so many rounds of entries, but at least three fit into a minute.
+/// The audit interval is `min(ROUNDS_PER_AUDIT * log shipping interval, MAX_INTERVAL)`.
 const ROUNDS_PER_AUDIT: u32 = 20;
 const MAX_INTERVAL: Duration = Duration::from_secs(20);
 
-/// The pause while the archiver is still looking for the end of the archive.
+/// The poll interval while the archiver is still looking for the end of the archive.
 const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The files from the newest base on.
+/// A listing of the files from the newest full backup onward.
 struct AuditListing {
     audit: AuditResult,
     catalog: Catalog,
-    /// The last file that follows the base without a break.
+    /// The last file that follows the full backup without a gap or hole.
     last_contiguous: Option<FileName>,
 }
 
-/// Returns the pause until the next call.
+/// Runs one audit and repairs any loss. Returns the delay until the next call.
 pub(super) fn run(archiver: &Archiver) -> Result<Duration, ArchiveError> {
     let (target, before) = archiver.current_timeline();
     let Some(last_file) = before.last_file else { return Ok(STARTUP_POLL_INTERVAL) };
@@ -57,7 +58,7 @@ pub(super) fn run(archiver: &Archiver) -> Result<Duration, ArchiveError> {
     Ok(interval.saturating_sub(elapsed))
 }
 
-/// Audits the target at once, after a change that should have made it whole.
+/// Audits the target immediately, after a change that should have made the archive complete.
 pub(super) fn refresh(archiver: &Archiver) -> Result<(), ArchiveError> {
     let (target, state) = archiver.current_timeline();
     if let Some(last_file) = state.last_file {
@@ -69,7 +70,7 @@ pub(super) fn refresh(archiver: &Archiver) -> Result<(), ArchiveError> {
 fn record_audit(archiver: &Archiver, target: &ArchiveTarget, audit: AuditResult) {
     archiver.update_state(target, |state| {
         state.had_full_backup |= audit.full_backup.is_some();
-        // Another mount may have brought that base, with files from before a rollback.
+        // A different full backup may come from another mount, with files from before a rollback.
         state.needs_tail_refresh |=
             state.audit.is_some_and(|previous| previous.full_backup != audit.full_backup);
         if state.audit.is_none_or(|previous| previous.started_at <= audit.started_at) {
@@ -78,7 +79,7 @@ fn record_audit(archiver: &Archiver, target: &ArchiveTarget, audit: AuditResult)
     });
 }
 
-/// `last_file` must have been stored before this call.
+/// Lists the files up to `last_file`, which must have been stored before this call.
 fn list_with_retry(
     archiver: &Archiver,
     target: &ArchiveTarget,
@@ -89,7 +90,8 @@ fn list_with_retry(
         return Err(ArchiveError::Transient("another archiver has begun a new timeline"));
     }
     let listing = list_once(archiver, target, last_file)?;
-    // A listing may miss files that are being merged, or that expire after another archiver's base.
+    // A listing may miss files that are being merged, or that expire after another archiver's full
+    // backup.
     match listing.audit.status {
         AuditStatus::Complete => Ok(listing),
         _ => list_once(archiver, target, last_file),
@@ -128,8 +130,8 @@ fn list_once(
 }
 
 impl AuditListing {
-    /// Whether files are missing that no archiver has skipped or given up. `before` is the state before the listing;
-    /// `after` knows what was given up during it.
+    /// Whether files are missing that no archiver skipped or discarded. `before` is the state
+    /// before the listing, and `after` also reflects what was discarded during it.
     fn has_lost_files(&self, after: &ArchiverState, before: &ArchiverState) -> bool {
         let Some((backup, last_contiguous)) = self.audit.full_backup.zip(self.last_contiguous)
         else {
@@ -144,7 +146,7 @@ impl AuditListing {
     }
 }
 
-/// Fills the holes between a base and the end, as long as the nodes still have their entries.
+/// Fills the holes between `backup` and `last_file`, as long as the nodes still have the entries.
 fn repair_holes(
     archiver: &Archiver,
     target: &ArchiveTarget,
@@ -162,7 +164,7 @@ fn repair_holes(
         let (last, reference_time) = next_file
             .map_or((last_file.last.index, last_file.timestamp), |log| (log.after, log.timestamp));
         while last_contiguous.last.index < last {
-            // The entries must fit both sides of the hole.
+            // The leader's log must match the files on both sides of the hole.
             copier.source.find_last_entry(last_file)?.fingerprint()?;
             if copier.source.find_last_entry(&last_contiguous)?.fingerprint()?.is_none() {
                 archiver.update_state(target, |state| state.require_backup_from(last));

@@ -1,4 +1,4 @@
-//! Writes log files and gaps.
+//! Copies entries from the leader into archive log files, and writes gap markers.
 
 use raft_model::{Batch, Index};
 
@@ -17,7 +17,8 @@ pub(super) struct LogCopier<'a> {
 }
 
 impl LogCopier<'_> {
-    /// Stores the entries after the end of the archive, up to the front. Returns how many bytes that took.
+    /// Stores the entries after `last_file`, up to the head of the leader's log. Returns the number
+    /// of bytes written.
     pub(super) fn catch_up(&mut self, mut last_file: FileName) -> Result<usize, ArchiveError> {
         let LogHead { last, timestamp, .. } = self.source.head;
         let mut total_bytes = 0;
@@ -34,7 +35,8 @@ impl LogCopier<'_> {
         }
     }
 
-    /// Stores a file without entries after the end of the archive. Returns its length.
+    /// Stores an empty log file after `last_file`, to record that the cluster was idle. Returns its
+    /// size.
     pub(super) fn store_idle_file(
         &self,
         last_file: FileName,
@@ -46,7 +48,8 @@ impl LogCopier<'_> {
         Ok(bytes)
     }
 
-    /// Records that the archive continues at the front: it is new, or can't have the entries before that.
+    /// Stores a gap marker so that the archive continues at the log head, because it is new or
+    /// can't get the earlier entries.
     pub(super) fn skip_to_head(&mut self, last_file: Option<FileName>) -> Result<(), ArchiveError> {
         let LogHead { last, timestamp, .. } = self.source.head;
         let tag = FileTag::standalone(self.source.find_head_entry()?.fingerprint()?);
@@ -67,8 +70,8 @@ impl LogCopier<'_> {
         Ok(())
     }
 
-    /// Stores the file that follows `previous`, with entries up to `last` at most. `reference_time` is a later moment,
-    /// which dates them. Returns its name and length.
+    /// Stores the file that follows `previous`, with entries up to at most `last`. Their timestamp
+    /// is derived from the later `reference_time`. Returns the file's name and size.
     pub(super) fn copy_one_file(
         &mut self,
         previous: FileName,

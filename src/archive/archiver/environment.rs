@@ -1,4 +1,5 @@
-//! What the archiver needs besides its target: the cluster, clocks, keys, and somebody to tell.
+//! The archiver's interfaces to everything but storage: the cluster, clocks, encryption and event
+//! reporting.
 
 use std::io;
 use std::time::Duration;
@@ -9,17 +10,18 @@ use raft_wire::{ArchiverStatus, LogPage, LogRequest, RetainedSnapshot};
 
 use crate::{ArchiveError, ClusterHash, DualTimestamp, Upload, WallTime};
 
-/// Takes the next bytes of a file.
+/// Receives the next bytes of a file.
 pub type ByteSink<'a> = &'a mut dyn FnMut(&[u8]) -> Result<(), ArchiveError>;
 
-/// Each task calls these from its own thread, and they may block.
+/// The I/O that the archiver needs. Each task calls these methods from its own thread, and they may
+/// block.
 pub trait ArchiverIo: Send + Sync {
     /// The monotonic clock.
     fn now(&self) -> Time;
 
     fn wall_time(&self) -> WallTime;
 
-    /// Fails if the archiver is to stop.
+    /// Sleeps for `duration`. Fails if the archiver should stop.
     fn sleep(&self, duration: Duration) -> Result<(), ArchiveError>;
 
     fn find_leader(&self) -> Result<Box<dyn LeaderConnection>, ArchiveError>;
@@ -28,7 +30,7 @@ pub trait ArchiverIo: Send + Sync {
 
     fn copy_snapshot(&self, id: SnapshotId, write: ByteSink<'_>) -> Result<(), ArchiveError>;
 
-    /// Tells all nodes the status, as it is at the moment of sending.
+    /// Sends the status to all nodes. `status` is evaluated at the time of sending.
     fn report_status(&self, status: &(dyn Fn() -> ArchiverStatus + Sync));
 
     fn encrypt<'a>(&self, upload: Box<dyn Upload + 'a>) -> io::Result<Box<dyn Upload + 'a>>;
@@ -36,20 +38,21 @@ pub trait ArchiverIo: Send + Sync {
     fn emit_event(&self, event: ArchiverEvent);
 }
 
-/// One process that leads. After any failure, the archiver looks for the leader again.
+/// A connection to one leader process. After any failure, the archiver looks up the leader again.
 pub trait LeaderConnection: Send {
     fn cluster_hash(&self) -> ClusterHash;
 
     fn log_head(&mut self) -> Result<LogHead, ArchiveError>;
 
-    /// A follower may answer in its place, but only with entries.
+    /// Reads log entries. A follower may respond instead of the leader, but only with entries.
     fn read_log(&mut self, request: LogRequest) -> Result<LogPage, ArchiveError>;
 }
 
-/// How far the cluster has got.
+/// The head (newest end) of the leader's applied log.
 #[derive(Clone, Copy, Debug)]
 pub struct LogHead {
-    /// The last entry that the leader has applied, which is of its own term. No later one was acknowledged.
+    /// The last entry that the leader has applied, which is from its own term. No later entry was
+    /// acknowledged.
     pub last: LogId,
     pub last_time: LogTime,
     pub timestamp: DualTimestamp,
@@ -60,7 +63,7 @@ pub struct LogHead {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ArchiverEvent {
-    /// `None` for a new archive.
+    /// The archiver has started, and resumes after this entry. `None` for a new archive.
     Started {
         after: Option<Index>,
     },
@@ -68,7 +71,8 @@ pub enum ArchiverEvent {
         index: Index,
         bytes: u64,
     },
-    /// These entries were compacted before they were archived, skipped in a recovery, or found no room.
+    /// These entries were compacted before they were archived, were skipped in a recovery, or
+    /// didn't fit on the target.
     Gap {
         first: Index,
         last: Index,
@@ -78,18 +82,18 @@ pub enum ArchiverEvent {
         files: u64,
         oldest: WallTime,
     },
-    /// The target has lost the entries after this one, or with `None` its bases.
+    /// The target has lost the entries after this index or, with `None`, its full backups.
     Missing {
         after: Option<Index>,
     },
-    /// A failure to store entries, or an alarm, is over.
+    /// The archiver has recovered from a log shipping failure or an alarm.
     CaughtUp,
     /// Lost entries were fetched again.
     Repaired {
         first: Index,
         last: Index,
     },
-    /// The nodes no longer have the archived entry `lost`, so a new timeline begins.
+    /// The nodes no longer have the archived entry `lost`, so a new timeline starts.
     RolledBack {
         lost: Index,
         timeline: u32,

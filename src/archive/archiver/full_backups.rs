@@ -1,4 +1,5 @@
-//! Stores snapshots. They pass from a node to the target a chunk at a time.
+//! Schedules and stores full backups: snapshots that are streamed from a node to the target in
+//! chunks.
 
 use std::time::Duration;
 
@@ -14,29 +15,31 @@ use crate::{ArchiveError, FileKind, FileName};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
-/// No base is begun while the entries are later than this: the cluster or the target fails.
+/// No full backup starts while log shipping lags by more than this, since the cluster or the target
+/// is then failing.
 const MAX_LAG: Duration = Duration::from_secs(30);
 
-/// A base is due before its time when the entries since the last one exceed both of these. That bounds the
-/// replay of a restore.
+/// A full backup is taken early when the entries since the last one exceed both of these limits.
+/// That bounds the replay time of a restore.
 const MIN_LOG_BYTES: u64 = 1 << 30;
 const LOG_TO_BACKUP_RATIO: u64 = 4;
 
-/// It is also due after so many log files, since each audit lists them.
+/// A full backup is also taken after this many log files, since each audit lists them all.
 const MAX_LOG_FILES: usize = 50_000;
 
-/// A base is overdue when the attempts still fail after so long, or after a whole interval.
+/// A full backup is overdue once attempts have failed for this long, or for a whole backup
+/// interval.
 const MAX_FAILING_TIME: Duration = Duration::from_secs(45);
 
 #[derive(Default)]
 pub(super) struct FullBackupScheduler {
-    /// The size of the last base that this process has stored.
+    /// The size of the last full backup that this process stored.
     last_backup_bytes: u64,
     failing_since: Option<Time>,
 }
 
 impl FullBackupScheduler {
-    /// Returns the pause until the next call.
+    /// Stores a full backup if one is due. Returns the delay until the next call.
     pub(super) fn store_if_due(&mut self, archiver: &Archiver) -> Result<Duration, ArchiveError> {
         let state = archiver.state();
         let max_lag = MAX_LAG + archiver.config.interval;
@@ -62,7 +65,8 @@ impl FullBackupScheduler {
         Ok(CHECK_INTERVAL)
     }
 
-    /// Once the base is overdue, a marker tells that to `verify`, and to this archiver after a restart.
+    /// Records a failed attempt. Once the backup is overdue, stores a marker so that `verify` and a
+    /// restarted archiver see that too.
     fn record_failure(&mut self, archiver: &Archiver) {
         let now = archiver.io.now();
         let since = *self.failing_since.get_or_insert(now);
@@ -73,7 +77,7 @@ impl FullBackupScheduler {
         let (target, state) = archiver.current_timeline();
         let unmarked_audit = state.audit.filter(|audit| !audit.is_marked_overdue);
         if let Some(backup) = unmarked_audit.and_then(|audit| audit.full_backup) {
-            // The nodes hear of it in any case.
+            // The status report informs the nodes even if this fails.
             let _ = archiver.store_marker(&target, FileKind::Overdue, &backup);
         }
     }
@@ -97,7 +101,8 @@ impl FullBackupScheduler {
     }
 }
 
-/// `refresh_audit` refreshes the audit after the upload, with as many attempts as the caller can wait for.
+/// Takes a snapshot and stores it as a full backup. `refresh_audit` runs after the upload, and
+/// retries for as long as the caller can wait.
 pub(super) fn store(
     archiver: &Archiver,
     refresh_audit: impl FnOnce() -> Result<(), ArchiveError>,
@@ -118,8 +123,9 @@ pub(super) fn store(
     let taken_at = archiver.io.now();
     archiver.store_file(&target, &name, |write| {
         archiver.io.copy_snapshot(id, write)?;
-        // A restarted archiver continues after the newest file, so the entries up to a base must come first.
-        // That round also shows whether the snapshot belongs to this timeline.
+        // A restarted archiver resumes after the newest file, so the entries up to a full backup
+        // must be stored first. That log shipping round also shows whether the snapshot belongs to
+        // this timeline.
         wait_until(archiver, |state| {
             state.complete_at.is_some_and(|(complete_at, _)| complete_at >= taken_at)
         })?;
@@ -133,7 +139,7 @@ pub(super) fn store(
     Ok(id)
 }
 
-/// A base counts only once the target lists it, with all entries after it.
+/// A full backup only counts once the target lists it, along with all entries after it.
 fn confirm_listed(archiver: &Archiver, backup: SnapshotId) -> Result<(), ArchiveError> {
     match archiver.state().usable_backup() {
         Some(listed) if listed.last.index >= backup.last.index => Ok(()),
@@ -141,14 +147,14 @@ fn confirm_listed(archiver: &Archiver, backup: SnapshotId) -> Result<(), Archive
     }
 }
 
-/// Waits for the task that stores the entries.
+/// Waits until the log shipping task makes `is_done` true.
 pub(super) fn wait_until(
     archiver: &Archiver,
     is_done: impl Fn(&ArchiverState) -> bool,
 ) -> Result<(), ArchiveError> {
     let deadline = archiver.io.now() + MAX_LAG + archiver.config.interval;
     while !is_done(&archiver.state()) {
-        // An unfinished base may take the very space that they need.
+        // Give up eventually: the unfinished backup may occupy the space that the entries need.
         if archiver.io.now() > deadline {
             return Err(ArchiveError::Transient("the entries before a new base aren't archived"));
         }
@@ -157,7 +163,8 @@ pub(super) fn wait_until(
     Ok(())
 }
 
-/// Fails if the nodes have lost the entry of a base. It outlasts an election, which mustn't cost the upload.
+/// Fails if the nodes have lost the backup's last entry. Retries long enough that an election
+/// doesn't waste the upload.
 fn check_not_rolled_back(archiver: &Archiver, backup: &FileName) -> Result<(), ArchiveError> {
     let deadline = archiver.io.now() + MAX_LAG;
     let find_entry = || LogSource::new(archiver.find_leader()?)?.find_last_entry(backup);

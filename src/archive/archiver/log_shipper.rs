@@ -1,4 +1,5 @@
-//! Follows the leader in *rounds*. Each one stores what was committed since the last.
+//! Ships the leader's log to the archive in *rounds*. Each round stores the entries committed since
+//! the previous one.
 
 use std::mem;
 use std::time::Duration;
@@ -15,58 +16,60 @@ use crate::file_name::EntryFingerprint;
 use crate::log_file::TARGET_FILE_BYTES;
 use crate::{ArchiveError, FileName};
 
-/// After a round with so many bytes, the next one comes sooner. At full load, the leader's log holds only
-/// the entries of about a second.
+/// After a round that stores this many bytes, the next round starts sooner. At full load, the
+/// leader's log holds only about a second of entries.
 const BUSY_BYTES: usize = TARGET_FILE_BYTES / 2;
 const BUSY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// How often an idle cluster gets a file without entries. That proves that nothing has happened until
-/// then, and that the target still works.
+/// How often an empty log file is stored for an idle cluster. It proves that nothing was written
+/// until then, and that the target still works.
 const IDLE_INTERVAL: Duration = Duration::from_secs(30);
 
-/// A round that is later than this counts as an interruption, like a failure.
+/// A round that is delayed by more than this counts as an interruption, as a failure does.
 const MAX_ROUND_LATENESS: Duration = Duration::from_secs(5);
 
-/// The next round must see a later log time.
+/// The minimum delay between rounds, so that the next round sees a later log time.
 const MIN_ROUND_DELAY: Duration = Duration::from_millis(2);
 
 #[derive(Default)]
 pub(super) struct LogShipper {
-    /// The last round and when it began, if it has succeeded.
+    /// The source and start time of the last round, if it succeeded.
     last_round: Option<(LogSource, Time)>,
-    /// When this process has last stored a log file.
+    /// When this process last stored a log file.
     last_stored_at: Option<Time>,
     /// The log time of the last round, successful or not.
     last_log_ms: Option<u64>,
-    /// Whether the last round has missed an archived entry. A leader that was just deposed lacks some, too.
+    /// Whether the leader lacked an archived entry in the last round. That alone doesn't prove a
+    /// rollback: a just-deposed leader lacks entries too.
     suspects_rollback: bool,
 }
 
-/// What a round knows of the archive.
+/// The position in the archive from which a round resumes.
 enum ResumePoint {
-    /// The last round has archived all up to this front.
+    /// The previous round archived everything up to this log head.
     PreviousHead(LogHead),
-    /// There was an interruption, so it has listed the archive.
+    /// There was an interruption, so the end of the archive was listed again.
     ListedTail(Option<Box<ArchiveTail>>),
 }
 
 /// How the end of the archive relates to the cluster's log.
 enum LogContinuity {
-    /// The log continues this file. The fingerprint is that of its last entry.
+    /// The log continues this file. The fingerprint belongs to the file's last entry.
     Contiguous(FileName, Option<EntryFingerprint>),
-    /// The log begins later, or the timeline is new.
+    /// The log starts after the end of the archive, or the timeline is new.
     Detached(Option<FileName>),
-    /// Only the archive has this entry.
+    /// The archive has this entry, but the cluster doesn't.
     Diverged(Index),
 }
 
 impl LogShipper {
-    /// Stores everything that the leader has applied by now. Returns the pause until the next call.
+    /// Stores all entries that the leader has applied so far. Returns the delay until the next
+    /// call.
     pub(super) fn run_round(&mut self, archiver: &Archiver) -> Result<Duration, ArchiveError> {
         let started_at = archiver.io.now();
         let (mut source, resume_point) = self.start_round(archiver, started_at)?;
         let head = source.head;
-        // Log time stands still on a leader without a quorum. Another node may lead by now.
+        // Log time stops on a leader without a quorum, and another node may be the leader by now.
         let previous_ms = self.last_log_ms.replace(head.timestamp.log_ms);
         let has_quorum = previous_ms.is_some_and(|previous_ms| previous_ms < head.timestamp.log_ms);
         let needs_idle_file = has_quorum
@@ -152,7 +155,8 @@ fn check_continuity(
     {
         return Ok(LogContinuity::Contiguous(last_file, Some(fingerprint)));
     }
-    // After an interruption, the next entries may follow another that has taken the place of the last one.
+    // After an interruption, the next entries may follow a different entry that has replaced the
+    // last archived one.
     let is_trusted = matches!(resume_point, ResumePoint::PreviousHead(_)) || last_file.last == last;
     Ok(match source.find_last_entry(&last_file)? {
         EntryLookup::Found(fingerprint) => LogContinuity::Contiguous(last_file, Some(fingerprint)),
@@ -164,7 +168,7 @@ fn check_continuity(
     })
 }
 
-/// If the target is too full for a write, this tries to make room for the next round.
+/// Runs `write`. If the target is full, tries to free space for the next round.
 fn write_or_reclaim(
     copier: &mut LogCopier<'_>,
     write: impl FnOnce(&mut LogCopier<'_>) -> Result<usize, ArchiveError>,
@@ -176,7 +180,7 @@ fn write_or_reclaim(
     result
 }
 
-/// Returns the pause until its first round.
+/// Starts a new timeline after a rollback. Returns the delay until its first round.
 fn start_timeline(archiver: &Archiver, lost_index: Index) -> Duration {
     let timeline = archiver.state().timeline + 1;
     *archiver.lock() = ArchiverState::for_timeline(timeline);

@@ -1,4 +1,4 @@
-//! Merges small log files, since each file costs a restore a round trip.
+//! Merges small log files, since a restore needs one round trip per file.
 //!
 //! Originals are deleted only after the merged file was read back, and a merged file is never merged again.
 //! So neither a crash nor a second archiver can lose an entry: at worst, two files have it.
@@ -18,31 +18,32 @@ use crate::log_file::MergedFile;
 use crate::reader::{decode_plaintext, take_read_batch};
 use crate::{ArchiveError, ArchiveTarget, FileKind, FileName};
 
-/// A file with more bytes of entries isn't worth being downloaded and uploaded again.
+/// A file with more entry bytes isn't worth downloading and uploading again.
 pub(super) const SMALL_FILE_BYTES: usize = 256 << 10;
 
-/// A name of version 0.9 tells only the number of entries. A file with more is probably large.
+/// A file name from version 0.9 only reveals the entry count. A file with more entries is probably
+/// large.
 const SMALL_FILE_ENTRIES: u64 = 1024;
 
-/// The most bytes of originals in a merged file.
+/// The maximum total size of the originals in a merged file.
 const MAX_MERGED_BYTES: usize = 8 << 20;
 
-/// How often the folder is listed in the time in which the files for one merge are stored.
+/// How many times the directory is listed while the files for one merge accumulate.
 const LISTINGS_PER_MERGE: u32 = 5;
 
-/// The pause while there is nothing that it may do.
+/// The delay while merging is disabled or not permitted.
 const IDLE_DELAY: Duration = Duration::from_secs(3600);
 
 #[derive(Default)]
 pub(super) struct LogMerger {
-    /// The full paths of the folders of past hours that are done.
+    /// The full paths of the past hours' directories that are completely merged.
     finished_hours: BTreeSet<String>,
-    /// The paths of the files that are left alone: they have turned out to be large or damaged.
+    /// The paths of the files that are skipped because they turned out to be large or corrupt.
     unmergeable: BTreeSet<String>,
 }
 
 impl LogMerger {
-    /// Returns the pause until the next call.
+    /// Runs one merge pass. Returns the delay until the next call.
     pub(super) fn merge_next(&mut self, archiver: &Archiver) -> Result<Duration, ArchiveError> {
         if archiver.config.files_per_merge < 2 {
             return Ok(IDLE_DELAY);
@@ -59,7 +60,7 @@ impl LogMerger {
         }
     }
 
-    /// Merges in the present hour, and in the newest past one that isn't done.
+    /// Merges the files of the current hour, and of the newest unfinished past hour.
     fn merge_current_and_backlog(&mut self, archiver: &Archiver) -> Result<Duration, ArchiveError> {
         let config = &archiver.config;
         let (target, state) = archiver.current_timeline();
@@ -104,7 +105,8 @@ impl LogMerger {
         groups.into_iter().try_for_each(|group| self.merge_group(archiver, target, group))
     }
 
-    /// Makes one file of them, or several if they are too long or one is unfit.
+    /// Merges a group into one file, or into several if the group is too large or has an
+    /// unmergeable file.
     fn merge_group(
         &mut self,
         archiver: &Archiver,
@@ -118,7 +120,7 @@ impl LogMerger {
             for (name, content) in
                 names.iter().zip(target.parallel_map(names, |name| target.read(name))?)
             {
-                // Another archiver is faster.
+                // Another archiver has already merged this file.
                 let Some(content) = content else { return Ok(()) };
                 if !check_mergeable(archiver, target, name, &content)? {
                     self.unmergeable.insert(name.path());
@@ -138,7 +140,7 @@ impl LogMerger {
     }
 }
 
-/// Splits the small files of a folder into runs that have one key and no break.
+/// Splits a directory's small files into contiguous runs with the same encryption keys.
 fn split_into_runs(names: &[FileName]) -> Vec<Vec<FileName>> {
     let after_clock_step = files_after_clock_steps(names);
     // Merged files don't end a run, so a failed merge is repeated under the same name.
@@ -160,7 +162,8 @@ fn split_into_runs(names: &[FileName]) -> Vec<Vec<FileName>> {
     runs
 }
 
-/// The files that are dated before their predecessors. Readers tell by them where a clock was set back.
+/// Returns the files whose timestamp is before their predecessor's. Readers need them to detect
+/// where a clock was set back.
 fn files_after_clock_steps(names: &[FileName]) -> Vec<&FileName> {
     let is_set_back = |(earlier, later): &(&FileName, &FileName)| {
         let step_back = earlier.timestamp.wall.since(later.timestamp.wall);
@@ -175,7 +178,8 @@ fn is_small(name: &FileName) -> bool {
     name.kind == FileKind::Log && (name.tag.is_small() || name.tag.is_random() && has_few_entries)
 }
 
-/// A damaged file stays under its own name, and the archive needs a base after it.
+/// Whether the file is intact and small enough. A corrupt file keeps its own name, and the archive
+/// needs a full backup after it.
 fn check_mergeable(
     archiver: &Archiver,
     target: &ArchiveTarget,
@@ -192,7 +196,7 @@ fn check_mergeable(
     Ok(content.len() <= MAX_MERGED_BYTES / 2)
 }
 
-/// Replaces files by one that has them all.
+/// Replaces `originals` with one merged file.
 fn replace_with_merged(
     archiver: &Archiver,
     target: &ArchiveTarget,

@@ -1,13 +1,14 @@
-//! The archiver. It has no state of its own: the names in the archive say where to go on.
+//! The archiver, which continuously copies a cluster's data to an archive. It has no persistent
+//! state: the file names in the archive show where to resume.
 //!
-//! Each task has a thread, so that none of them delays the newest entries:
+//! Each task has its own thread, so that no task delays the newest entries:
 //!
-//! - `entries` stores what the leader has committed;
-//! - `bases` stores snapshots;
-//! - `audit` checks that the target still has all files that a restore of the present needs;
-//! - `merge` joins small files;
-//! - `retention` deletes what has expired;
-//! - the last one reports the `state`, which they share, to the nodes.
+//! - `log_shipper` stores the entries that the leader has committed;
+//! - `full_backups` stores snapshots;
+//! - `audit` checks that the target still has all files needed to restore the current state;
+//! - `merge` combines small files;
+//! - `retention` deletes expired files;
+//! - a final task reports the shared `state` to the nodes.
 
 mod audit;
 mod copier;
@@ -38,13 +39,13 @@ use super::{
     FileName, KeySetId, WallTime,
 };
 
-/// The first pause after a failure, and the longest. It doubles with each further failure.
+/// The initial and the maximum retry delay. The delay doubles after each failure.
 type Backoff = (Duration, Duration);
 
-/// For a task that is cheap to try.
+/// For tasks that are cheap to retry.
 const SHORT_BACKOFF: Backoff = (Duration::from_millis(100), Duration::from_secs(1));
 
-/// For one that isn't: each attempt at a base makes all nodes take a snapshot.
+/// For expensive tasks: each full backup attempt, for example, makes all nodes take a snapshot.
 const LONG_BACKOFF: Backoff = (Duration::from_secs(2), Duration::from_secs(300));
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
@@ -55,17 +56,17 @@ pub struct ArchiverConfig {
     pub interval: Duration,
     pub full_backup_interval: Duration,
     pub retention_period: Duration,
-    /// How many small files are merged into one; below 2, none are.
+    /// The number of small files that are merged into one. A value below 2 disables merging.
     pub files_per_merge: usize,
     /// `None` without encryption.
     pub key_set: Option<KeySetId>,
     /// Whether an encrypted archive may be continued without encryption.
     pub allows_plaintext: bool,
-    /// Random for each start.
+    /// Identifies this archiver process. Chosen at random on each start.
     pub id: u32,
 }
 
-/// Runs until it fails in a way that ends the archiver.
+/// A task that runs until it hits a fatal error.
 pub type ArchiverTask = fn(&Archiver) -> ArchiveError;
 
 pub struct Archiver {
@@ -86,7 +87,7 @@ impl Archiver {
         |archiver| archiver.run_task(SHORT_BACKOFF, |(), archiver| Ok(archiver.report_status())),
     ];
 
-    /// Waits for the cluster, and checks that it may continue the archive.
+    /// Waits for the cluster, and checks that this archiver may continue the archive.
     pub fn start(
         io: Box<dyn ArchiverIo>,
         archive: ArchiveTarget,
@@ -100,7 +101,8 @@ impl Archiver {
         Ok(archiver)
     }
 
-    /// Has it raise the alarm until there is a base, although the archive looks new.
+    /// Makes the archiver report the archive as broken until there is a full backup, even though
+    /// the archive looks new.
     pub fn expect_full_backup(&self) {
         self.lock().had_full_backup = true;
     }
@@ -112,13 +114,14 @@ impl Archiver {
         })
     }
 
-    /// Stores one base, whether it is due or not. [`Archiver::ship_log`] must run meanwhile.
+    /// Stores one full backup now, regardless of the schedule. [`Archiver::ship_log`] must be
+    /// running concurrently.
     pub fn store_full_backup(&self) -> Result<(), ArchiveError> {
         full_backups::wait_until(self, |state| state.complete_at.is_some())?;
         full_backups::store(self, || audit::refresh(self)).map(drop)
     }
 
-    /// Runs a step again and again. It returns the pause until its next run.
+    /// Runs `step` in a loop, with retries. Each call returns the delay until the next.
     fn run_task<T: Default>(
         &self,
         backoff: Backoff,
@@ -133,7 +136,8 @@ impl Archiver {
         }
     }
 
-    /// A node that misses a report gets the next one.
+    /// Sends the status to the nodes, without retries: a node that misses a report gets the next
+    /// one.
     fn report_status(&self) -> Duration {
         self.io.report_status(&|| self.state().status(&self.config, self.io.now()));
         if self.lock().poll_caught_up(&self.config, self.io.now()) {
@@ -150,7 +154,8 @@ impl Archiver {
         *self.lock()
     }
 
-    /// Records what a task has done in a timeline, unless the archiver has left that meanwhile.
+    /// Updates the shared state, unless the archiver has moved on from `target`'s timeline in the
+    /// meantime.
     fn update_state(&self, target: &ArchiveTarget, update: impl FnOnce(&mut ArchiverState)) {
         let mut state = self.lock();
         if state.timeline == target.timeline() {
@@ -158,7 +163,7 @@ impl Archiver {
         }
     }
 
-    /// The present timeline, and what is known of it.
+    /// Returns the current timeline's target and state.
     fn current_timeline(&self) -> (ArchiveTarget, ArchiverState) {
         let state = self.state();
         (self.archive.with_timeline(state.timeline), state)
@@ -170,7 +175,8 @@ impl Archiver {
         Ok(leader)
     }
 
-    /// An empty cluster must never make the archive of the lost one expire.
+    /// Fails if `actual` identifies another cluster. A new, empty cluster must never cause a lost
+    /// cluster's archive to expire.
     fn check_cluster(&self, actual: ClusterHash) -> Result<(), ArchiveError> {
         if actual == self.cluster_hash {
             Ok(())
@@ -191,7 +197,8 @@ impl Archiver {
         FileName { kind, after, last, timestamp, cluster_hash: self.cluster_hash, tag, key_set }
     }
 
-    /// Stores the bytes that `produce` gives to its sink. The file appears only if all of them are durable.
+    /// Stores the bytes that `produce` writes to its sink. The file only becomes visible once all
+    /// of them are durable.
     fn store_file(
         &self,
         target: &ArchiveTarget,
@@ -208,7 +215,7 @@ impl Archiver {
         upload.finish().map_err(write_error)
     }
 
-    /// Stores an empty file that says something about a base.
+    /// Stores an empty marker file that refers to a full backup.
     fn store_marker(
         &self,
         target: &ArchiveTarget,
@@ -220,7 +227,7 @@ impl Archiver {
         self.store_file(target, &marker, |_| Ok(()))
     }
 
-    /// The files of this cluster in a folder.
+    /// Lists this cluster's files in a directory.
     fn list_files(
         &self,
         target: &ArchiveTarget,
@@ -231,7 +238,7 @@ impl Archiver {
         Ok(names)
     }
 
-    /// Lists only the folder of the bases. Fails if they are those of another cluster.
+    /// Lists only the full backup directory. Fails if the backups belong to another cluster.
     fn list_full_backups(&self, target: &ArchiveTarget) -> Result<Catalog, ArchiveError> {
         let catalog = Catalog::from_names(target.list_files(FULL_BACKUP_DIR)?);
         catalog
@@ -241,7 +248,8 @@ impl Archiver {
         Ok(catalog)
     }
 
-    /// The log files and gaps from the hour of this time on. If that has none, an earlier one stands in.
+    /// Lists the log files and gap markers from the hour of `since` onward. If that hour is empty,
+    /// the listing starts at the last non-empty hour before it.
     fn list_logs(
         &self,
         target: &ArchiveTarget,
@@ -261,7 +269,7 @@ impl Archiver {
     }
 }
 
-/// Repeats an attempt until it succeeds, or fails in a way that needs an operator.
+/// Retries `attempt` with backoff until it succeeds or fails with a fatal error.
 fn with_retries<T>(
     io: &dyn ArchiverIo,
     (mut backoff, max_backoff): Backoff,

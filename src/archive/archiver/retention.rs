@@ -1,4 +1,4 @@
-//! Deletes the files that no restore within the kept time needs.
+//! Deletes the files that aren't needed for any restore within the retention period.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -11,14 +11,15 @@ use super::{Archiver, REPORT_INTERVAL};
 use crate::file_name::hour_directory;
 use crate::{ArchiveError, ArchiveTarget, DualTimestamp, FULL_BACKUP_DIR, FileKind, FileName};
 
-/// The pause between two rounds is the kept time, within these bounds.
+/// The delay between passes is the retention period, clamped to these bounds.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_INTERVAL: Duration = Duration::from_secs(600);
 
-/// Before the newest entries are given up, health fails for so long, or for the kept time.
+/// Health checks fail for `min(MAX_WARNING_TIME, retention period)` before the newest entries are
+/// discarded.
 const MAX_WARNING_TIME: Duration = Duration::from_secs(3600);
 
-/// Returns the pause until the next call.
+/// Runs one retention pass. Returns the delay until the next call.
 pub(super) fn run(archiver: &Archiver) -> Result<Duration, ArchiveError> {
     let (target, _) = archiver.current_timeline();
     // Only the cluster's own time counts, so nothing expires once the cluster is lost.
@@ -28,8 +29,10 @@ pub(super) fn run(archiver: &Archiver) -> Result<Duration, ArchiveError> {
     Ok(retention_period.clamp(MIN_INTERVAL, MAX_INTERVAL))
 }
 
-/// Raises the alarm for a full target. Entries usually expire when a later base does, but such a target takes
-/// none. So once all entries after the newest base are older than the kept time, they make room for the next.
+/// Raises the alarm for a full target, and tries to free space. Entries normally expire only
+/// through a later full backup, which a full target can't accept. So once all entries after the
+/// newest full backup are older than the retention period, they are deleted to make space for the
+/// next one.
 pub(super) fn reclaim_space(copier: &mut LogCopier<'_>) -> Result<(), ArchiveError> {
     let (archiver, target) = (copier.archiver, &copier.target.clone());
     let retention_period = archiver.config.retention_period;
@@ -58,7 +61,8 @@ pub(super) fn reclaim_space(copier: &mut LogCopier<'_>) -> Result<(), ArchiveErr
     }
     archiver.lock().require_backup_from(backup.last.index.next());
     later_logs.sort_by_key(|name| Reverse(name.sort_key()));
-    // Until the gap is recorded, the newest file keeps readers from taking the base for the newest state.
+    // Until the gap is recorded, the newest file keeps readers from mistaking the full backup for
+    // the newest state.
     let (newest, older) = later_logs.split_at(1);
     target.delete(older)?;
     copier.skip_to_head(Some(backup))?;
@@ -79,13 +83,13 @@ fn delete_expired(
     let backup_files = archiver.list_files(target, FULL_BACKUP_DIR)?;
     let Some(oldest) = oldest_needed_backup(&backup_files, cutoff) else { return Ok(0) };
     let horizon = oldest.last.index;
-    // First, so that readers don't miss what is being deleted.
+    // Store the horizon marker first, so that readers don't report the deleted files as missing.
     let is_marked = backup_files
         .iter()
         .any(|name| name.kind == FileKind::Horizon && name.last.index >= horizon);
     let marker_result =
         if is_marked { Ok(()) } else { archiver.store_marker(target, FileKind::Horizon, oldest) };
-    // The recent files of an idle cluster say until when its state has lasted.
+    // Keep an idle cluster's recent log files: they show how long its state stayed unchanged.
     let should_delete = |name: &FileName| {
         name.has_expired(horizon)
             && (name.kind != FileKind::Log || name.timestamp.is_certainly_before(cutoff))
@@ -99,14 +103,15 @@ fn delete_expired(
     if files > 0 {
         archiver.io.emit_event(ArchiverEvent::Expired { files, oldest: oldest.timestamp.wall });
     }
-    // A full target may take the marker only after these deletions, in the next attempt.
+    // A full target may only accept the marker after these deletions, on the next attempt.
     if files > 0 {
         marker_result?;
     }
     Ok(files)
 }
 
-/// An earlier timeline has ended before the oldest needed base, unless an archiver of version 0.9 continues it.
+/// Deletes an earlier timeline. It ended before the oldest needed full backup, unless a version 0.9
+/// archiver is still writing to it.
 fn delete_timeline(
     archiver: &Archiver,
     old_timeline: &ArchiveTarget,
@@ -126,14 +131,15 @@ fn delete_timeline(
     delete_where(archiver, old_timeline, cutoff, |_| true)
 }
 
-/// The base from which a restore to `cutoff` begins.
+/// Returns the full backup from which a restore to `cutoff` starts.
 fn oldest_needed_backup(backup_files: &[FileName], cutoff: DualTimestamp) -> Option<&FileName> {
     backup_files.iter().rfind(|name| {
         name.kind == FileKind::FullBackup && name.timestamp.is_certainly_before(cutoff)
     })
 }
 
-/// Begins with the bases, so that readers don't offer what is being deleted.
+/// Deletes the matching files. Full backups go first, so that readers don't offer a window that is
+/// being deleted.
 fn delete_where(
     archiver: &Archiver,
     target: &ArchiveTarget,

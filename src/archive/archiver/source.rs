@@ -1,7 +1,8 @@
-//! The cluster's committed entries, as the archiver reads them.
+//! Reads the cluster's committed entries for the archiver.
 //!
-//! A node's log may end with entries that are never committed. So each request names a committed entry, with
-//! its term, and the node sends only what precedes that very entry.
+//! A node's log may end with entries that are never committed. So each request specifies a
+//! committed entry by index and term, and the node only sends the entries leading up to that exact
+//! entry.
 
 use bytes::BytesMut;
 use raft_model::{Batch, Index, LogId, LogTime, Term};
@@ -19,19 +20,19 @@ const ENTRIES_UNAVAILABLE: ArchiveError =
 pub(super) const ROLLED_BACK: ArchiveError =
     ArchiveError::Transient("the nodes seem to have been rolled back");
 
-/// A leader, and its log up to one front.
+/// A leader's log, up to a fixed head.
 pub(super) struct LogSource {
     pub(super) leader: Box<dyn LeaderConnection>,
     pub(super) head: LogHead,
 }
 
-/// Whether the cluster has a certain entry.
+/// Whether the cluster has a given entry.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum EntryLookup {
     Found(EntryFingerprint),
-    /// Nobody can tell any more.
+    /// The index has been compacted, so the entry can't be checked.
     Compacted,
-    /// It has another entry at that index, or none.
+    /// The cluster has a different entry at that index, or none.
     Absent,
 }
 
@@ -52,7 +53,8 @@ impl LogSource {
         Ok(LogSource { leader, head })
     }
 
-    /// Looks for the last entry of a file. Without a fingerprint, only its time can tell it from another.
+    /// Looks up the last entry of a file. Without a fingerprint, only the log time distinguishes it
+    /// from another entry.
     pub(super) fn find_last_entry(&mut self, file: &FileName) -> Result<EntryLookup, ArchiveError> {
         self.find_entry(file.last, |actual, time| match file.tag.fingerprint() {
             Some(archived) => actual == archived,
@@ -61,7 +63,8 @@ impl LogSource {
         })
     }
 
-    /// Looks for the entry at the front. It is absent if the nodes were rolled back since they told it.
+    /// Looks up the head entry. It is absent if the nodes have been rolled back since the leader
+    /// reported it.
     pub(super) fn find_head_entry(&mut self) -> Result<EntryLookup, ArchiveError> {
         let LogHead { last, last_time, .. } = self.head;
         self.find_entry(last, |_, time| time == last_time)
@@ -78,7 +81,8 @@ impl LogSource {
         if id.index > self.head.last.index {
             return Ok(EntryLookup::Absent);
         }
-        // A request names the entry before the wanted one, whose term the archiver doesn't know.
+        // A request must specify the preceding entry, whose term the archiver doesn't know, so try
+        // all possible terms.
         let terms = (self.head.compacted.term.0..=id.term.0).rev();
         let mut candidates =
             terms.map(|term| LogId::new(Term(term), id.index.previous())).peekable();

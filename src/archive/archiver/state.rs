@@ -1,4 +1,5 @@
-//! What the archiver's tasks know of their timeline, and what that means for the cluster's health.
+//! The state that the archiver's tasks share for the current timeline, and the health status
+//! derived from it.
 
 use std::time::Duration;
 
@@ -8,7 +9,7 @@ use raft_wire::ArchiverStatus;
 use super::ArchiverConfig;
 use crate::{DualTimestamp, FIRST_TIMELINE, FileName, WallTime};
 
-/// Without a failure, a base may be late by this time, or by a whole interval.
+/// If no attempt has failed, a full backup may be late by `max(MIN_GRACE, backup interval)`.
 const MIN_GRACE: Duration = Duration::from_secs(3600);
 
 #[derive(Clone, Copy, Default)]
@@ -16,33 +17,36 @@ pub(super) struct ArchiverState {
     pub(super) timeline: u32,
     /// The file with the newest entry.
     pub(super) last_file: Option<FileName>,
-    /// Only a base at this entry or later counts: a gap, damage or a doubt precedes it.
+    /// Only a full backup at or after this index counts, because a gap, a corrupt file or an
+    /// unverified entry precedes it.
     pub(super) min_backup_index: Index,
     pub(super) audit: Option<AuditResult>,
-    /// Whether a missing base is a loss, and not the beginning of the archive.
+    /// Whether a missing full backup means data loss, as opposed to a new archive.
     pub(super) had_full_backup: bool,
-    /// Whether somebody else may have changed the end of the archive.
+    /// Whether another process may have changed the end of the archive.
     pub(super) needs_tail_refresh: bool,
-    /// How many bytes of entries this process has stored since its last base.
+    /// The bytes of entries that this process has stored since its last full backup.
     pub(super) bytes_since_backup: u64,
-    /// Whether the attempts at a base have failed for too long.
+    /// Whether full backup attempts have been failing for too long.
     pub(super) backups_failing: bool,
-    /// When it last had a failure or an alarm, until it has told that this is over.
+    /// The time of the last failure or alarm. Cleared once the recovery has been reported.
     pub(super) last_failure_at: Option<Time>,
-    /// Since when the target has no room for new entries.
+    /// Since when the target has had no free space for new entries.
     pub(super) full_since: Option<Time>,
-    /// When the archive last had all committed entries, by the monotonic clock and by the others.
+    /// When the archive last had all committed entries: on the monotonic clock, and as wall and log
+    /// time.
     pub(super) complete_at: Option<(Time, DualTimestamp)>,
 }
 
-/// What a listing of the target has shown.
+/// The result of auditing a listing of the target.
 #[derive(Clone, Copy)]
 pub(super) struct AuditResult {
     pub(super) started_at: Time,
     pub(super) status: AuditStatus,
-    /// The newest base for the keys of this archiver. Earlier keys may be lost.
+    /// The newest full backup that uses this archiver's keys. Earlier keys may have been lost.
     pub(super) full_backup: Option<FileName>,
-    /// When the first entry after that base was archived, and how many files follow it.
+    /// When the first entry after that backup was archived, and the number of log files after the
+    /// backup.
     pub(super) first_write_at: Option<WallTime>,
     pub(super) log_file_count: usize,
     pub(super) is_marked_overdue: bool,
@@ -50,9 +54,9 @@ pub(super) struct AuditResult {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum AuditStatus {
-    /// All entries follow the base without a break.
+    /// All entries follow the full backup without a gap or hole.
     Complete,
-    /// Some are being fetched again.
+    /// Missing entries are being fetched again.
     Repairing,
     NeedsFullBackup,
 }
@@ -75,7 +79,7 @@ impl ArchiverState {
         self.min_backup_index = self.min_backup_index.max(index);
     }
 
-    /// The base from which the newest entries can be restored.
+    /// Returns the full backup from which the newest entries can be restored.
     pub(super) fn usable_backup(&self) -> Option<FileName> {
         let audit = self.audit.filter(|audit| audit.status == AuditStatus::Complete)?;
         audit.full_backup.filter(|backup| backup.last.index >= self.min_backup_index)
@@ -87,7 +91,8 @@ impl ArchiverState {
             || self.backup_lateness(interval) > Some(interval.max(MIN_GRACE))
     }
 
-    /// It goes by the archive alone, since an archiver that keeps restarting never sees a failure.
+    /// Returns how late the next full backup is. Based only on the archive, since an archiver that
+    /// keeps restarting never sees a failure.
     fn backup_lateness(&self, interval: Duration) -> Option<Duration> {
         let (audit, (_, now)) = self.audit.zip(self.complete_at)?;
         let beyond_interval =
@@ -95,7 +100,7 @@ impl ArchiverState {
         Some(beyond_interval.min(now.wall.since(audit.first_write_at?)))
     }
 
-    /// Says so once after each trouble.
+    /// Returns true once after each recovery from a failure or alarm.
     pub(super) fn poll_caught_up(&mut self, config: &ArchiverConfig, now: Time) -> bool {
         let status = self.status(config, now);
         if status.is_broken || status.is_base_overdue {

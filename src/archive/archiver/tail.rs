@@ -1,7 +1,8 @@
-//! Finds where the archive ends, and whether the cluster still continues it.
+//! Finds the end of the archive, and checks that the cluster's log still continues it.
 //!
-//! That is needed after each interruption. The nodes may have been rolled back meanwhile, and the archive may
-//! reach further than this process knows: by another archiver, or by a write whose outcome was unknown.
+//! This is needed after each interruption. The nodes may have been rolled back in the meantime, and
+//! the archive may extend further than this process knows, because of another archiver or a write
+//! whose outcome was unknown.
 
 use std::io::ErrorKind;
 
@@ -16,12 +17,12 @@ use crate::{ArchiveError, ArchiveTarget, FileName};
 
 /// The newest files of a timeline.
 pub(super) struct ArchiveTail {
-    /// The one with the highest entry.
+    /// The file with the highest entry.
     last_file: FileName,
-    /// Of that entry, if the file's name or content tells.
+    /// The fingerprint of that entry, if the file's name or content has it.
     fingerprint: Option<EntryFingerprint>,
-    /// The highest one with a fingerprint in its name. An archiver of version 0.9 may have gone on after a
-    /// rollback, and then `top` doesn't show it.
+    /// The last file with a fingerprint in its name. A version 0.9 archiver may have continued
+    /// after a rollback, in which case `last_file` doesn't reveal the rollback.
     last_tagged: Option<FileName>,
 }
 
@@ -70,7 +71,8 @@ impl ArchiveTail {
         }))
     }
 
-    /// An archived entry that the cluster doesn't have. The source must be newer than the listing.
+    /// Returns an archived entry that the cluster doesn't have. `source` must be newer than the
+    /// listing.
     pub(super) fn find_lost_entry(
         &self,
         source: &mut LogSource,
@@ -90,7 +92,8 @@ impl ArchiveTail {
         Ok((source.find_last_entry(&tagged)? == EntryLookup::Absent).then_some(tagged.last.index))
     }
 
-    /// Continues the archive here, unless this process has an end of its own that is as good.
+    /// Resumes the archive from this tail, unless this process already knows a last file that is at
+    /// least as good.
     pub(super) fn adopt(&self, archiver: &Archiver) {
         let is_trusted =
             self.fingerprint.is_some() && self.last_file.key_set == archiver.config.key_set;
@@ -102,7 +105,7 @@ impl ArchiveTail {
             return;
         }
         state.last_file = Some(self.last_file);
-        // Only the next audit can tell whether the files up to there are complete.
+        // Only the next audit can determine whether the files up to the tail are complete.
         state.audit = None;
         if self.fingerprint.is_none() {
             state.require_backup_from(self.last_file.last.index);
@@ -110,7 +113,7 @@ impl ArchiveTail {
     }
 }
 
-/// The bases, and the log files of the last hours.
+/// Lists the full backups, and the log files of the most recent hours.
 fn list_recent_files(
     archiver: &Archiver,
     target: &ArchiveTarget,
@@ -123,7 +126,8 @@ fn list_recent_files(
     Ok(names)
 }
 
-/// That of a file's last entry. The name of a merged file doesn't have it, nor one of version 0.9.
+/// Returns the fingerprint of a file's last entry. Reads the file if its name lacks one, as for
+/// merged files and files from version 0.9.
 fn read_fingerprint(
     target: &ArchiveTarget,
     name: &FileName,

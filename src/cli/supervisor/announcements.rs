@@ -1,4 +1,4 @@
-//! Says when the cluster of `--all` or `--single` serves.
+//! Announces when the cluster started by `--all` or `--single` is ready to serve requests.
 
 use log::{info, warn};
 use raft_model::log_target;
@@ -9,7 +9,7 @@ use super::events::SupervisorEvent;
 use super::readiness::Readiness;
 
 impl Supervisor<'_> {
-    /// Starts to ask the running nodes whether the cluster serves. The result arrives as
+    /// Starts polling the running nodes until the cluster is ready. The result arrives as
     /// [`SupervisorEvent::ProbeResult`].
     pub(super) fn probe_readiness(&self) {
         let Some(probe) = &self.readiness_probe else { return };
@@ -29,7 +29,7 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Says what the watch has found, as soon as the gate listens.
+    /// Prints the pending probe result, once the gate is listening.
     pub(super) fn announce_readiness(&mut self) {
         if self.is_stopping() || self.is_waiting_for_gate() {
             return;
@@ -53,7 +53,7 @@ impl Supervisor<'_> {
         }
     }
 
-    /// What the user may want to type now.
+    /// Suggests a command for the user to run next.
     fn suggest_command(&self) -> String {
         let args = self.plan.args;
         let machine_name = args.machine_name;

@@ -1,4 +1,4 @@
-//! A node or a gate in its own process.
+//! A child process of the supervisor: a node or a gate.
 
 use std::io::{self, BufRead, BufReader, PipeReader, Read, Write, pipe};
 use std::mem;
@@ -17,13 +17,13 @@ use super::events::SupervisorEvent;
 /// Longer lines of a child's log are split into lines of this many bytes.
 const MAX_LINE_BYTES: u64 = 64 << 10;
 
-/// The longest report of a child.
+/// The maximum size of a child's sd_notify(3) notification.
 const MAX_NOTIFICATION_BYTES: usize = 4096;
 
-/// What a child has last reported.
+/// The state that a child last reported.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum ChildPhase {
-    /// Also during a reload, for which a gate may execute its program again.
+    /// Also used during a reload, for which a gate may re-execute itself.
     Starting,
     Ready,
     Stopping,
@@ -36,13 +36,13 @@ pub(super) struct ChildProcess {
     /// Set when the process is reaped. From then on, its id may belong to another process.
     pub(super) status: Option<ExitStatus>,
     pub(super) output_closed: bool,
-    /// Whether it gets SIGHUP once it is ready.
+    /// Whether to send SIGHUP once the child is ready.
     reload_pending: bool,
 }
 
 impl ChildProcess {
-    /// Starts the program in its own process group, so that Ctrl-C on a terminal reaches it only
-    /// through the supervisor. Its output goes to `log_writer`. The caller must reap it.
+    /// Spawns the command in its own process group, so that Ctrl-C on a terminal reaches it only
+    /// through the supervisor. Its output goes to `log_writer`. The caller must reap the child.
     pub(super) fn spawn(
         mut command: Command,
         log_writer: impl Write + Send + 'static,
@@ -51,7 +51,7 @@ impl ChildProcess {
         let (pipe_reader, pipe_writer) = pipe()?;
         let (notify_rx, notify_tx) = Socket::pair(Domain::UNIX, Type::SEQPACKET, None)?;
         command.env(SUPERVISOR_VARIABLE, process::id().to_string());
-        // The service is this process, and not one of its children.
+        // systemd tracks the supervisor, not its children.
         command.env_remove("NOTIFY_SOCKET").env_remove("WATCHDOG_PID");
         daemon::pass_on_journal(&mut command, &pipe_writer);
         command
@@ -70,7 +70,7 @@ impl ChildProcess {
         let sender = events.clone();
         let copy_log = move || {
             forward_output(pipe_reader, log_writer);
-            // This fails only if the supervisor has ended.
+            // This fails only if the supervisor has exited.
             let _ = sender.send(SupervisorEvent::OutputClosed(pid));
         };
         let sender = events.clone();
@@ -83,12 +83,12 @@ impl ChildProcess {
         Ok(child)
     }
 
-    /// How it has ended, once all of its output is in the log, too.
+    /// Returns the exit status, once the child is reaped and all its output has been forwarded.
     pub(super) fn exit_status(&self) -> Option<ExitStatus> {
         self.status.filter(|_| self.output_closed)
     }
 
-    /// Takes note of a report. Returns whether it says that a start or a reload is finished.
+    /// Updates the phase from a notification. Returns whether a start or reload has just finished.
     pub(super) fn handle_notification(&mut self, notification: &str) -> bool {
         let contains = |expected| notification.lines().any(|line| line == expected);
         if contains("STOPPING=1") {
@@ -115,24 +115,24 @@ impl ChildProcess {
         }
     }
 
-    /// Asks it to stop, unless it does already: a service manager may have signalled all processes,
-    /// and a second signal would cut the shutdown short.
+    /// Sends SIGTERM, unless the child is already stopping: a service manager may have signalled
+    /// all processes, and a second signal would cut the shutdown short.
     pub(super) fn stop(&self) {
         if self.phase != ChildPhase::Stopping {
             self.signal(Signal::TERM);
         }
     }
 
-    /// Sends a signal, unless the process has ended.
+    /// Sends a signal, unless the process has been reaped.
     pub(super) fn signal(&self, signal: Signal) {
         if self.status.is_none() {
-            // The process may have ended a moment ago. Then it needs no signal.
+            // The process may have just exited, in which case it needs no signal.
             let _ = kill_process(self.pid, signal);
         }
     }
 }
 
-/// Copies the output of a child line by line, until it has ended.
+/// Copies a child's output line by line until EOF.
 fn forward_output(output: PipeReader, mut log_writer: impl Write) {
     let mut output = BufReader::new(output);
     let mut line = Vec::new();
@@ -150,7 +150,7 @@ fn forward_output(output: PipeReader, mut log_writer: impl Write) {
     }
 }
 
-/// Turns each report of a child into an event, until the child has ended.
+/// Turns each of a child's notifications into an event, until the child exits.
 fn forward_notifications(mut notify_rx: Socket, pid: Pid, events: &Sender<SupervisorEvent>) {
     let mut buffer = [0; MAX_NOTIFICATION_BYTES];
     while let Ok(length @ 1..) = notify_rx.read(&mut buffer) {

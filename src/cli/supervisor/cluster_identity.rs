@@ -1,8 +1,9 @@
-//! Finds the cluster to which the gate of `--gate` is bound: the one in its node's data directory.
+//! Reads the cluster identity from the node's data directory, so that `--gate` can pin the gate to
+//! that cluster.
 //!
-//! Otherwise the gate would stay with the first cluster that serves it. That may be an empty one, which the
-//! other hosts have formed while their volumes weren't mounted. The node itself can't be asked, because it
-//! answers only after it has read its data.
+//! Otherwise the gate would stay with the first cluster that serves it. That may be an empty
+//! cluster, which the other hosts bootstrapped while their volumes weren't mounted. The node itself
+//! can't be queried, because it responds only after it has loaded its data.
 
 use std::path::Path;
 
@@ -13,12 +14,12 @@ use raft_storage::{Inspector, RealDisk};
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ClusterIdentity {
     pub(super) id: ClusterId,
-    /// The hash of its history, unless the bootstrap entry is damaged.
+    /// The history id (the hash of the bootstrap entry). `None` if that entry is corrupt.
     pub(super) history_id: Option<u128>,
 }
 
-/// The cluster of this data directory. `None` if the node has yet to choose one, or if the directory can't be
-/// read, which the node reports.
+/// Returns the cluster that this data directory belongs to. `None` if the node hasn't settled on
+/// one yet, or if the directory can't be read, which the node itself reports.
 pub(super) fn read(directory: &Path) -> Option<ClusterIdentity> {
     let inspector = Inspector::open(RealDisk, directory).ok()?;
     let (id, _) = inspector.metadata().ok()?.identity.cluster?;

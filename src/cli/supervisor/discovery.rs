@@ -7,14 +7,14 @@ use raft_ops::daemon::LineQueue;
 
 use crate::{exit, local_host};
 
-/// The nodes whose host is this machine.
+/// The configured nodes that are on this host.
 pub(super) struct LocalNodes {
     pub(super) nodes: Vec<NodeConfig>,
-    /// Those of `nodes` that can't listen, and why.
+    /// The nodes whose listen address is in use, each with the error message.
     port_conflicts: Vec<(NodeConfig, String)>,
 }
 
-/// Finds the nodes of this host, and logs that the others aren't started.
+/// Finds the nodes on this host, and logs each node that is skipped.
 pub(super) fn find_local_nodes(config: &Config) -> LocalNodes {
     let mut nodes = Vec::new();
     for node in &config.nodes {
@@ -37,7 +37,7 @@ pub(super) fn find_local_nodes(config: &Config) -> LocalNodes {
 }
 
 impl LocalNodes {
-    /// Checks that starting the nodes makes sense. If not, it logs why, and returns the exit code.
+    /// Checks that the nodes can be started. If not, logs the reason and returns the exit code.
     pub(super) fn check_can_start(&self, config: &Config, output: &LineQueue) -> Result<(), u8> {
         if self.nodes.is_empty() {
             let reason = "no node of the file is of this host";

@@ -1,4 +1,4 @@
-//! What the supervisor waits for.
+//! The events that drive the supervisor's event loop.
 
 use std::io;
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -15,26 +15,27 @@ use super::readiness::Readiness;
 pub(super) enum SupervisorEvent {
     /// A signal arrived.
     Signal(i32),
-    /// The search for the nodes of this host is finished.
+    /// The nodes on this host have been determined.
     NodesResolved(LocalNodes),
     /// The node's data directory was read, so its gate can start.
     ClusterIdentified(Option<ClusterIdentity>),
-    /// A child has sent these lines of sd_notify(3).
+    /// A child sent an sd_notify(3) notification.
     Notification(Pid, String),
     /// All output of a child is written to the log.
     OutputClosed(Pid),
-    /// The watch with this number has found out whether the cluster serves.
+    /// The result of the readiness probe with this generation.
     ProbeResult(u64, Readiness),
 }
 
-/// The supervisor's events. Signals are kept from the moment when this is created.
+/// The supervisor's event channel. Signals are queued from the moment it is created.
 pub(crate) struct EventChannel {
     pub(super) sender: Sender<SupervisorEvent>,
     pub(super) receiver: Receiver<SupervisorEvent>,
 }
 
 impl EventChannel {
-    /// Starts to keep signals, which would otherwise end the process.
+    /// Creates the channel and installs handlers for signals that would otherwise terminate the
+    /// process.
     pub(crate) fn new() -> io::Result<EventChannel> {
         let (sender, receiver) = channel();
         forward_signals(sender.clone())?;
@@ -43,8 +44,8 @@ impl EventChannel {
 }
 
 fn forward_signals(sender: Sender<SupervisorEvent>) -> io::Result<()> {
-    // If the parent process ignores SIGCHLD, this one inherits that, and the kernel keeps no exit
-    // codes of the nodes. Any handler undoes it.
+    // If the parent process ignores SIGCHLD, this process inherits that, and the kernel discards
+    // the children's exit codes. Installing any handler undoes this.
     let mut signals = Signals::new([SIGINT, SIGTERM, SIGHUP, SIGUSR2, SIGCHLD])?;
     thread::Builder::new().name("signals".to_owned()).spawn(move || {
         for signal in signals.forever() {

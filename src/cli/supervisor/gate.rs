@@ -1,4 +1,5 @@
-//! Starts the gate, and restarts it. A gate keeps no data, so its end needn't cost the cluster a node.
+//! Starts and restarts the gate (the Redis/etcd proxy). A gate stores no data, so its failure
+//! needn't take a node down.
 
 use std::process::ExitStatus;
 use std::thread;
@@ -14,35 +15,34 @@ use super::events::SupervisorEvent;
 use super::{Supervisor, cluster_identity};
 use crate::exit;
 
-/// What its lines in the log begin with.
+/// The prefix of the gate's log lines.
 const LOG_LABEL: &str = "gate";
 
-/// The pause before a gate is started again.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
 
-/// The state of the gate.
+/// The state of the supervised gate process.
 #[derive(Default)]
 pub(super) struct GateState {
     pub(super) child: Option<ChildProcess>,
-    /// Whether it has ever listened for clients.
+    /// Whether the gate has ever listened for clients.
     pub(super) has_served: bool,
-    /// When to start it again or, while it runs, by when it must feed the watchdog.
+    /// When to restart the gate or, while it is running, its watchdog deadline.
     pub(super) deadline: Option<Instant>,
 }
 
 impl Supervisor<'_> {
-    /// Whether a gate is wanted, and hasn't listened yet.
+    /// Whether a gate was requested and hasn't started listening yet.
     pub(super) const fn is_waiting_for_gate(&self) -> bool {
         self.plan.gate_executable.is_some() && !self.gate.has_served
     }
 
-    /// Starts the gate, if one is wanted and none runs.
+    /// Starts the gate, if one was requested and none is running.
     pub(super) fn start_gate(&mut self) {
         let Some(directory) = self.plan.node_directory() else { return self.spawn_gate(None) };
         // A thread reads the directory, so that a stalled disk doesn't keep signals from being handled.
         let event_tx = self.event_tx.clone();
         let read_identity = move || {
-            // This fails only if the supervisor has ended.
+            // This fails only if the supervisor has exited.
             let _ = event_tx
                 .send(SupervisorEvent::ClusterIdentified(cluster_identity::read(&directory)));
         };
@@ -54,7 +54,8 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Starts the process of a gate that uses only this cluster, or else the first one that serves it.
+    /// Spawns a gate that is pinned to `cluster` or, if that is `None`, to the first cluster that
+    /// serves it.
     pub(super) fn spawn_gate(&mut self, cluster: Option<ClusterIdentity>) {
         let Some(program) = &self.plan.gate_executable else { return };
         if self.gate.child.is_some() || self.is_stopping() {
@@ -78,14 +79,15 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Any report of a gate that listens shows that its event loop turns.
+    /// Resets the watchdog: any notification from a listening gate shows that its event loop is
+    /// running.
     pub(super) fn handle_gate_notification(&mut self, phase: ChildPhase) {
         self.gate.has_served |= phase != ChildPhase::Starting;
         let timeout = self.watchdog_timeout.filter(|_| phase == ChildPhase::Ready);
         self.gate.deadline = timeout.map(|timeout| Instant::now() + timeout);
     }
 
-    /// Does what is due at [`GateState::deadline`].
+    /// Kills or restarts the gate when [`GateState::deadline`] has passed.
     pub(super) fn handle_gate_timeout(&mut self) {
         self.gate.deadline = None;
         match self.gate.child {
@@ -94,7 +96,7 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Lets the gate execute its program again. One that is starting has just done so.
+    /// Makes the gate re-execute itself. A gate that is still starting has just done so.
     pub(super) fn upgrade_gate(&self) {
         if let Some(child) =
             self.gate.child.as_ref().filter(|child| child.phase == ChildPhase::Ready)
@@ -122,7 +124,8 @@ impl Supervisor<'_> {
         }
     }
 
-    /// A gate that has never served is probably set up wrongly, so the whole start fails.
+    /// Schedules a restart. But a gate that has never served is probably misconfigured, so then the
+    /// whole startup fails.
     fn handle_gate_failure(&mut self, code: u8) {
         if self.gate.has_served {
             self.gate.deadline = Some(Instant::now() + RESTART_DELAY);

@@ -1,4 +1,4 @@
-//! What the supervisor runs, and the command lines of its children.
+//! The processes that the supervisor runs, and their command lines.
 
 use std::env;
 use std::io;
@@ -14,13 +14,13 @@ use crate::args::CliArgs;
 /// Overrides `ClusterId` in raft.ini.
 const CLUSTER_ID_VARIABLE: &str = "RAFT_CLUSTER_CLUSTERID";
 
-/// What the supervisor runs.
+/// Describes the child processes that the supervisor runs.
 pub(crate) struct LaunchPlan<'a> {
     pub(crate) args: &'a CliArgs,
     pub(crate) loaded: &'a LoadedConfig,
     /// The only node to run; `None` for all nodes of this host.
     pub(crate) node: Option<NodeConfig>,
-    /// The program of the gate, if one is wanted.
+    /// The path of `raft-gate`, if a gate was requested.
     pub(crate) gate_executable: Option<PathBuf>,
     /// Whether the nodes log only errors, and the supervisor reports the rest once for all.
     pub(crate) is_terse: bool,
@@ -48,14 +48,15 @@ impl LaunchPlan<'_> {
         Ok(command)
     }
 
-    /// The data directory of the only node, if that keeps its data in files.
+    /// Returns the data directory, if a single node is selected and it uses file storage.
     pub(super) fn node_directory(&self) -> Option<PathBuf> {
         let config = &self.loaded.config;
         let node = self.node.as_ref()?;
         (config.cluster.storage_class == StorageClass::File).then(|| config.data_directory(node))
     }
 
-    /// The command of a gate that is bound to this cluster, unless the configuration names one.
+    /// Builds the gate's command. The gate is pinned to `cluster`, unless the configuration sets a
+    /// cluster id.
     pub(super) fn gate_command(&self, program: &Path, cluster: Option<ClusterIdentity>) -> Command {
         let mut command = self.base_command(program);
         let stored_id = cluster.map(|cluster| cluster.id);
@@ -65,12 +66,13 @@ impl LaunchPlan<'_> {
         if let Some(history_id) = cluster.and_then(|cluster| cluster.history_id) {
             command.env(daemon::HISTORY_VARIABLE, history_id.to_string());
         }
-        // It may be set for `raft-ctl`, and lead to another cluster.
+        // This variable may be set for `raft-ctl`, and point to another cluster.
         command.env_remove("RAFT_ENDPOINTS");
         command
     }
 
-    /// What nodes and gates have in common: the configuration and the format of the log.
+    /// Builds the part of the command that nodes and gates share: the configuration and the log
+    /// options.
     fn base_command(&self, program: &Path) -> Command {
         let args = self.args;
         let mut command = Command::new(program);

@@ -1,4 +1,4 @@
-//! Asks the nodes until the cluster serves.
+//! Polls the local nodes until the cluster is ready to serve requests.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,20 +12,18 @@ use raft_ops::config::{Config, LoadedConfig, NodeConfig};
 use raft_ops::daemon::LineQueue;
 use raft_wire::StatusReply;
 
-/// The pause between two rounds of requests.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The timeout of one request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// When to report that there is no leader yet.
 const NO_LEADER_REPORT_DELAY: Duration = Duration::from_secs(5);
 
-/// What a watch reports.
+/// The result of a readiness probe.
 pub(super) enum Readiness {
-    /// The nodes follow one leader, and a read was answered.
+    /// All nodes follow the same leader, and a read succeeded.
     Ready {
-        /// How many nodes run here.
+        /// The number of nodes running on this host.
         nodes: usize,
         /// The label of the leader.
         leader: String,
@@ -34,18 +32,18 @@ pub(super) enum Readiness {
     NoLeader(String),
 }
 
-/// Watches a cluster. Only the latest watch counts.
+/// Polls a cluster on a background thread. Starting a new probe cancels the previous one.
 pub(super) struct ReadinessProbe {
-    /// The number of the latest watch.
+    /// The generation of the latest probe.
     latest_generation: Arc<AtomicU64>,
     auth: ClientAuth,
 }
 
 impl ReadinessProbe {
-    /// Makes a watch that connects to the nodes as `raft-ctl` would.
+    /// Creates a probe that connects to the nodes as `raft-ctl` would.
     pub(super) fn new(loaded: &LoadedConfig, output: &LineQueue) -> ReadinessProbe {
         let auth = ClientAuthFiles::default().load(Some(loaded.tls())).unwrap_or_else(|error| {
-            // The nodes don't need the files of clients.
+            // This is only a warning, since the nodes don't need client credentials.
             let warning = format!("warning: {error}; nobody will say when the cluster serves\n");
             output.print_with_level(Level::Warn, &warning);
             ClientAuth::new()
@@ -54,8 +52,8 @@ impl ReadinessProbe {
         ReadinessProbe { latest_generation: Arc::default(), auth }
     }
 
-    /// Starts to ask `nodes` until all of them follow one leader that answers reads. `report` gets
-    /// the number of this watch and what it has found, and returns whether to continue.
+    /// Starts polling `nodes` until they all follow one leader that serves reads. `report` receives
+    /// this probe's generation and each result, and returns whether to continue.
     pub(super) fn start(
         &self,
         config: &Config,
@@ -71,7 +69,7 @@ impl ReadinessProbe {
                 report(generation, readiness)
             })
         };
-        // Without a thread nothing is reported, but the nodes run all the same.
+        // If the thread can't be spawned, nothing is reported, but the nodes still run.
         let _ = thread::Builder::new().name("readiness".to_owned()).spawn(poll);
     }
 
@@ -98,8 +96,8 @@ fn poll_until_ready(
     let (started_at, mut reported_no_leader) = (Instant::now(), false);
     while is_current() {
         let replies = fetch_statuses(&mut clients);
-        // The nodes may still name a leader that has just died. Only a leader that a majority
-        // follows answers a linearizable read, so the nodes are asked again after one.
+        // The nodes may still report a leader that has just died. Only a leader with a majority can
+        // serve a linearizable read, so do a read and then query the nodes again.
         if common_leader(&replies).is_some()
             && can_serve_reads(options.clone().with_auth(auth))
             && let Some(leader) = common_leader(&fetch_statuses(&mut clients))
@@ -119,7 +117,7 @@ fn poll_until_ready(
     }
 }
 
-/// Whether the leader confirms a read. This one needs no permission.
+/// Whether the leader serves a linearizable read. The read used here needs no permission.
 fn can_serve_reads(setup: ClientSetup) -> bool {
     Client::from_setup(setup).known_users(&[]).is_ok()
 }
@@ -135,7 +133,7 @@ fn common_leader(replies: &[Option<Box<StatusReply>>]) -> Option<NodeId> {
     leaders.all(|leader| leader == Some(first)).then_some(first)
 }
 
-/// Why there is no leader, as far as the nodes know.
+/// Explains why there is no leader, based on the nodes' status replies.
 fn no_leader_reason(config: &Config, replies: &[Option<Box<StatusReply>>]) -> String {
     let statuses: Vec<&StatusReply> = replies.iter().flatten().map(|reply| &**reply).collect();
     let mut text = format!("{} of {} nodes answer", statuses.len(), config.nodes.len());

@@ -1,8 +1,9 @@
-//! The client for tokio. Its methods turn calls into requests, and hand them to one [task] that
+//! The async client for tokio. Its methods build requests and hand them to a single [task] that
 //! owns the connection.
 //!
-//! 1. A method builds an [`ClientRequest`], the encoded request. In a session, a write first takes a sequence
-//!    [`SequenceGuard`] from the session's [`SequenceWindow`], by which the cluster recognises a retry.
+//! 1. A method builds a [`ClientRequest`]. In a session, a write first acquires a [`SequenceGuard`]
+//!    from the session's [`SequenceWindow`]. The cluster deduplicates retries by that sequence
+//!    number.
 //! 2. `submit` queues the request for the task, which sends and retries it, and returns the reply.
 //! 3. The method decodes the reply.
 //!
@@ -53,17 +54,17 @@ use super::{
     WriteResponse,
 };
 
-/// As `max_joined_bytes`: the caller gets the whole answer, however long it is.
+/// The `max_joined_bytes` value that buffers the whole response, regardless of its size.
 const NO_JOIN_LIMIT: usize = usize::MAX;
 
-/// A client for tokio, with the calls and outcomes of [`Client`](super::Client). It needs the feature
-/// `tokio`.
+/// An async client for tokio, with the same calls and outcomes as [`Client`](super::Client).
+/// Requires the `tokio` feature.
 ///
-/// Clones are cheap, and share one connection and one session. Their requests are in flight at the same
-/// time, and may take effect in any order. Every call ends within [`Options::timeout`].
+/// Clones are cheap, and share one connection and one session. Their requests run concurrently and
+/// may take effect in any order. Every call completes within [`Options::timeout`].
 ///
-/// You can drop a future at any time. That is like [`ClientError::Unknown`]: its change takes effect once or
-/// not at all, possibly after later calls.
+/// You can drop a future at any time. That is equivalent to [`ClientError::Unknown`]: the write
+/// takes effect at most once, possibly after later calls.
 ///
 /// ```
 /// # use raft_test_cluster::lone_node;
@@ -87,24 +88,24 @@ const NO_JOIN_LIMIT: usize = usize::MAX;
 #[derive(Clone, Debug)]
 pub struct AsyncClient(Arc<ClientInner>);
 
-/// What the clones of a client share.
+/// The state shared by all clones of a client.
 #[derive(Debug)]
 struct ClientInner {
     options: Options,
     clock: Clock,
-    /// The queue to the task. The task ends after this sender is dropped.
+    /// The queue to the connection task, which exits after this sender is dropped.
     job_tx: mpsc::Sender<Job>,
     /// The open session, if there is one.
     ///
-    /// It stays locked while a session is opened. Two tasks could otherwise open the same session,
-    /// and both would use its numbers from 1 on. It is no mutex, because the writes of several
-    /// threads would then queue here.
+    /// The write lock is held while a session is being opened. Otherwise two tasks could open the
+    /// same session, and both would start at sequence number 1. A mutex would make the writes of
+    /// different threads queue here.
     session: RwLock<Option<Arc<SequenceWindow>>>,
 }
 
 impl AsyncClient {
-    /// Creates a client, which connects when it sends its first request. A task of the present
-    /// runtime serves it until all clones are dropped and their requests have ended.
+    /// Creates a client, which connects on its first request. A task on the current runtime serves
+    /// it until all clones are dropped and their requests have completed.
     ///
     /// # Panics
     ///
@@ -115,13 +116,13 @@ impl AsyncClient {
         AsyncClient::from_setup(options.into())
     }
 
-    /// Like [`AsyncClient::new`], with an [`ClientAuth`](super::ClientAuth) for TLS and tokens.
+    /// Like [`AsyncClient::new`], with a [`ClientAuth`](super::ClientAuth) for TLS and tokens.
     #[must_use]
     pub fn from_setup(setup: ClientSetup) -> AsyncClient {
         AsyncClient::with_preferred_node(setup, None)
     }
 
-    /// Like [`AsyncClient::from_setup`], but asks this node first.
+    /// Like [`AsyncClient::from_setup`], but tries the node `preferred` first.
     #[doc(hidden)]
     pub fn with_preferred_node(setup: ClientSetup, preferred: Option<NodeId>) -> AsyncClient {
         let mut dispatcher =
@@ -142,7 +143,7 @@ impl AsyncClient {
         &self.0.options
     }
 
-    /// Has the cluster apply a command of its state machine `M`, as
+    /// Applies a command to the cluster's state machine `M`, as
     /// [`Client::propose`](super::Client::propose) does.
     #[cfg(feature = "serde")]
     pub async fn propose<M: SerdeMachine>(
@@ -158,7 +159,7 @@ impl AsyncClient {
         WriteResponse::decode(reply, from_cbor)
     }
 
-    /// Asks the cluster's state machine `M`, with the consistency of the options.
+    /// Queries the cluster's state machine `M`, with the configured consistency level.
     #[cfg(feature = "serde")]
     pub async fn query<M: SerdeMachine>(
         &self,
@@ -169,7 +170,7 @@ impl AsyncClient {
         ReadResponse::decode(self.execute(request).await?, from_cbor)
     }
 
-    /// Like `propose`, for the machine of this name, which has encodings of its own.
+    /// Like `propose`, for the state machine named `machine`, which has its own encoding.
     pub async fn propose_bytes(
         &self,
         machine: &str,
@@ -198,7 +199,7 @@ impl AsyncClient {
         WriteResponse::decode(reply, decode_reply_bytes)
     }
 
-    /// The same for the state machine `M`.
+    /// Like `propose_bytes_in_term`, for the state machine `M`.
     #[cfg(feature = "serde")]
     pub async fn propose_in_term<M: SerdeMachine>(
         &self,
@@ -214,7 +215,7 @@ impl AsyncClient {
         WriteResponse::decode(reply, from_cbor)
     }
 
-    /// Like `query`, for a machine with encodings of its own.
+    /// Like `query`, for a state machine with its own encoding.
     pub async fn query_bytes(
         &self,
         machine: &str,
@@ -224,7 +225,7 @@ impl AsyncClient {
         ReadResponse::decode(self.execute(request).await?, decode_reply_bytes)
     }
 
-    /// Reads one key. The answer is `None` if the key doesn't exist.
+    /// Reads one key. The result is `None` if the key doesn't exist.
     pub async fn get_one(&self, key: &[u8]) -> Result<ReadResponse<Option<Value>>, ClientError> {
         self.query_store(&Query::Get { keys: vec![key] }, |response| {
             extract_values(response, 1)?.pop()
@@ -263,7 +264,7 @@ impl AsyncClient {
         Ok(value_at(history, index))
     }
 
-    /// Makes the requests that the collector asks for, until it has the whole history.
+    /// Executes the collector's requests until the history is complete.
     #[cfg(feature = "history")]
     async fn collect_history(
         &self,
@@ -283,7 +284,8 @@ impl AsyncClient {
         self.write_operation(Operation::Put { key, value }, extract_version).await
     }
 
-    /// Sets the value of a key that expires, as [`Client::put_with_expiry`](super::Client::put_with_expiry) does.
+    /// Sets the value of a key that expires, as
+    /// [`Client::put_with_expiry`](super::Client::put_with_expiry) does.
     pub async fn put_with_expiry(
         &self,
         key: &[u8],
@@ -298,7 +300,7 @@ impl AsyncClient {
         self.write_operation(Operation::Delete { key }, extract_existed).await
     }
 
-    /// Sets the value of a key if the key is as expected.
+    /// Sets the value of a key if its current state matches `expected`.
     pub async fn compare_and_swap(
         &self,
         key: &[u8],
@@ -308,7 +310,7 @@ impl AsyncClient {
         self.write_operation(Operation::CompareAndSwap { key, expected, value }, extract_swap).await
     }
 
-    /// Adds to the decimal number that is the value of a key. A missing key counts as 0.
+    /// Adds `by` to a key whose value is a decimal integer. A missing key counts as 0.
     pub async fn increment(
         &self,
         key: &[u8],
@@ -317,7 +319,8 @@ impl AsyncClient {
         self.write_operation(Operation::Increment { key, by }, extract_increment).await
     }
 
-    /// Compares keys, then carries out one of two lists of steps, all at one index.
+    /// Evaluates the transaction's conditions and executes one of its two branches, atomically at a
+    /// single index.
     pub async fn transact(
         &self,
         transaction: &Transaction<'_>,
@@ -333,15 +336,15 @@ impl AsyncClient {
     }
 
     /// Opens a session for this client and its clones, as
-    /// [`Client::open_session`](super::Client::open_session) does: from now on a change is sent again
-    /// after a lost answer, and takes effect once. Changes that begin meanwhile wait for this call.
-    /// An expired session is replaced by the same rules.
+    /// [`Client::open_session`](super::Client::open_session) does. From now on, a write is resent
+    /// after a lost response and takes effect once. Writes that start in the meantime wait for this
+    /// call. An expired session is replaced by the same rules.
     pub async fn open_session(&self, name: &[u8]) -> Result<(), ClientError> {
         self.open_session_for(name, None).await
     }
 
-    /// Like [`AsyncClient::open_session`], but the session expires after this much log time without a
-    /// change or a call of [`AsyncClient::keep_session_alive`].
+    /// Like [`AsyncClient::open_session`], but the session expires after `timeout` of log time
+    /// without a write or a call to [`AsyncClient::keep_session_alive`].
     pub async fn open_session_for(
         &self,
         name: &[u8],
@@ -361,12 +364,13 @@ impl AsyncClient {
         Ok(())
     }
 
-    /// Keeps the open session alive when there is nothing to change. Without one, this does nothing.
+    /// Keeps the open session alive when there is nothing to write. Does nothing if no session is
+    /// open.
     ///
     /// # Errors
     ///
-    /// If [`ClientError::is_session_ended`], the session has ended, and the keys that lived with it
-    /// are gone. After any other failure you can call this again.
+    /// If [`ClientError::is_session_ended`], the session has ended, and the keys attached to it are
+    /// gone. After any other error you can retry.
     pub async fn keep_session_alive(&self) -> Result<(), ClientError> {
         let deadline = self.deadline();
         let open_session = self.with_deadline(deadline, self.0.session.read()).await?.clone();
@@ -378,8 +382,8 @@ impl AsyncClient {
         Ok(())
     }
 
-    /// Closes the open session, if there is one, and removes the keys that live with it. Changes that
-    /// are still in flight may fail.
+    /// Closes the open session, if any, and removes the keys attached to it. Writes that are still
+    /// in flight may fail.
     ///
     /// # Errors
     ///
@@ -394,8 +398,8 @@ impl AsyncClient {
         Ok(())
     }
 
-    /// Sends a query to the key-value store. `extract` extracts the result, or returns `None` for a wrong
-    /// answer.
+    /// Sends a query to the key-value store. `extract` returns the result, or `None` for a response
+    /// of the wrong kind.
     async fn query_store<T>(
         &self,
         query: &Query<'_>,
@@ -405,7 +409,7 @@ impl AsyncClient {
         ReadResponse::decode(self.execute(request).await?, response_decoder(extract))
     }
 
-    /// Like `query_store`, for an operation that writes.
+    /// Like `query_store`, for a write operation.
     async fn write_operation<T>(
         &self,
         operation: Operation<'_>,
@@ -420,8 +424,8 @@ impl AsyncClient {
         WriteResponse::decode(reply, response_decoder(extract))
     }
 
-    /// Carries out the change that `make_request` builds. If a session is open, the change gets its
-    /// next number.
+    /// Executes the write that `make_request` builds. If a session is open, the write gets its next
+    /// sequence number.
     async fn write(
         &self,
         dependency: SessionDependency,
@@ -443,7 +447,7 @@ impl AsyncClient {
         self.write_in_session(&successor, dependency, &make_request, deadline).await
     }
 
-    /// Carries out a change with the next number of this session.
+    /// Executes a write with the next sequence number from `window`.
     async fn write_in_session(
         &self,
         window: &Arc<SequenceWindow>,
@@ -458,8 +462,8 @@ impl AsyncClient {
         Ok(reply)
     }
 
-    /// The successor of a session that has ended, if it may have one. The first caller opens it. After a
-    /// failure, the next change tries again.
+    /// Returns the successor of an ended session, if one is allowed. The first caller opens it.
+    /// After a failure, the next write tries again.
     async fn reopen_session(
         &self,
         old_window: &Arc<SequenceWindow>,
@@ -467,7 +471,7 @@ impl AsyncClient {
     ) -> Option<Arc<SequenceWindow>> {
         let mut open_session = self.with_deadline(deadline, self.0.session.write()).await.ok()?;
         if !Arc::ptr_eq(open_session.as_ref()?, old_window) {
-            // There is none if the program itself has replaced the session.
+            // There is no successor if the application itself has replaced the session.
             return old_window.successor.get().cloned();
         }
         if !old_window.reopen_state().try_start() {
@@ -491,10 +495,10 @@ impl AsyncClient {
         Some(Arc::clone(old_window.successor.get_or_init(|| window)))
     }
 
-    /// Like `write`, but leaves the change's sequence number in `seq`, also after a failure. While the
-    /// caller keeps it, the cluster keeps the answer. So the caller can settle an unknown outcome by sending
-    /// another change with that number: it gets the answer of this one, or else this one never takes effect.
-    /// It never reopens the session: that is up to the caller.
+    /// Like `write`, but stores the write's sequence number in `seq`, even on failure. The cluster
+    /// caches the response for as long as the caller holds the guard. The caller can thus resolve
+    /// an unknown outcome by sending another write with that number: either it gets this write's
+    /// response, or this write never takes effect. Reopening the session is left to the caller.
     #[doc(hidden)]
     pub async fn write_retaining_seq(
         &self,
@@ -507,21 +511,21 @@ impl AsyncClient {
         self.execute_with_deadline(request, deadline).await
     }
 
-    /// The next number of the open session; `None` if there is no session.
+    /// Acquires the next sequence number. Returns `None` if no session is open.
     async fn acquire_seq(&self) -> Option<SequenceGuard> {
         let window = self.0.session.read().await.clone()?;
         Some(window.acquire().await)
     }
 
-    /// Carries out any request that has no number.
+    /// Executes any request that has no sequence number.
     #[doc(hidden)]
     pub async fn execute(&self, request: ClientRequest) -> Result<ReplyBody, ClientError> {
         self.execute_with_deadline(request, self.deadline()).await
     }
 
-    /// Like `request`, for a read that a node executes. Once more than `max_joined_bytes` of an unfinished answer have
-    /// arrived, they are returned as a [`ReplyBody::Part`]. The other requests in flight are then sent again, so
-    /// this client should only read.
+    /// Like `execute`, for a Redis or etcd read. Once more than `max_joined_bytes` of an incomplete
+    /// response have arrived, they are returned as a [`ReplyBody::Part`]. The other in-flight
+    /// requests are then resent, so this client should be used only for reads.
     #[doc(hidden)]
     pub async fn execute_streaming(
         &self,
@@ -531,7 +535,7 @@ impl AsyncClient {
         self.submit(request, None, self.deadline(), max_joined_bytes).await
     }
 
-    /// Carries out a request whose sequence number, if it has one, the task needn't keep in use.
+    /// Executes a request for which the task needn't hold a sequence number.
     async fn execute_with_deadline(
         &self,
         request: ClientRequest,
@@ -562,24 +566,24 @@ impl AsyncClient {
                 let text = "the client's runtime has shut down; the change may have taken effect";
                 Err(ClientError::unknown(UnknownOutcomeReason::Node(text.to_owned()), Vec::new()))
             }
-            // The task is gone, too, but the request never reached it or only reads.
+            // The task is gone here too, but the request never reached it or is read-only.
             Err(_) => Err(ClientError::rejected(RejectionReason::CannotConnect, Vec::new())),
         }
     }
 
-    /// The deadline of a call that begins now.
+    /// The deadline of a call that starts now.
     fn deadline(&self) -> Time {
         self.0.clock.now() + self.options().timeout
     }
 
-    /// Waits for something that a request needs before it can be sent. At the deadline, the request
-    /// is refused.
+    /// Awaits a prerequisite for sending a request. If the deadline passes first, the request is
+    /// rejected.
     async fn with_deadline<T>(
         &self,
         deadline: Time,
         future: impl Future<Output = T>,
     ) -> Result<T, ClientError> {
-        // Nearly always the future is ready at once. So poll it once before paying for a timer.
+        // The future is almost always ready, so poll it once before paying for a timer.
         let mut future = pin!(future);
         let first_poll = poll_fn(|context| Poll::Ready(future.as_mut().poll(context))).await;
         if let Poll::Ready(output) = first_poll {

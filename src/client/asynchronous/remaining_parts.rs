@@ -1,4 +1,4 @@
-//! The rest of a long answer, which the caller reads at its own pace.
+//! Streams the rest of a large response, which the caller reads at its own pace.
 
 use std::io::{self, ErrorKind};
 use std::time::Duration;
@@ -12,13 +12,13 @@ use super::task::AsyncSocket;
 use crate::ReplyReader;
 use crate::dispatcher::DetachedConnection;
 
-/// The parts of an answer that are still to come. They have a connection of their own. Dropping this closes it, and
-/// the node then drops the answer.
+/// The outstanding parts of a response, which arrive on a dedicated connection. Dropping this value
+/// closes the connection, and the node then discards the response.
 #[derive(Debug)]
 pub struct RemainingParts {
     /// `None` after the last part.
     pub(super) detached: Option<Box<DetachedConnection<AsyncSocket>>>,
-    /// How long the node may be silent.
+    /// How long to wait for more data from the node.
     pub(super) idle_timeout: Duration,
 }
 
@@ -27,7 +27,8 @@ impl RemainingParts {
     ///
     /// # Errors
     ///
-    /// If no part is left, or the node is lost or gives the answer up. No other node can continue it.
+    /// If no part remains, the connection is lost, or the node aborts the response. No other node
+    /// can resume it.
     pub async fn next(&mut self) -> io::Result<Bytes> {
         // The socket of a fast node never blocks, and other tasks need the thread, too.
         yield_now().await;
@@ -47,7 +48,7 @@ impl RemainingParts {
         loop {
             match ReplyReader::until_blocked().read(&mut detached.connection) {
                 Ok(Some(Reply { id, body })) if id == detached.request_id => return Ok(body),
-                // That request was sent again on another connection.
+                // A reply to another request, which was resent on a new connection.
                 Ok(Some(_)) => {}
                 Ok(None) => {
                     let readable = detached.connection.socket().readable();

@@ -1,8 +1,8 @@
-//! Hands out the sequence numbers of a session that many tasks share.
+//! Allocates the sequence numbers of a session that many tasks share.
 //!
-//! Each change of a session has a number, by which the cluster recognises a retry. The cluster
-//! remembers the answers of [`SESSION_WINDOW`] numbers, from the lowest one that is still in use. A
-//! higher number must wait.
+//! Each write in a session has a sequence number, by which the cluster deduplicates retries. The
+//! cluster caches the responses for [`SESSION_WINDOW`] numbers, starting at the lowest one still in
+//! use. A write that needs a higher number must wait.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
@@ -13,39 +13,41 @@ use tokio::sync::Semaphore;
 use crate::Session;
 use crate::session_reopen::ReopenState;
 
-/// A session, and the range of its numbers that may be in use at the same time.
+/// A session, with the sliding window of sequence numbers that may be in use concurrently.
 #[derive(Debug)]
 pub(super) struct SequenceWindow {
     pub(super) session: Session,
-    /// One permit for each further number that fits into the window.
+    /// One permit for each additional sequence number that fits into the window.
     permits: Semaphore,
     state: Mutex<WindowState>,
     reopen_state: Mutex<ReopenState>,
-    /// The session that the client has opened by itself after the end of this one.
+    /// The session that the client opened automatically after this one ended.
     pub(super) successor: OnceLock<Arc<SequenceWindow>>,
 }
 
 #[derive(Debug)]
 struct WindowState {
-    /// The number that the next change gets.
+    /// The sequence number of the next write.
     next_seq: u64,
-    /// The numbers whose [`SequenceGuard`] exists.
+    /// The sequence numbers that have a live [`SequenceGuard`].
     in_use: BTreeSet<u64>,
 }
 
 impl WindowState {
-    /// Where the window begins.
+    /// The start of the window.
     fn lowest_seq(&self) -> u64 {
         self.in_use.first().copied().unwrap_or(self.next_seq)
     }
 }
 
-/// A number whose change may still be sent. The cluster keeps its answer until it is dropped.
+/// Reserves the sequence number of a write that may still be sent. The cluster caches the response
+/// until the guard is dropped.
 #[derive(Debug)]
 pub struct SequenceGuard {
     window: Arc<SequenceWindow>,
     seq: u64,
-    /// Where the window began when this number was taken. The cluster may drop the answers below that.
+    /// The start of the window when `seq` was acquired. The cluster may discard the responses below
+    /// it.
     lowest_seq: u64,
 }
 
@@ -66,15 +68,14 @@ impl SequenceWindow {
         self.reopen_state.lock().expect("nothing panics with the lock")
     }
 
-    /// The number that the next change gets.
     pub(super) fn next_seq(&self) -> u64 {
         self.lock_state().next_seq
     }
 
-    /// Takes the next number, as soon as it fits into the window.
+    /// Acquires the next sequence number, waiting until it fits into the window.
     pub(super) async fn acquire(self: Arc<SequenceWindow>) -> SequenceGuard {
         let permit = self.permits.acquire().await.expect("the semaphore is never closed");
-        // The permit doesn't return with this number, but when the window moves on.
+        // The permit is returned when the window advances, not when this guard is dropped.
         permit.forget();
         let mut state = self.lock_state();
         let seq = state.next_seq;
@@ -91,7 +92,7 @@ impl SequenceWindow {
 }
 
 impl SequenceGuard {
-    /// What a change with this number carries.
+    /// The session data to send with the write.
     #[must_use]
     pub fn part(&self) -> SessionHeader<'_> {
         self.window.session.session_part(self.seq, self.lowest_seq)
@@ -103,8 +104,8 @@ impl Drop for SequenceGuard {
         let mut state = self.window.lock_state();
         let old_lowest = state.lowest_seq();
         state.in_use.remove(&self.seq);
-        // The window moves only if this was the lowest number. It then passes all that were dropped
-        // before.
+        // The window advances only if this was the lowest sequence number. It then skips all
+        // numbers that were released earlier.
         let distance = state.lowest_seq() - old_lowest;
         drop(state);
         self.window.permits.add_permits(distance as usize);

@@ -1,7 +1,7 @@
 //! The task that owns the connection of an asynchronous client.
 //!
-//! The [`Dispatcher`] decides what to send, and when to retry or reconnect, but does no waiting.
-//! This loop waits for it: for new jobs, for the socket, and for its timer.
+//! The [`Dispatcher`] decides what to send and when to retry or reconnect, but never waits. This
+//! event loop waits on its behalf for new jobs, the socket and the timer.
 
 use std::future::pending;
 use std::io::{self, Read, Write};
@@ -21,7 +21,8 @@ use crate::clock::Clock;
 use crate::request_tracker::RequestTracker;
 use crate::{ClientError, ClientRequest, Connection, Dispatcher, dial};
 
-/// The most requests in the dispatcher. The queue holds as many again, and further callers wait for room.
+/// The maximum number of requests in the dispatcher. The job queue holds as many again, and further
+/// callers wait for capacity.
 pub(super) const MAX_PENDING_REQUESTS: usize = 1024;
 
 /// A request that a client hands to the task.
@@ -34,30 +35,30 @@ pub(super) struct Job {
     pub(super) responder: Responder,
 }
 
-/// The caller's side of a request.
+/// The handle through which the task completes a request.
 #[derive(Debug)]
 pub(super) struct Responder {
-    /// Where the outcome goes. It is closed if the caller has dropped its future.
+    /// Delivers the outcome. It is closed if the caller has dropped its future.
     pub(super) result_tx: oneshot::Sender<Result<(ReplyBody, RemainingParts), ClientError>>,
-    /// The write's sequence number in the session. It is kept here, so that it stays in use until the
-    /// request has ended, even if its future is dropped.
+    /// The write's sequence number. Holding it here keeps it reserved until the request completes,
+    /// even if the future is dropped.
     pub(super) seq: Option<SequenceGuard>,
 }
 
-/// Carries out the jobs until all clients are dropped and no request is left.
+/// Processes jobs until all clients are dropped and no request is pending.
 pub(super) async fn serve(
     mut dispatcher: Dispatcher<AsyncSocket, Responder>,
     mut job_rx: mpsc::Receiver<Job>,
     clock: Clock,
 ) {
     let mut new_jobs = Vec::new();
-    // The thread that opens a socket, while there is one.
+    // The blocking task that is opening a socket, if any.
     let mut dial_task = None;
     let mut has_clients = true;
     loop {
-        // A request whose future was dropped isn't sent, or sent again.
+        // A request whose future was dropped is neither sent nor retried.
         dispatcher.cancel_unsent(|responder| responder.result_tx.is_closed());
-        // If the dispatcher has no connection to send on, it asks for one.
+        // The dispatcher requests a dial if it has no connection to send on.
         if let Some(target) = dispatcher.send(clock.now()) {
             // Resolving a host name blocks.
             dial_task = Some(spawn_blocking(move || {
@@ -75,7 +76,7 @@ pub(super) async fn serve(
         let timer = dispatcher.next_deadline().map(|wake_at| sleep(wake_at.since(clock.now())));
         tokio::select! {
             count = job_rx.recv_many(&mut new_jobs, capacity), if has_clients && capacity > 0 => {
-                // The queue delivers nothing only after its last sender was dropped.
+                // `recv_many` returns 0 only after the last sender was dropped.
                 has_clients = count > 0;
                 for Job { request, deadline, max_joined_bytes, responder } in new_jobs.drain(..) {
                     let options = &dispatcher.options;
@@ -91,12 +92,12 @@ pub(super) async fn serve(
                 dispatcher.on_dialed(stream.and_then(AsyncSocket::new));
             }
             ready = await_or_pending(socket.map(AsyncSocket::ready)) => match ready {
-                // If the socket has become writable, the next round sends.
+                // If the socket has become writable, the next iteration sends.
                 Ok(()) => dispatcher.read(),
                 Err(error) => dispatcher.close(error.into()),
             },
             () = await_or_pending(timer) => {
-                // A reply that has arrived counts, however late this task runs.
+                // Read first, so that a reply that has arrived counts even if this task runs late.
                 dispatcher.read();
                 dispatcher.handle_timeout(clock.now());
             }
@@ -106,7 +107,8 @@ pub(super) async fn serve(
 
 fn deliver_outcomes(dispatcher: &mut Dispatcher<AsyncSocket, Responder>) {
     while let Some((responder, result)) = dispatcher.take_completed() {
-        // A read stops at the first request that ends with a part, so the connection belongs to this one.
+        // Reading stops at the first request that completes with a part, so the detached connection
+        // belongs to this request.
         let is_part = matches!(result, Ok(ReplyBody::Part { .. }));
         let detached = dispatcher.detached.take_if(|_| is_part);
         let remaining = RemainingParts { detached, idle_timeout: dispatcher.options.timeout };
@@ -115,7 +117,7 @@ fn deliver_outcomes(dispatcher: &mut Dispatcher<AsyncSocket, Responder>) {
     }
 }
 
-/// Waits for a future, or for ever if there is none.
+/// Awaits `future`, or stays pending forever if it is `None`.
 async fn await_or_pending<F: Future>(future: Option<F>) -> F::Output {
     match future {
         Some(future) => future.await,
@@ -123,7 +125,7 @@ async fn await_or_pending<F: Future>(future: Option<F>) -> F::Output {
     }
 }
 
-/// Gives a socket of tokio the non-blocking `Read` and `Write` that the dispatcher uses.
+/// Adapts a tokio socket to the non-blocking `Read` and `Write` that the dispatcher uses.
 #[derive(Debug)]
 pub(super) struct AsyncSocket {
     stream: TcpStream,
@@ -134,7 +136,7 @@ pub(super) struct AsyncSocket {
 }
 
 impl AsyncSocket {
-    /// Also returns the address of the node.
+    /// Wraps a connected stream, and returns it with its peer address.
     fn new(stream: std::net::TcpStream) -> io::Result<(AsyncSocket, IpAddr)> {
         stream.set_nonblocking(true)?;
         let address = stream.peer_addr()?.ip();

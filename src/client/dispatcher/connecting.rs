@@ -1,4 +1,5 @@
-//! How a dispatcher opens a connection to the node that it has chosen.
+//! The dispatcher's connection setup: requesting a dial, starting the handshake, and handling their
+//! failures.
 
 use std::io::{self, Read, Write};
 use std::net::IpAddr;
@@ -10,7 +11,8 @@ use crate::routes::Route;
 use crate::{ConnectError, Connection};
 
 impl<S: Read + Write, T> Dispatcher<S, T> {
-    /// Asks the loop for a socket to the endpoint, by this route or else by the preferred one.
+    /// Requests a socket to the current endpoint, via `route` if given and the preferred route
+    /// otherwise.
     pub(super) fn start_dial(&mut self, route: Option<Route>, until: Time) -> DialRequest {
         self.route =
             route.unwrap_or_else(|| self.handshake.routes().preferred_route(&self.endpoint));
@@ -19,12 +21,13 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         DialRequest { address: self.route.address.clone(), deadline: until }
     }
 
-    /// Takes the socket of the last [`DialRequest`], and the address that it is connected to.
+    /// Handles the result of the last [`DialRequest`]: the socket and its peer address, or an
+    /// error.
     pub fn on_dialed(&mut self, socket: io::Result<(S, IpAddr)>) {
         if !self.is_connecting() {
             return;
         }
-        // A ping on the earlier connection will never be answered.
+        // A ping sent on the previous connection will never get a reply.
         self.stall_detector.is_ping_pending = false;
         let result = socket.map_err(ConnectError::Unreachable).and_then(|(socket, address)| {
             self.route.peer_ip = Some(address);
@@ -36,7 +39,8 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         }
     }
 
-    /// The dial or the handshake has failed. Nothing was sent, and each request notes why for its error.
+    /// Handles a failed dial or handshake. Nothing was sent, and each request records the cause for
+    /// its error message.
     pub(super) fn on_connect_failed(&mut self, error: &ConnectError) {
         let DispatchState::Connecting { until } = self.state else {
             unreachable!("nothing was dialed")

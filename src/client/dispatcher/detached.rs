@@ -1,7 +1,7 @@
-//! Gives the connection away to a request whose answer is too long to be joined.
+//! Hands the connection over to a request whose response is too large to buffer.
 //!
-//! Its caller reads the rest at its own pace, and TCP slows the node down to that. The other requests must not wait
-//! for this, so they are sent again on a new connection.
+//! The caller reads the rest at its own pace, and TCP backpressure throttles the node. The other
+//! requests must not wait for that, so they are resent on a new connection.
 
 use std::io::{Read, Write};
 use std::mem::take;
@@ -12,17 +12,18 @@ use super::Dispatcher;
 use crate::connection::{Connection, ConnectionLostError};
 use crate::request_tracker::AttemptDecision;
 
-/// A connection on which the rest of an answer arrives.
+/// A connection on which the rest of a response arrives.
 #[derive(Debug)]
 #[cfg_attr(not(feature = "tokio"), expect(dead_code, reason = "only the async client reads it"))]
 pub(crate) struct DetachedConnection<S> {
     pub(crate) connection: Connection<S>,
-    /// The id of the request. Replies to others may still arrive, too.
+    /// The request being streamed. Replies to other requests may still arrive too.
     pub(crate) request_id: u64,
 }
 
 impl<S: Read + Write, T> Dispatcher<S, T> {
-    /// Ends the request at this position with one part that has its answer so far, up to the end of `part`.
+    /// Completes the request at `index` with a single part that holds its response so far,
+    /// including `part`.
     pub(super) fn detach_connection(&mut self, index: usize, mut part: ReplyBody) {
         let request = &mut self.requests[index];
         let request_id = request.id;
@@ -33,14 +34,15 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         let connection = self.connection.take().expect("the part has arrived on it");
         self.detached = Some(Box::new(DetachedConnection { connection, request_id }));
         self.finish_attempt(index, AttemptDecision::Complete(Ok(part)));
-        // The others may have waited behind several long answers, each of which has cost them a connection.
+        // The other requests may have waited behind several large responses, each of which forced a
+        // reconnect.
         for request in self.requests.iter_mut().filter(|request| request.is_in_flight()) {
             request.tracker.extend_for_reconnect();
         }
         self.fail_in_flight(&ConnectionLostError::Goodbye(
             "a long answer has taken the connection".to_owned(),
         ));
-        // The node hasn't failed, so the other requests stay with it.
+        // The node hasn't failed, so the other requests are resent to it.
         self.retry_target = None;
         self.finder.on_success(&self.endpoint);
     }

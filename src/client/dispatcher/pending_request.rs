@@ -1,4 +1,4 @@
-//! A request in the dispatcher's queue, and its present *attempt*: one sending of it to one node.
+//! A request in the dispatcher's queue, and its current *attempt*: one transmission to one node.
 
 use std::mem::take;
 use std::time::Duration;
@@ -10,22 +10,23 @@ use crate::request_tracker::RequestTracker;
 use crate::session_reopen::SessionDependency;
 use crate::{ClientError, ClientRequest};
 
-/// A request that hasn't ended. `T` is the caller's tag, which comes back with the outcome.
+/// A request that hasn't completed. `T` is the caller's tag, which is returned with the outcome.
 #[derive(Debug)]
 pub(super) struct PendingRequest<T> {
-    /// Its number on the wire. It is never sent twice on a connection without a reply in between.
+    /// The request id on the wire. It is never sent twice on a connection without a reply in
+    /// between.
     pub(super) id: u64,
-    /// What is asked, its deadline, and what earlier attempts have shown.
+    /// The request itself, its deadline, and the results of earlier attempts.
     pub(super) tracker: RequestTracker,
-    /// The attempt in flight. `None` while the request waits to be sent, or sent again.
+    /// The attempt in flight. `None` while the request waits to be sent or resent.
     pub(super) attempt: Option<InFlightAttempt>,
-    /// The parts of a long answer that this attempt has got so far. Only a request that the leader executes,
-    /// for Redis or etcd, collects them.
+    /// The parts of a large response that this attempt has received so far. Only Redis and etcd
+    /// requests buffer them.
     pub(super) partial_response: Vec<u8>,
     pub(super) tag: T,
 }
 
-/// A change of a pipeline that was left out at the end of its session.
+/// A pipelined write that had no effect because its session had ended.
 #[derive(Debug)]
 pub(crate) struct OrphanedWrite<T> {
     pub(crate) tag: T,
@@ -38,7 +39,7 @@ pub(crate) struct OrphanedWrite<T> {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct InFlightAttempt {
     pub(super) sent_at: Time,
-    /// How long the node may be silent before the attempt times out.
+    /// How long the node may be unresponsive before the attempt times out.
     pub(super) attempt_timeout: Duration,
 }
 
@@ -47,22 +48,23 @@ impl<T> PendingRequest<T> {
         self.attempt.is_some()
     }
 
-    /// When its attempt times out, or the request itself if it has none.
+    /// When the in-flight attempt times out, or the request's deadline if there is no such attempt.
     pub(super) fn timeout_at(&self, last_reply_at: Time) -> Time {
         let Some(attempt) = self.attempt else { return self.tracker.deadline };
-        // A node that answers other requests isn't silent. But an attempt has a last moment even then.
+        // Replies to other requests show that the node is responsive, but the hard deadline still
+        // applies.
         let idle_since = attempt.sent_at.max(last_reply_at);
         (idle_since + attempt.attempt_timeout).min(self.tracker.hard_deadline())
     }
 
-    /// Whether this reply is a part that makes the answer too long to be joined.
+    /// Whether `body` is a part that makes the response too large to buffer.
     pub(super) fn exceeds_join_limit(&self, body: &ReplyBody) -> bool {
         let ReplyBody::Part { answer, .. } = body else { return false };
         self.partial_response.len() + answer.len() > self.tracker.max_joined_bytes
     }
 
-    /// Joins the parts of an executed request's answer, and returns `None` while more are to come. Any other
-    /// reply is returned as it is.
+    /// Joins the parts of a Redis or etcd response, and returns `None` while more are expected. Any
+    /// other reply is returned unchanged.
     pub(super) fn join_parts(&mut self, mut body: ReplyBody) -> Option<ReplyBody> {
         match &mut body {
             ReplyBody::Part { answer, .. } if self.tracker.request.is_executed() => {

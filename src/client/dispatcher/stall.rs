@@ -1,12 +1,13 @@
-//! What a dispatcher does while it gets no answer. Time alone can't tell a slow leader from a lost one, so
-//! it leaves a node early only when the [`LeaderProbe`] has seen a later leader.
+//! Detects an unresponsive node and fails over early. Elapsed time alone can't distinguish a slow
+//! leader from a dead one, so the dispatcher leaves a node early only when the [`LeaderProbe`] has
+//! seen a newer leader.
 //!
-//! A *silence* begins when requests wait, and ends with an answer or a pong. Meanwhile the dispatcher's timer
-//! calls [`Dispatcher::handle_stall`]:
+//! A *stall* starts when requests are waiting, and ends with a response or a pong. During a stall,
+//! the dispatcher's timer calls [`Dispatcher::handle_stall`]:
 //!
-//! 1. After [`PING_DELAY`] it pings a node that may be working on a long request.
-//! 2. From [`PROBE_DELAY`] on it asks the lookout who leads, with growing pauses.
-//! 3. If another node leads now, it ends the attempts in flight as timed out, and goes there.
+//! 1. After [`PING_DELAY`], it pings a node that may be processing a long-running request.
+//! 2. After [`PROBE_DELAY`], it polls the leader probe at growing intervals.
+//! 3. If there is a new leader, it times out the in-flight attempts and switches to that leader.
 
 use std::io::{Read, Write};
 use std::mem::take;
@@ -20,45 +21,47 @@ use super::{DispatchState, Dispatcher, PendingRequest};
 use crate::leader_probe::{LeaderInfo, LeaderProbe, probe_interval};
 use crate::{ConnectError, Connection, HandshakeOptions};
 
-/// After this time without an answer, a node that may be working on a long request is pinged.
+/// The time without a response after which a node that may be processing a long-running request is
+/// pinged.
 const PING_DELAY: Duration = Duration::from_millis(50);
 
-/// After this time without an answer, the other nodes are asked who leads.
+/// The time without a response after which the other nodes are probed for a new leader.
 const PROBE_DELAY: Duration = Duration::from_millis(100);
 
-/// After a pong, the next silence begins this much later. An idle watch then costs few pings, and the
-/// other nodes are still asked before the usual election timeout is over.
+/// How long a pong postpones the next stall. An idle watch then causes few pings, and the other
+/// nodes are still probed within the usual election timeout.
 const DELAY_AFTER_PONG: Duration = Duration::from_millis(200);
 
-/// The id of pings. Those of requests begin with 1.
+/// The request id of pings. Regular request ids start at 1.
 pub(super) const PING_ID: u64 = SLOW_REQUESTS_PING_ID;
 
-/// The state of a dispatcher's pings and looks.
+/// Schedules a dispatcher's pings and leader probes.
 #[derive(Debug)]
 pub(super) struct StallDetector {
-    /// `None` for a client that must stay with its nodes.
+    /// `None` for a client with fixed endpoints.
     probe: Option<Arc<dyn LeaderProbe>>,
-    /// `None` unless requests wait without an answer. A refusal after which a request is sent again is no
-    /// answer.
+    /// `Some` while requests are waiting without a response. A rejection that leads to a retry
+    /// doesn't count as a response.
     stall: Option<Stall>,
-    /// Whether the connection owes a pong.
+    /// Whether a ping on the connection still awaits its pong.
     pub(super) is_ping_pending: bool,
-    /// By how much the next silence is put off. A pong sets it, and [`StallDetector::start`] uses it up.
+    /// How long to postpone the next stall. A pong sets it, and [`StallDetector::start`] consumes
+    /// it.
     next_delay: Duration,
-    /// The term of the leader that was followed in this silence. Each is followed once, since this client
-    /// may be unable to reach it.
+    /// The term of the leader that the dispatcher switched to during this stall. Each leader is
+    /// followed only once, because this client may be unable to reach it.
     followed_term: Option<Term>,
-    /// The term of the last leader that [`Dispatcher::adopt_known_leader`] has considered. It skips that one
+    /// The term of the last leader that [`Dispatcher::adopt_known_leader`] checked, and will skip
     /// next time.
     last_checked_term: Term,
 }
 
-/// A silence that is under way.
+/// An ongoing wait for a response.
 #[derive(Clone, Copy, Debug)]
 struct Stall {
-    /// When it began. After a pong, this lies in the future for a while.
+    /// When the stall started. After a pong, this is in the future for a while.
     started_at: Time,
-    /// When to ping or to look next.
+    /// When to ping or probe next.
     next_check_at: Time,
 }
 
@@ -74,27 +77,28 @@ impl StallDetector {
         }
     }
 
-    /// Begins anew, for a client that now connects with this greeting.
+    /// Resets the detector for a client that now connects with `handshake`.
     pub(super) fn reset_for(&mut self, handshake: &HandshakeOptions) {
         let probe = self.probe.take().map(|probe| probe.for_handshake(handshake));
         *self = StallDetector::new(probe);
     }
 
-    /// Begins a silence because requests wait, unless one is under way.
+    /// Starts timing a stall because requests are waiting, unless one is already in progress.
     pub(super) fn start(&mut self, now: Time) {
         let started_at = now + take(&mut self.next_delay);
         self.stall
             .get_or_insert_with(|| Stall { started_at, next_check_at: started_at + PING_DELAY });
     }
 
-    /// Ends the silence, because an answer has come or no request is left.
+    /// Ends the stall, because a response has arrived or no request remains.
     pub(super) const fn clear(&mut self) {
         self.stall = None;
         self.followed_term = None;
         self.next_delay = Duration::ZERO;
     }
 
-    /// The node has answered a ping, so it is alive. If requests still wait, a new silence follows later.
+    /// Handles a pong, which shows that the node is alive. If requests are still waiting, a new
+    /// stall starts later.
     pub(super) const fn on_pong(&mut self) {
         self.is_ping_pending = false;
         if self.stall.is_some() {
@@ -108,14 +112,14 @@ impl StallDetector {
     }
 }
 
-/// Whether another node than that of the connection has been elected since its handshake.
+/// Whether `leader` is a different node that was elected after the connection's handshake.
 fn is_superseded<S>(connection: &Connection<S>, leader: &LeaderInfo) -> bool {
     let Some(node) = &connection.node else { return false };
     node.term < leader.term && node.member.is_some_and(|member| member.id != leader.id)
 }
 
 impl<S: Read + Write, T> Dispatcher<S, T> {
-    /// Pings the node, or looks for another leader, if that is due.
+    /// Pings the node or probes for a new leader, if the stall timer has expired.
     pub(crate) fn handle_stall(&mut self, now: Time) {
         let Some(Stall { started_at, .. }) =
             self.stall_detector.stall.filter(|stall| stall.next_check_at <= now)
@@ -129,7 +133,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
                 Some(Stall { started_at, next_check_at: started_at + PROBE_DELAY });
             return;
         }
-        // The dispatcher looks twice as often as the lookout asks the nodes, so it learns of a leader soon.
+        // Poll the probe twice as often as it queries the nodes, to learn of a new leader quickly.
         self.stall_detector.stall =
             Some(Stall { started_at, next_check_at: now + probe_interval(elapsed) / 2 });
         if !self.can_probe() {
@@ -144,10 +148,11 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         }
     }
 
-    /// Before a request is sent: goes to a leader that another client of this process has found. Otherwise
-    /// each idle connection to a silent leader would have to find that out by itself.
+    /// Switches to a leader that another client in this process has discovered, before a request is
+    /// sent. Otherwise each idle connection to an unresponsive leader would have to detect the
+    /// failure separately.
     pub(super) fn adopt_known_leader(&mut self) {
-        // If any node can answer these requests, the present one may be a healthy follower.
+        // If any node can serve these requests, the current node may be a healthy follower.
         if self.requests.iter().all(|request| request.tracker.request.can_use_any_node()) {
             return;
         }
@@ -161,8 +166,9 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         }
     }
 
-    /// For a [taken](Self::take_connection) connection that has been silent for too long: returns the pause
-    /// before the next call, or `None` if another node leads now. The next request goes there.
+    /// Probes on behalf of a [taken](Self::take_connection) connection that has been idle for too
+    /// long. Returns the delay before the next call, or `None` if there is a new leader, which then
+    /// gets the next request.
     pub fn check_for_new_leader(
         &mut self,
         connection: &Connection<S>,
@@ -176,14 +182,14 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         None
     }
 
-    /// Whether there is another node to ask, and a request that a new leader could answer as well.
+    /// Whether there is another node to probe, and a request that a new leader could serve.
     pub(crate) fn can_probe(&self) -> bool {
         self.stall_detector.probe.is_some()
             && self.options.endpoints.iter().any(|other| other.address != self.endpoint.address)
             && !self.requests.iter().all(|request| request.tracker.request.is_node_specific())
     }
 
-    /// The present leader, as far as the lookout knows. The call also makes it keep asking the other nodes.
+    /// The current leader according to the probe. Calling this also keeps the probe running.
     fn find_leader(&self) -> Option<LeaderInfo> {
         self.stall_detector.probe.clone()?.find_leader(&self.endpoint, &self.handshake)
     }
@@ -192,14 +198,15 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         self.connection.as_ref().is_some_and(|connection| is_superseded(connection, leader))
     }
 
-    /// Makes the next search choose this leader, whatever a failed attempt has suggested.
+    /// Makes the next node selection choose `leader`, overriding any retry target.
     fn prefer_leader(&mut self, leader: &LeaderInfo) {
         self.retry_target = None;
         self.finder.on_success(&leader.endpoint);
     }
 
-    /// Pings the node if it may be working on a long request. A pong shows that it isn't silent. Otherwise
-    /// such a request would count as lost, and begin anew until its time is over.
+    /// Pings the node if it may be processing a long-running request. Without a pong to show that
+    /// the node is alive, such a request would be considered lost, and restarted until its
+    /// deadline.
     fn ping_if_needed(&mut self) {
         let may_run_long = |request: &PendingRequest<T>| {
             request.is_in_flight() && request.tracker.request.may_run_long()
@@ -211,17 +218,18 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         }
     }
 
-    /// Whether the dispatcher should abandon what it does now, and go to this leader.
+    /// Whether the dispatcher should abandon its current node and switch to `leader`.
     fn should_switch_to(&self, leader: &LeaderInfo) -> bool {
         match self.state {
             DispatchState::Backoff { .. } => true,
             DispatchState::Connecting { .. } => {
-                // It goes on if it is connecting to that leader already, perhaps under another address.
+                // Don't switch if already connecting to that leader, possibly at another address.
                 self.endpoint.address != leader.endpoint.address
                     && self.endpoint.node != Some(leader.id)
             }
             DispatchState::Searching | DispatchState::Sending => {
-                // Only the old leader can still tell the outcome of a request that isn't sent twice.
+                // Only the old leader can still report the outcome of a request that can't be
+                // retried.
                 let must_stay = |request: &PendingRequest<T>| {
                     request.is_in_flight() && !request.tracker.can_fail_over()
                 };
@@ -230,7 +238,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         }
     }
 
-    /// Ends the pause, the handshake or the attempts as if their time were over.
+    /// Ends the backoff, the handshake or the in-flight attempts as if they had timed out.
     fn abandon_node(&mut self) {
         if self.is_connecting() {
             self.on_connect_failed(&ConnectError::timed_out());

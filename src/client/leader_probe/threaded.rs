@@ -1,13 +1,14 @@
-//! The lookout of real programs: threads ask the other nodes for their status. They run only while a
-//! client waits, and all clients of a process share them.
+//! The production leader probe, whose threads poll the status of the other nodes. The threads run
+//! only while a client is waiting, and all clients in a process share them.
 //!
-//! 1. A client whose node is silent calls [`LeaderProbe::find_leader`]. That starts a thread for each other endpoint, or
-//!    keeps it running, and returns what is known so far.
-//! 2. Each thread asks its node again and again. A node that has just heard its leader *vouches* for it.
-//! 3. A thread ends when no client has looked for [`IDLE_TIMEOUT`].
+//! 1. A client whose node is unresponsive calls [`LeaderProbe::find_leader`]. That starts a thread
+//!    for each other endpoint, or keeps it running, and returns what is known so far.
+//! 2. Each thread polls its node. A node that has had recent contact with its leader *confirms*
+//!    that leader.
+//! 3. A thread exits when no client has needed it for [`IDLE_TIMEOUT`].
 //!
-//! `at` is always an index into the endpoints. A *greeting* is what a client sends in its handshake, with its
-//! credentials. The threads have none of their own, and borrow those of the waiting clients.
+//! `index` is always an index into the endpoints. The threads have no credentials of their own, and
+//! borrow the handshake options of the waiting clients.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -20,57 +21,62 @@ use raft_wire::StatusReply;
 use super::{LeaderInfo, LeaderProbe, MAX_PROBE_INTERVAL, probe_interval};
 use crate::{Client, Endpoint, HandshakeOptions, Options};
 
-/// A node is asked for this long after a client has last needed it, and has as long to answer.
+/// How long a node keeps being polled after a client last needed it. Also the timeout of each poll.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A node that has heard its leader within this time vouches for it, and is asked again after as long.
+/// A node whose last leader contact is more recent than this confirms its leader, and is polled
+/// again after the same time.
 const MAX_CONTACT_AGE: Duration = Duration::from_millis(100);
 
-/// A leader counts as present for this long after a node has vouched for it.
+/// How long a leader is considered current after a node has confirmed it.
 const CONFIRMATION_TTL: Duration = MAX_CONTACT_AGE.saturating_mul(3);
 
-/// The lookouts of this process. Each lives as long as a client or one of its threads uses it.
+/// All probes in this process. Each lives as long as a client or one of its threads uses it.
 static PROBES: Mutex<Vec<Weak<ThreadedLeaderProbe>>> = Mutex::new(Vec::new());
 
-/// Finds the leader for all clients with the same endpoints, cluster name and TLS credentials, whatever
-/// their tokens. They trust the same nodes, so no token goes where its owner wouldn't send it.
+/// Finds the leader for all clients with the same endpoints, cluster name and TLS credentials,
+/// regardless of their tokens. These clients trust the same nodes, so no token is sent anywhere
+/// that its owner wouldn't send it.
 #[derive(Debug)]
 pub(crate) struct ThreadedLeaderProbe {
     endpoints: Vec<Endpoint>,
-    /// What the greetings of these clients have in common.
+    /// The handshake options that these clients have in common.
     base_handshake: HandshakeOptions,
-    /// A copy of the term of `ProbeState::leader`, or 0. Clients check it for each request, without the lock.
+    /// A copy of the term in `ProbeState::leader`, or 0. Clients check it on every request without
+    /// taking the lock.
     leader_term: AtomicU64,
     state: Mutex<ProbeState>,
 }
 
 #[derive(Debug)]
 struct ProbeState {
-    /// The latest leader that a node has vouched for. It stays, however long ago that was.
+    /// The most recently confirmed leader. It is kept regardless of its age.
     leader: Option<ConfirmedLeader>,
-    /// One for each endpoint, which is `Some` exactly while the endpoint has a thread.
+    /// One slot per endpoint, which is `Some` exactly while the endpoint has a thread.
     requests: Vec<Option<ProbeRequest>>,
-    /// The node at each endpoint. Clients may be unable to reach the address that other nodes know it by.
+    /// The node id at each endpoint. Clients may be unable to reach the address that other nodes
+    /// know a node by.
     node_ids: Vec<Option<NodeId>>,
 }
 
 #[derive(Debug)]
 struct ConfirmedLeader {
     leader: LeaderInfo,
-    /// When a node last vouched for the leader.
+    /// When a node last confirmed the leader.
     confirmed_at: Instant,
 }
 
-/// The latest look that needed a node to be asked.
+/// The latest request from a client to have a node polled.
 #[derive(Clone, Debug)]
 struct ProbeRequest {
     last_used_at: Instant,
-    /// The greeting of the client that has looked. The thread connects with it.
+    /// The requesting client's handshake options, which the thread connects with.
     handshake: HandshakeOptions,
 }
 
 impl LeaderProbe for ThreadedLeaderProbe {
-    /// Keeps a thread asking each node but the `unresponsive` one, and returns the leader if one is present.
+    /// Keeps a thread polling every node except `unresponsive`, and returns the current leader, if
+    /// any.
     fn find_leader(
         self: Arc<Self>,
         unresponsive: &Endpoint,
@@ -78,7 +84,7 @@ impl LeaderProbe for ThreadedLeaderProbe {
     ) -> Option<LeaderInfo> {
         let mut state = lock(&self.state);
         for (index, request) in state.requests.iter_mut().enumerate() {
-            // The silent node may only be overloaded, or have no place for another client.
+            // Skip the unresponsive node, which may just be overloaded or at its connection limit.
             if self.endpoints[index].address == unresponsive.address {
                 continue;
             }
@@ -109,9 +115,9 @@ impl LeaderProbe for ThreadedLeaderProbe {
 }
 
 impl ThreadedLeaderProbe {
-    /// The lookout that this process has for such clients, or else a new one.
+    /// Returns this process's probe for matching clients, creating it if necessary.
     pub(crate) fn shared(endpoints: &[Endpoint], handshake: &HandshakeOptions) -> Arc<Self> {
-        // Without the token, and the user on whose behalf the client acts.
+        // Ignore the token and the impersonated user.
         let base_handshake = handshake.without_claim();
         let mut probes = lock(&PROBES);
         probes.retain(|probe| probe.strong_count() > 0);
@@ -145,22 +151,22 @@ impl ThreadedLeaderProbe {
             .is_ok()
     }
 
-    /// Asks one node again and again, until no client needs that.
+    /// Polls one node until no client needs it any more.
     fn poll_node(&self, index: usize) {
         let options = Options::new(vec![self.endpoints[index].clone()]);
         let mut client =
             Client::new(Options { fixed: true, patient: false, timeout: IDLE_TIMEOUT, ..options });
         let mut failed_at: Option<Instant> = None;
         while let Some(handshake) = self.active_handshake(index) {
-            // After a failure the thread backs off, unless the greeting has changed: a node that has
-            // refused one user may accept another.
+            // Back off after a failure, unless the credentials have changed: a node that rejected
+            // one user may accept another.
             let is_same_client = handshake.has_same_identity(&client.dispatcher.handshake);
             let has_just_failed = failed_at.is_some_and(|time| time.elapsed() < MAX_PROBE_INTERVAL);
             if is_same_client && has_just_failed {
                 thread::sleep(MAX_CONTACT_AGE);
                 continue;
             }
-            // The greeting is for the next handshake. An open connection stays in use.
+            // These options apply to the next handshake. An open connection stays in use.
             client.dispatcher.handshake = handshake;
             let delay = match client.status() {
                 Ok(status) => {
@@ -176,17 +182,18 @@ impl ThreadedLeaderProbe {
         }
     }
 
-    /// The greeting of the client that has last needed this node. If that was too long ago, this clears the
-    /// demand and returns `None`, and the thread must end. The next look then starts a new one.
+    /// Returns the handshake options of the client that last needed this node. If that was too long
+    /// ago, clears the request and returns `None`, and the thread must exit. The next `find_leader`
+    /// then starts a new thread.
     fn active_handshake(&self, index: usize) -> Option<HandshakeOptions> {
         let request = &mut lock(&self.state).requests[index];
         request.take_if(|request| request.last_used_at.elapsed() >= IDLE_TIMEOUT);
         request.as_ref().map(|request| request.handshake.clone())
     }
 
-    /// Takes in the status of a node, and returns the pause before it is asked again.
+    /// Records the status of a node, and returns the delay before the next poll.
     fn record_status(&self, index: usize, status: &StatusReply) -> Duration {
-        // For how long the node has missed a leader. It may have heard none since its start.
+        // The time since the node's last leader contact, or since its start if it has had none.
         let contact_age = status.heard_ago.unwrap_or(status.uptime);
         let mut state = lock(&self.state);
         state.node_ids[index] = Some(status.node.id);
@@ -195,8 +202,8 @@ impl ThreadedLeaderProbe {
         else {
             return probe_interval(contact_age);
         };
-        // A deposed leader that is cut off still names itself, so a lower term never replaces a present
-        // leader.
+        // A deposed leader that is partitioned still reports itself, so a lower term never replaces
+        // a current leader.
         if state.current_leader().is_none_or(|current| current.term <= leader.term) {
             self.leader_term.store(leader.term.0, Ordering::Relaxed);
             state.leader = Some(ConfirmedLeader { leader, confirmed_at: Instant::now() });
@@ -204,8 +211,8 @@ impl ThreadedLeaderProbe {
         MAX_CONTACT_AGE
     }
 
-    /// The leader that the node at `index` names. It gets one of the clients' endpoints if that is known to lead
-    /// to it, and otherwise its address in the cluster's configuration.
+    /// The leader reported by the node at `index`. Its endpoint is one of the clients' endpoints if
+    /// that is known to reach it, and otherwise its address in the cluster configuration.
     fn reported_leader(
         &self,
         index: usize,
@@ -227,7 +234,7 @@ impl ThreadedLeaderProbe {
 }
 
 impl ProbeState {
-    /// The leader, if nodes still vouch for it.
+    /// The leader, if it was confirmed recently.
     fn current_leader(&self) -> Option<&LeaderInfo> {
         let ConfirmedLeader { leader, confirmed_at } = self.leader.as_ref()?;
         (confirmed_at.elapsed() < CONFIRMATION_TTL).then_some(leader)

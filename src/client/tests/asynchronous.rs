@@ -1,4 +1,4 @@
-//! The async client against nodes that do what a test says.
+//! Tests of the async client against scripted fake nodes.
 
 use std::collections::BTreeSet;
 use std::pin::pin;
@@ -16,7 +16,7 @@ use super::support::{
 };
 use crate::{AsyncClient, ClientError, RejectionReason};
 
-/// The outcomes of so many puts at once.
+/// Runs `count` concurrent puts and returns their outcomes.
 async fn put_many(client: &AsyncClient, count: u64) -> Vec<Result<(), ClientError>> {
     let put = |client: AsyncClient| async move { client.put(b"k", b"v").await.map(drop) };
     (0..count).map(|_| put(client.clone())).collect::<JoinSet<_>>().join_all().await
@@ -24,7 +24,7 @@ async fn put_many(client: &AsyncClient, count: u64) -> Vec<Result<(), ClientErro
 
 #[tokio::test]
 async fn without_session_lost_write_is_unknown_and_lost_read_is_retried() {
-    // The node cuts the connection at each write, and at the first read.
+    // The node drops the connection on every write and on the first read.
     let mut reads = 0;
     let node = FakeNode::start(move |request| {
         let RequestBody::Read { .. } = request.body else { return Reaction::Disconnect };
@@ -67,7 +67,7 @@ async fn writes_to_unresponsive_node_time_out_as_unknown() {
         _ => Reaction::Ignore,
     });
     let client = AsyncClient::new(node.options(Duration::from_secs(2)));
-    // Connect first. A write that was never sent would be refused, not unknown.
+    // Connect first. A write that was never sent would be rejected, not unknown.
     while client.get_one(b"k").await.is_err() {}
     let results = put_many(&client, 20).await;
     assert!(
@@ -76,7 +76,7 @@ async fn writes_to_unresponsive_node_time_out_as_unknown() {
     );
 }
 
-/// The first write is dropped, and stays unanswered until the window is full.
+/// The first write's future is dropped, and the write gets no response until the window is full.
 #[tokio::test]
 async fn dropped_in_flight_write_holds_the_window_and_is_not_retried() {
     let (arrival_tx, arrival_rx) = tokio::sync::oneshot::channel();
@@ -89,7 +89,7 @@ async fn dropped_in_flight_write_holds_the_window_and_is_not_retried() {
             tx.send(()).unwrap();
             return Reaction::Ignore;
         }
-        // The lost connection ends the first write, and so lets the window move on.
+        // The disconnect fails the first write, which lets the window advance.
         if seq == SESSION_WINDOW && !has_disconnected {
             has_disconnected = true;
             return Reaction::Disconnect;
@@ -129,7 +129,7 @@ async fn write_dropped_while_queued_is_never_sent() {
 fn in_flight_write_is_unknown_after_runtime_shutdown() {
     let new_runtime =
         || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    // The client's task runs on the first runtime, and its caller on the second.
+    // The client's task and its caller run on separate runtimes.
     let task_runtime = new_runtime();
     let caller_runtime = new_runtime();
     let node = FakeNode::start(|_| Reaction::Ignore);
@@ -154,7 +154,7 @@ async fn async_client_supports_tls_and_tokens() {
     let client = AsyncClient::from_setup(
         node.options(LONG_TIMEOUT).with_auth(&auth.token(b"secret").unwrap()),
     );
-    // Together these are more than the socket takes at once.
+    // Together, these writes exceed the socket's send buffer.
     let put = |client: AsyncClient| async move { client.put(b"k", &vec![7; 900_000]).await };
     let puts: JoinSet<_> = (0..12).map(|_| put(client.clone())).collect();
     assert!(puts.join_all().await.iter().all(Result::is_ok));
@@ -170,7 +170,7 @@ async fn custom_state_machine_receives_commands_and_queries() {
 
     let node = start_echo_node();
     let client = AsyncClient::new(node.options(LONG_TIMEOUT));
-    // A task takes only futures that are `Send`.
+    // Spawning also checks that the futures are `Send`.
     let task = tokio::spawn(async move {
         client.open_session(b"s").await.unwrap();
         assert_eq!(client.propose::<EchoMachine>(&Some(7)).await.unwrap().answer, 7);

@@ -1,4 +1,4 @@
-//! TLS and tokens, with real sockets.
+//! Tests of TLS and token authentication over real sockets.
 
 use std::io;
 use std::net::IpAddr;
@@ -20,7 +20,7 @@ use crate::{
     Watch, survey_with,
 };
 
-/// The files of a CA and of what it has issued.
+/// Writes a CA certificate and, optionally, a leaf certificate to a temporary directory.
 fn write_tls_files(authority: &TestCa, cert: Option<&CertifiedKeyPem>) -> (TempDir, TlsFiles) {
     let directory = TempDir::new().unwrap();
     let path = directory.path();
@@ -37,7 +37,7 @@ pub(super) fn load_credentials(authority: &TestCa, cert: Option<&CertifiedKeyPem
     Credentials::load(&write_tls_files(authority, cert).1).unwrap()
 }
 
-/// A node that takes changes, and only connections with TLS.
+/// Starts a node that requires TLS and acknowledges every write.
 fn start_tls_node(credentials: Credentials) -> FakeNode {
     FakeNode::start_with_acceptor(
         0,
@@ -61,7 +61,7 @@ fn put_once(options: Options, auth: &ClientAuth) -> Result<(), ClientError> {
         .map(drop)
 }
 
-/// Why the only node wasn't accepted, or didn't accept the client.
+/// Returns why authentication between the client and its only node failed.
 fn auth_failure_message(options: Options, auth: &ClientAuth) -> String {
     match rejection_reason(put_once(options, auth).unwrap_err()) {
         RejectionReason::Door { code: HelloRejection::AUTHENTICATION, text } => text,
@@ -188,7 +188,7 @@ fn survey_uses_client_credentials() {
     let authority = TestCa::new("CA");
     let auth = ClientAuth::new().tls(load_credentials(&authority, None));
     let node = start_node_signed_by(&authority);
-    // The answer isn't a status, but it has arrived.
+    // The reply isn't a status, but the request reached the node.
     let results = survey_with(&node.options(LONG_TIMEOUT), &auth);
     assert_eq!((results.len(), node.request_count()), (1, 1));
 }

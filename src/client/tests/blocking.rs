@@ -1,4 +1,5 @@
-//! What the blocking loop adds to the rules: sockets, the clock, and the calls of `Client`.
+//! Tests of what the blocking client adds to the sans-I/O logic: sockets, the clock, and the
+//! methods of `Client`.
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream};
@@ -25,7 +26,7 @@ use crate::{
     UnknownOutcomeReason, Value, Watch, survey,
 };
 
-/// Longer than anything takes that doesn't wait for a timeout, however busy the machine is.
+/// An upper bound for any operation that doesn't wait for a timeout, even on a busy host.
 const MAX_ELAPSED: Duration = Duration::from_secs(30);
 
 fn listen() -> (TcpListener, Endpoint) {
@@ -113,13 +114,13 @@ fn read_fails_over_from_unresponsive_node() {
     let unresponsive = FakeNode::start(|_| Reaction::Ignore);
     let healthy = FakeNode::start(|_| reply_to_read(1, &Response::Values(vec![None])));
     let mut client = unresponsive.client(Duration::from_secs(4));
-    // With this seed, the first node is asked first.
+    // With this seed, the first node is tried first.
     client.dispatcher.finder =
         LeaderFinder::new(vec![unresponsive.endpoint(), healthy.endpoint()], false, 0);
     let response = client.get(&[b"k"]).unwrap();
     assert_eq!(response.answer, [None]);
     assert_eq!(response.read_index, Index(9));
-    // While the second node is dialed, the lookout may ask the first for its status.
+    // While the second node is being dialed, the leader probe may request the first node's status.
     let mut requests = unresponsive.requests();
     requests.retain(|request| request.body != RequestBody::Status);
     assert_eq!(requests.len(), 1, "{requests:?}");
@@ -175,8 +176,7 @@ fn connection_closed_while_idle_is_replaced_before_sending() {
         let mut client = node.client(LONG_TIMEOUT);
         client.put(b"k", b"1").unwrap();
         stop(&node);
-        // The client checks a connection before it sends only if the connection was idle for a
-        // while.
+        // The client only checks a connection before sending if it has been idle for a while.
         idle_for(Duration::from_millis(150));
         let restarted = FakeNode::start_on_port(port, None, |_| reply_to_write(6, &PUT_RESPONSE));
         assert_eq!(client.put(b"k", b"2").unwrap().id.index, Index(6));
@@ -341,7 +341,7 @@ fn invalid_request_size_is_rejected_before_sending() {
     assert_eq!(node.request_count(), 0);
 }
 
-/// An endpoint that leads to the node over a slow link, which carries a few bytes at a time.
+/// Starts a proxy to `node` that forwards small chunks with a delay, and returns its endpoint.
 fn start_slow_proxy(node: &FakeNode) -> Endpoint {
     let ((listener, endpoint), node_port) = (listen(), node.port());
     thread::spawn(move || {
@@ -357,7 +357,7 @@ fn start_slow_proxy(node: &FakeNode) -> Endpoint {
                             break;
                         }
                     }
-                    // If either end closes the connection, so does this one.
+                    // If either side closes its connection, close both.
                     let _ = (from.shutdown(Shutdown::Both), to.shutdown(Shutdown::Both));
                 });
             }
@@ -366,7 +366,8 @@ fn start_slow_proxy(node: &FakeNode) -> Endpoint {
     endpoint
 }
 
-/// A watch whose connection to a distant node was cut. Its next index is 6 until it is served again.
+/// Opens a watch through a slow proxy and drops its connection. Its next index is 6 until it
+/// reconnects.
 fn disconnected_watch(timeout: Duration) -> (FakeNode, Watch) {
     let mut through = 4;
     let node = FakeNode::start(move |request| {

@@ -1,4 +1,4 @@
-//! The rules of one request, with events from the test instead of a socket.
+//! Tests of the retry logic of a single call, with scripted events instead of a socket.
 
 use std::io::ErrorKind;
 use std::time::Duration;
@@ -24,7 +24,7 @@ use crate::{
     UnknownOutcomeReason,
 };
 
-/// The time that one node gets if another one could be asked.
+/// The time that one node gets when failover is possible.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The request that the call sends, as a node decodes it.
@@ -140,7 +140,7 @@ fn final_rejections_fail_the_request_immediately() {
             start_call_with(write_request(), |options| options.fixed = true),
             RejectionCode::NotLeader,
         ),
-        // The pause would outlast the deadline.
+        // The backoff would outlast the deadline.
         (
             start_call_with(write_request(), |opts| opts.timeout = Duration::from_millis(4)),
             RejectionCode::Busy,
@@ -447,12 +447,13 @@ fn bad_request_rejection_of_valid_request_becomes_unsupported() {
     };
     assert_eq!(reported_code(watch(true)), RejectionCode::Unsupported);
     assert_eq!(reported_code(watch(false)), RejectionCode::BadRequest);
-    // No version has a key without a byte.
+    // An empty key is invalid in every version.
     let empty_key = Sequencer::default().write_request(Operation::Delete { key: b"" }).unwrap();
     assert_eq!(reported_code(empty_key), RejectionCode::BadRequest);
 }
 
-/// Why a read by lease fails, if the followers name the node at port 1, and `play_leader` plays that node.
+/// Returns why a lease read fails when the followers redirect to port 1, and `play_leader` scripts
+/// that node.
 fn lease_read_rejection(mut play_leader: impl FnMut(&mut CallHarness)) -> RejectionReason {
     let query = Query::Get { keys: vec![b"k"] };
     let mut read = start_call(ClientRequest::query(&query, Consistency::Lease).unwrap());

@@ -1,4 +1,4 @@
-//! A request, and the events that a test reports to it.
+//! A test harness that drives a sans-I/O `Call` with scripted events.
 
 use std::io;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use crate::{
 pub(super) const PUT_OPERATION: Operation<'static> = Operation::Put { key: b"k", value: b"v" };
 pub(super) const TIMEOUT: Duration = Duration::from_secs(6);
 
-/// Nodes at the ports 1 to 3, asked in this order, and a request to them.
+/// A call to a cluster whose nodes have the ports 1 to 3, and are tried in that order.
 pub(super) struct CallHarness {
     pub(super) options: Options,
     pub(super) finder: LeaderFinder,
@@ -41,7 +41,7 @@ pub(super) fn start_call_with(
     CallHarness::new(request, options, 0, Time::from_nanos(1_000_000))
 }
 
-/// A request that was sent to the first node.
+/// Starts a call and sends its request to the first node.
 pub(super) fn start_and_send(request: ClientRequest) -> CallHarness {
     let mut harness = start_call(request);
     assert_eq!(harness.connect_and_send(), 1);
@@ -64,7 +64,7 @@ impl CallHarness {
         self.action = self.call.handle(&mut self.finder, self.now, event);
     }
 
-    /// The port of the node to connect to now.
+    /// Asserts that the next action is to connect, and returns the target port.
     #[track_caller]
     pub(super) fn expect_connect(&self) -> u16 {
         match &self.action {
@@ -86,7 +86,7 @@ impl CallHarness {
         self.inject(CallEvent::Replied(rejection_reply(code, None)));
     }
 
-    /// A follower names the leader of a term.
+    /// Replies as a follower, with a hint that the leader of `term` is at `port`.
     pub(super) fn redirect(&mut self, term: u64, port: u16) {
         self.inject(CallEvent::Replied(rejection_reply(
             RejectionCode::NotLeader,
@@ -107,7 +107,7 @@ impl CallHarness {
         }
     }
 
-    /// Lets the time pass until something is due. Returns how long that took.
+    /// Advances the clock to the current action's deadline. Returns the elapsed time.
     #[track_caller]
     pub(super) fn advance_time(&mut self) -> Duration {
         let until = self.action_deadline().expect("it goes on");
@@ -117,7 +117,7 @@ impl CallHarness {
         elapsed
     }
 
-    /// The node that was asked carries out the put, which ends the request.
+    /// Acknowledges the put, and asserts that the call succeeds.
     #[track_caller]
     pub(super) fn complete_put(&mut self) {
         self.respond(&PUT_RESPONSE);

@@ -1,4 +1,5 @@
-//! The rules of one request hold whatever happens, in whatever order.
+//! A property test: a call keeps its guarantees under any sequence of replies, disconnects and
+//! timeouts.
 
 use std::time::Duration;
 
@@ -23,7 +24,7 @@ struct RandomStep {
     code: u8,
     port: u16,
     term: u64,
-    /// How much of the given time passes before it happens.
+    /// The share of the action's timeout that elapses before the event, in units of 1/2550.
     delay: u8,
 }
 
@@ -34,7 +35,7 @@ fn arb_steps() -> impl Strategy<Value = Vec<RandomStep>> {
     vec(step, 1..60)
 }
 
-/// A request, whether it may be repeated, and whether it changes anything.
+/// Generates `(request, is_repeatable, has_effect)`.
 fn arb_request() -> impl Strategy<Value = (ClientRequest, bool, bool)> {
     prop_oneof![
         3 => Just((write_request(), false, true)),
@@ -64,13 +65,13 @@ struct GroundTruth {
     attempts: usize,
     /// How many attempts may have taken effect, or may still do so.
     possibly_applied: usize,
-    /// Whether the state machine has decided.
+    /// Whether the state machine has decided the outcome.
     is_decided: bool,
     is_session_lost: bool,
 }
 
 impl GroundTruth {
-    /// An answer to the request.
+    /// Generates the event that follows a send, and records its true effect.
     fn reply_event(&mut self, request: &ClientRequest, step: RandomStep) -> CallEvent {
         match step.selector % 16 {
             0..8 => {
@@ -82,7 +83,7 @@ impl GroundTruth {
                 let response = store_response(step);
                 let body = write_reply(1, &response);
                 match response {
-                    // Nobody knows what a node did that gives such an answer.
+                    // A node that sends a mismatched reply may have done anything.
                     _ if !request.matches_reply(&body) => self.possibly_applied += 1,
                     Response::Refused(CommandRejection::SessionForgotten) => {
                         self.is_session_lost = true

@@ -1,4 +1,4 @@
-//! Commands and queries of another machine than the store.
+//! Tests of commands and queries for a custom state machine.
 
 use raft_model::LogId;
 use raft_state::kv::{self, CommandRejection, Query, Response};
@@ -32,8 +32,8 @@ impl SerdeMachine for EchoMachine {
     }
 }
 
-/// A node that replies with the bytes of each command and query. It loses the first reply to number 1,
-/// and refuses the command `end` as if the session had ended.
+/// Starts a node that echoes each command and query. It drops the first reply to sequence number 1,
+/// and rejects the command `end` as if the session had ended.
 pub(super) fn start_echo_node() -> FakeNode {
     let mut has_disconnected = false;
     FakeNode::start(move |request| {
@@ -57,7 +57,7 @@ pub(super) fn start_echo_node() -> FakeNode {
     })
 }
 
-/// Replaces the answer in a reaction with this reply of the machine.
+/// Replaces the payload of `reaction` with the state machine reply `reply`.
 fn with_reply(mut reaction: Reaction, reply: &[u8]) -> Reaction {
     if let Reaction::Reply(ReplyBody::Done { answer, .. } | ReplyBody::Answer { answer, .. }) =
         &mut reaction

@@ -1,4 +1,4 @@
-//! The dispatcher with several requests, at times that the test chooses.
+//! Tests of the dispatcher with several requests and a manual clock.
 
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, TcpStream};
@@ -20,7 +20,8 @@ fn at_ms(milliseconds: u64) -> Time {
     Time::ZERO + Duration::from_millis(milliseconds)
 }
 
-/// A dispatcher with an old request for the status and a young ping, and a node that answers only pings.
+/// Returns a node that replies only to pings, and a dispatcher with a status request from time 0
+/// and a ping from `ping_at`.
 fn dispatcher_with_two_requests(ping_at: Time) -> (FakeNode, Dispatcher<TcpStream, &'static str>) {
     let node = FakeNode::start(|request| match request.body {
         RequestBody::Ping => Reaction::Reply(ReplyBody::Pong),
@@ -74,7 +75,7 @@ fn attempt_timeout_counts_from_the_last_reply() {
         thread::sleep(Duration::from_millis(1)); // polls
         dispatcher.read();
     }
-    // The pong is noticed after 2 seconds, and the node may be silent for 3.
+    // The pong is timestamped at 2 seconds, and the attempt timeout is 3 seconds.
     dispatcher.send(at_ms(2000));
     dispatcher.handle_timeout(at_ms(4999));
     assert!(dispatcher.connection.is_some());
@@ -107,7 +108,7 @@ fn etcd_request_outlasts_its_deadline_while_node_replies_to_pings() {
     dispatcher.handle_timeout(at_ms(10_999));
     assert!(matches!(dispatcher.take_completed(), Some(("status", Err(_)))));
     assert!(dispatcher.take_completed().is_none());
-    // The node has been silent for 3 seconds.
+    // The node has been unresponsive for 3 seconds.
     dispatcher.handle_timeout(at_ms(11_000));
     assert!(matches!(dispatcher.take_completed(), Some(("call", Err(_)))));
 }
@@ -124,8 +125,8 @@ fn preferred_endpoint_is_dialed_first() {
     assert_eq!(dispatcher.endpoint(), &nodes[2]);
 }
 
-/// Sends a request to a node that names this id as its suspect, and then cuts the connection, up to three times in
-/// a row. Returns the failure if the request has ended.
+/// Sends a request to a node that reports `long_running_id` as long-running and then disconnects,
+/// up to three times in a row. Returns the error if the request has failed.
 fn error_after_disconnects(
     client_request: ClientRequest,
     long_running_id: u64,

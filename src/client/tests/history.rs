@@ -1,4 +1,5 @@
-//! What a history concludes from polls, also from those that a real node seldom answers.
+//! Tests of how a key's history is built from poll responses, including ones that a real node
+//! rarely sends.
 
 use bytes::BytesMut;
 use prost::Message;
@@ -20,7 +21,8 @@ fn reply(read_index: u64, response: Vec<u8>) -> ReplyBody {
     }
 }
 
-/// A read at `read_index` that finds version 2 of the key, from the entry `mod_index`, or no key.
+/// The reply to a read at `read_index`: version 2 of the key, written at `mod_index`, or no key if
+/// that is `None`.
 fn read_reply(read_index: u64, mod_index: Option<u64>) -> ReplyBody {
     let item = mod_index.map(|index| Item { value: b"v", version: 2, mod_index: Index(index) });
     let mut response = BytesMut::new();
@@ -28,7 +30,7 @@ fn read_reply(read_index: u64, mod_index: Option<u64>) -> ReplyBody {
     reply(read_index, response.into())
 }
 
-/// A poll that has covered the entries `from..=through`.
+/// The reply to a poll that covered the entries `from..=through`.
 fn poll_reply(from: u64, through: u64, events: Vec<Event>) -> ReplyBody {
     reply(
         through,
@@ -45,7 +47,7 @@ fn delete_event(index: i64) -> Event {
     Event { r#type: EventType::Delete.into(), ..put_event(index, 0) }
 }
 
-/// The history that the last of these replies, and no earlier one, completes.
+/// Feeds `replies` to a collector, and asserts that exactly the last one completes the history.
 fn collect_history(target_index: Option<u64>, replies: &[ReplyBody]) -> ReadResponse<KeyHistory> {
     let mut collector = HistoryCollector::new(b"k", target_index.map(Index));
     let (last, earlier) = replies.split_last().unwrap();
@@ -58,7 +60,7 @@ fn collect_history(target_index: Option<u64>, replies: &[ReplyBody]) -> ReadResp
     collector.handle_reply(last.clone()).unwrap().expect("the history is complete")
 }
 
-/// From which entry on the key is known, and the entries of its changes.
+/// Returns the history's `known_since` and the indexes of its changes.
 fn history_indexes(replies: &[ReplyBody]) -> (u64, Vec<u64>) {
     let KeyHistory { known_since, changes } = collect_history(None, replies).answer;
     (known_since.0, changes.iter().map(|change| change.index.0).collect())

@@ -1,4 +1,4 @@
-//! A place in the queue for a lock, with requests that fail in every way.
+//! Tests of lock waiters whose requests fail in various ways.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,11 +17,11 @@ use super::support::{
 };
 use crate::Lock;
 
-/// The session of the place that entry 4 wrote, and the end of its key.
+/// The session name, and key suffix, of the waiter written by entry 4.
 const PREDECESSOR: &[u8] = b"lock-0123456789abcdef";
 
-/// A node where entry 5 writes the place. `has_predecessor` says whether there is a place before it, written
-/// by entry 4.
+/// Acts as a node on which entry 5 writes the client's waiter key. If `has_predecessor`, entry 4
+/// wrote an earlier waiter.
 fn handle_request(request: &Request, has_predecessor: bool) -> Reaction {
     match &request.body {
         RequestBody::Write(command) => match Command::decode(command).unwrap() {

@@ -1,4 +1,4 @@
-//! The rules of the client, and the client against nodes that do what a test says.
+//! Tests of the sans-I/O client logic, and of the real clients against scripted fake nodes.
 
 #[cfg(feature = "tokio")]
 mod asynchronous;

@@ -1,4 +1,4 @@
-//! Many changes in flight, and what the dispatcher does when some of them fail.
+//! Tests of pipelined writes, and of how the dispatcher handles failures among them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use super::support::{
 };
 use crate::{ClientError, Pipeline, Ticket};
 
-/// A pipeline to this node, to which so many changes were submitted.
+/// Opens a pipeline to `node`, and submits `write_count` writes.
 fn open_pipeline(node: &FakeNode, timeout: Duration, write_count: u64) -> Pipeline {
     let mut pipeline = Pipeline::open(node.options(timeout), b"p").unwrap();
     assert!((0..write_count).all(|key| submit_put(&mut pipeline, key).is_some()));
@@ -27,7 +27,7 @@ fn submit_put(pipeline: &mut Pipeline, key: u64) -> Option<Ticket> {
     pipeline.submit(&Operation::Put { key: &key, value: &value })
 }
 
-/// Submits this many further changes. Returns all outcomes, in the order of their submission.
+/// Submits `count` more writes, and returns all outcomes in submission order.
 fn submit_and_drain(pipeline: &mut Pipeline, count: u64) -> Vec<&'static str> {
     let (mut outcomes, mut submitted) = (BTreeMap::new(), 0);
     loop {
@@ -46,7 +46,7 @@ fn submit_and_drain(pipeline: &mut Pipeline, count: u64) -> Vec<&'static str> {
     }
 }
 
-/// The number of each change that has arrived.
+/// The sequence numbers of all writes that the node has received.
 fn received_seqs(node: &FakeNode) -> Vec<u64> {
     node.requests().iter().filter_map(session_fields).map(|(seq, ..)| seq).collect()
 }
@@ -127,7 +127,7 @@ fn permanent_rejections_do_not_affect_other_writes() {
         _ => reply_to_write(seq, &PUT_RESPONSE),
     });
     let mut pipeline = open_pipeline(&node, LONG_TIMEOUT, 5);
-    // No frame can hold this one.
+    // This write exceeds the maximum frame size.
     pipeline.submit(&Operation::Put { key: b"k", value: &vec![0; 9 << 20] }).unwrap();
     let expected = ["done", "done", "refused", "refused", "done", "refused", "done"];
     assert_eq!(submit_and_drain(&mut pipeline, 1), expected);

@@ -1,4 +1,5 @@
-//! All three clients when their session ends, against a real store whose log time the test moves.
+//! Tests of how the blocking, pipelined and async clients handle an ended session. They run against
+//! a real store whose log time the test controls.
 
 use std::mem::take;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -25,7 +26,7 @@ const PUT_SESSION_KEY: Operation<'static> =
 struct TestStore {
     machine: Machine,
     time: LogTime,
-    /// Loses the next answer, and lets the session expire before the retry.
+    /// Whether to drop the next response and expire the session before the retry.
     drop_next_response: bool,
 }
 
@@ -47,7 +48,7 @@ impl TestStore {
         response
     }
 
-    /// Applies the command of a program's own machine as an increment.
+    /// Applies a custom state machine command as an increment.
     fn apply_custom(&mut self, after_name: &[u8]) -> BytesMut {
         let (session, custom_command) = custom::split_command(after_name).unwrap();
         assert_eq!(custom_command, b"command");

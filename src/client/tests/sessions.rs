@@ -1,4 +1,4 @@
-//! Sessions that any client can create and renew.
+//! Tests of lease-like sessions, which any client can create and renew.
 
 use std::time::Duration;
 
@@ -12,7 +12,8 @@ use super::support::{FakeNodeExt, LONG_TIMEOUT, OPEN_SESSION, reply_to_read, rep
 const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// A node at which this session may be open. No session lives longer than a minute there.
+/// Starts a node that reports `session` as the session's state, and has a session timeout of one
+/// minute.
 fn start_node(session: Option<SessionState>) -> FakeNode {
     FakeNode::start(move |request| match &request.body {
         RequestBody::Read { .. } => reply_to_read(77, &Response::Session(session)),
@@ -28,7 +29,7 @@ fn start_node(session: Option<SessionState>) -> FakeNode {
     })
 }
 
-/// With which opening time and timeout the session was opened.
+/// The opening time and the timeout in the `OpenSession` command that the node received.
 fn open_session_args(node: &FakeNode) -> Option<(LogTime, Option<Duration>)> {
     node.requests().iter().find_map(|request| match &request.body {
         RequestBody::Scan { query, .. } => {

@@ -1,4 +1,5 @@
-//! A client that gets no answer from its node, while another node says who leads.
+//! Tests of early failover: the client's node is unresponsive, while another node reports the
+//! leader.
 
 use std::net::{Ipv4Addr, TcpListener};
 use std::sync::Arc;
@@ -15,13 +16,14 @@ use super::fake::{FakeNode, Reaction};
 use super::support::{FakeNodeExt, PUT_RESPONSE, endpoint, reply_to_read, reply_to_write};
 use crate::{Client, ClientAuth, ClientRequest, Endpoint, LeaderFinder, Options};
 
-/// No timeout helps a client before its test has run out of time.
+/// Longer than any test may run, so that a client can't recover through a timeout.
 const FOREVER: Duration = Duration::from_secs(86_400);
 
-/// Node 2, which answers all reads and writes. In the handshake, every fake node is node 1 in term 1.
+/// Node 2, which serves all reads and writes, and reports a leader when probed. In the handshake,
+/// every fake node claims to be node 1 in term 1.
 struct ProbedNode {
     node: FakeNode,
-    /// The leader of term 2 that it names, or 0.
+    /// The node id reported as the leader of term 2, or 0 for none.
     leader: Arc<AtomicU16>,
 }
 
@@ -43,7 +45,8 @@ impl ProbedNode {
         Arc::new(ProbedNode { node, leader })
     }
 
-    /// A node that gets a request, and reacts only when the witness has named this leader a few times.
+    /// Starts a node that delays its reaction to a request until this node has reported `leader` a
+    /// few times.
     fn start_slow_node(self: &Arc<Self>, leader: u16, reaction: Reaction) -> FakeNode {
         let probed = Arc::clone(self);
         FakeNode::start(move |_| {
@@ -55,7 +58,7 @@ impl ProbedNode {
         })
     }
 
-    /// A client of node 1, which only the lookout can lead to the witness.
+    /// Creates a client of node 1, which can only find this node through the leader probe.
     fn client(&self, first: Endpoint) -> Client {
         self.client_with_auth(first, &ClientAuth::new())
     }
@@ -119,7 +122,7 @@ fn reader_stays_on_follower_until_it_needs_the_leader() {
     });
     let read = |consistency| ClientRequest::execute_read(b"", consistency).unwrap();
     let mut reader = probed.client(follower.endpoint());
-    // It never looks by itself, however slow the machine is.
+    // With a single endpoint, this client never probes, even on a slow host.
     reader.dispatcher.options.endpoints.truncate(1);
     reader.execute(read(Consistency::Stale)).unwrap();
     // Another client of the process finds the new leader.

@@ -1,4 +1,4 @@
-//! The options and answers that the tests share.
+//! Shared test helpers: timeouts, canned replies, and accessors for errors and requests.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -16,10 +16,10 @@ pub(super) const PUT_RESPONSE: Response<'static> = Response::Put { version: 1 };
 /// A timeout that no test may reach.
 pub(super) const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A timeout for what is never answered.
+/// A timeout for requests that never get a response.
 pub(super) const SHORT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What the cluster remembers of an open session.
+/// The state of an open session.
 pub(super) const OPEN_SESSION: SessionState = SessionState {
     opened_at: LogTime(40),
     active_at: LogTime(50),
@@ -28,13 +28,13 @@ pub(super) const OPEN_SESSION: SessionState = SessionState {
     timeout: None,
 };
 
-/// What a mock node offers with the types of this crate.
+/// Extends the fake node with helpers that use this crate's types.
 pub(super) trait FakeNodeExt {
     fn endpoint(&self) -> Endpoint;
-    /// Options for this node alone.
+    /// Client options with this node as the only endpoint.
     fn options(&self, timeout: Duration) -> Options;
     fn client(&self, timeout: Duration) -> Client;
-    /// The names of the commands that have arrived.
+    /// The names of the commands received so far.
     fn command_names(&self) -> Vec<&'static str>;
 }
 
@@ -66,7 +66,7 @@ pub(super) fn rejection_reason(error: ClientError) -> RejectionReason {
     rejected.reason
 }
 
-/// The code with which a node has refused the request.
+/// The code with which a node rejected the request.
 #[track_caller]
 pub(super) fn rejection_code(error: ClientError) -> RejectionCode {
     match rejection_reason(error) {
@@ -104,7 +104,7 @@ pub(super) fn reply_to_read(log_time: u64, response: &Response<'_>) -> Reaction 
     })
 }
 
-/// A refusal, which may name the term and the port of the leader.
+/// A rejection, with an optional leader hint given as `(term, port)`.
 pub(super) fn rejection_reply(code: RejectionCode, leader: Option<(u64, u16)>) -> ReplyBody {
     let leader = leader.map(|(term, port)| LeaderHint {
         id: NodeId::new(2).unwrap(),
@@ -118,7 +118,7 @@ pub(super) fn reject(code: RejectionCode) -> Reaction {
     Reaction::Reply(rejection_reply(code, None))
 }
 
-/// The reply of a follower that names the leader at this port.
+/// Replies as a follower that redirects to the leader at `port`.
 pub(super) fn redirect_to(port: u16) -> Reaction {
     Reaction::Reply(rejection_reply(RejectionCode::NotLeader, Some((3, port))))
 }
@@ -128,13 +128,13 @@ pub(super) fn decode_command(request: &Request) -> Option<Command<'_>> {
     Some(Command::decode(command).unwrap())
 }
 
-/// The session part of a change: its number, the lowest number, and when the session was opened.
+/// The session fields of a write: `(seq, lowest pending seq, session opening time)`.
 pub(super) fn session_fields(request: &Request) -> Option<(u64, u64, LogTime)> {
     let Command::Change { session, .. } = decode_command(request)? else { return None };
     session.map(|part| (part.number, part.lowest, part.id.opened_at))
 }
 
-/// The answers of a node without sessions. Every change is a put.
+/// Replies as a node that has no sessions yet, and treats every write as a put.
 pub(super) fn default_reaction(request: &Request) -> Reaction {
     match decode_command(request) {
         None => reply_to_read(77, &Response::Session(None)),
@@ -144,7 +144,8 @@ pub(super) fn default_reaction(request: &Request) -> Reaction {
     }
 }
 
-/// A node that opens and closes sessions, and reacts to a change by its number.
+/// Starts a node that opens and closes sessions, and calls `react` with the sequence number of each
+/// write.
 pub(super) fn start_session_node(
     mut react: impl FnMut(u64) -> Reaction + Send + 'static,
 ) -> FakeNode {
@@ -154,7 +155,7 @@ pub(super) fn start_session_node(
     })
 }
 
-/// Waits for this long without sending a request.
+/// Waits for `duration` without sending a request.
 pub(super) fn idle_for(duration: Duration) {
     let deadline = Instant::now() + duration;
     while Instant::now() < deadline {

@@ -1,4 +1,4 @@
-//! The rules of a watch, with connections that fail in every way.
+//! Tests of the sans-I/O watch, with connections that fail in various ways.
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -16,7 +16,7 @@ use crate::{CallEvent, LeaderFinder, Options, WatchAction, WatchBatch, WatchCall
 
 const CLUSTER: Option<(ClusterId, Epoch)> = Some((ClusterId(7), Epoch(1)));
 
-/// A change of a key by an entry: the index, and which of the entry's changes it is.
+/// Identifies a change by its entry index and its position within that entry.
 type ChangeId = (u64, u64);
 
 fn new_watch(from: Option<u64>) -> (WatchCall, LeaderFinder) {
@@ -35,7 +35,7 @@ fn events_reply(through: u64, changes: &[ChangeId]) -> ReplyBody {
     ReplyBody::Events { through: Index(through), events: events.freeze() }
 }
 
-/// The replies of a node from the entry `from` on, cut after these numbers of changes.
+/// The replies of a node for a watch that starts at entry `from`, split according to `chunk_sizes`.
 fn reply_stream(changes: &[ChangeId], from: u64, chunk_sizes: &[usize]) -> VecDeque<ReplyBody> {
     let last_index = changes.last().map_or(0, |change| change.0);
     let mut remaining: &[ChangeId] = &changes[changes.partition_point(|change| change.0 < from)..];
@@ -69,7 +69,7 @@ proptest! {
             .collect();
         let (mut watch, mut finder) = new_watch(Some(1));
         let (mut now, mut delivered) = (Time::ZERO, Vec::new());
-        // In the end, no more connections fail.
+        // Eventually the connections stop failing.
         let mut faults = faults.into_iter().chain(std::iter::repeat(u8::MAX));
         let mut replies = VecDeque::new();
         let mut action = watch.begin(&mut finder, now);
@@ -114,14 +114,14 @@ proptest! {
     }
 }
 
-/// A watch for which no time passes.
+/// Drives a watch with a frozen clock.
 struct WatchHarness {
     call: WatchCall,
     finder: LeaderFinder,
 }
 
 impl WatchHarness {
-    /// A watch that has sent its request to the first node.
+    /// Starts a watch and sends its request to the first node.
     fn start(from: Option<u64>) -> WatchHarness {
         let (mut watch, mut finder) = new_watch(from);
         let action = watch.begin(&mut finder, Time::ZERO);
@@ -130,7 +130,7 @@ impl WatchHarness {
         harness
     }
 
-    /// Lets a watch that looks for a node connect to it and send its request.
+    /// Asserts that `action` is to connect, and that the watch then sends its request.
     fn connect_and_send(&mut self, action: &WatchAction) {
         assert!(matches!(action, WatchAction::Connect { .. }), "{action:?}");
         let action = self.call.on_connected(&mut self.finder, Time::ZERO, CLUSTER);
@@ -141,13 +141,13 @@ impl WatchHarness {
         self.call.handle(&mut self.finder, Time::ZERO, event)
     }
 
-    /// Reports a reply after which the watch listens.
+    /// Injects a reply, and asserts that the watch waits for more.
     fn assert_listens_after(&mut self, reply: ReplyBody) {
         let action = self.inject(CallEvent::Replied(reply));
         assert!(matches!(action, WatchAction::Wait { .. }), "{action:?}");
     }
 
-    /// Reports an event after which the watch asks another node.
+    /// Injects an event, and asserts that the watch moves to another node.
     fn assert_fails_over_after(&mut self, event: CallEvent) {
         let action = self.inject(event);
         self.connect_and_send(&action);

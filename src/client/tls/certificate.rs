@@ -1,4 +1,4 @@
-//! What this project needs to know of a certificate.
+//! A parsed certificate: the nodes and users that it identifies, and its validity period.
 
 use std::fmt;
 use std::slice;
@@ -14,25 +14,26 @@ use super::names::{CertificateName, CertificateSubject};
 use super::subject;
 use super::validity::Validity;
 
-/// The most names that are read from one certificate.
+/// The maximum number of names read from one certificate.
 const MAX_NAMES: usize = 64;
 
-/// A certificate: for whom it is, and until when.
+/// The subjects and the validity period of a certificate.
 ///
-/// Reading one doesn't verify it. A certificate from [`TlsSession::peer`](super::TlsSession::peer) was
-/// verified in the handshake.
+/// Parsing a certificate doesn't verify it. A certificate from
+/// [`TlsSession::peer`](super::TlsSession::peer) was verified in the handshake.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Certificate {
     names: Vec<CertificateName>,
-    /// Its holders by the rules of raft.ini, each with the name that says so.
+    /// The subjects assigned by the name rules in raft.ini, each with the name that matched.
     mapped_subjects: Vec<(CertificateSubject, String)>,
-    /// The names that it has, for a message. Empty if it has a holder.
+    /// The certificate's names, formatted for error messages. Empty if it identifies a node or
+    /// user.
     unmatched_names: String,
     validity: Validity,
 }
 
 impl Certificate {
-    /// Reads the first certificate of a chain, whose root may be in `cas`.
+    /// Parses the leaf certificate of `chain`, whose root may be in `cas`.
     pub(super) fn parse(
         chain: &[CertificateDer<'_>],
         cas: &[CertificateDer<'_>],
@@ -40,7 +41,8 @@ impl Certificate {
     ) -> Result<Certificate, webpki::Error> {
         let validity = Validity::from_chain(chain, cas)?;
         let parsed = EndEntityCert::try_from(&chain[0])?;
-        // A CA that signs for others may give them any name that raft.ini doesn't list.
+        // Ignore the default names if raft.ini has name rules: a shared CA may issue any unlisted
+        // name to third parties.
         let names = parsed.valid_dns_names().take(MAX_NAMES).filter(|_| !rules.has_rules());
         let names: Vec<_> = names.filter_map(|name| name.parse().ok()).collect();
         let all_names = if names.is_empty() { subject::parse_names(&chain[0]) } else { Vec::new() };
@@ -62,21 +64,23 @@ impl Certificate {
         Ok(Certificate { names, mapped_subjects, unmatched_names, validity })
     }
 
-    /// Reads a certificate without verifying it.
+    /// Parses a certificate without verifying it.
     #[doc(hidden)]
     #[must_use]
     pub fn from_der(der: &[u8], rules: &CertificateNames) -> Option<Certificate> {
         Certificate::parse(&[der.into()], &[], rules).ok()
     }
 
-    /// The names of `raft-ctl tls` that it has. Usually one, and none if raft.ini has other [`CertificateNames`].
+    /// The certificate's names in the format of `raft-ctl tls`. There is usually one, and none if
+    /// raft.ini configures other [`CertificateNames`].
     #[must_use]
     pub fn names(&self) -> &[CertificateName] {
         &self.names
     }
 
-    /// The nodes and users of this cluster, or of any, for which it is. Usually one. `cluster` is written
-    /// as by [`cluster_label`](super::cluster_label).
+    /// The nodes and users that the certificate identifies in `cluster`, or in any cluster if
+    /// `None`. There is usually one. `cluster` must be normalized with
+    /// [`cluster_label`](super::cluster_label).
     pub fn subjects<'a>(
         &'a self,
         cluster: Option<&'a str>,
@@ -88,40 +92,41 @@ impl Certificate {
         default_subjects.chain(self.mapped_subjects.iter().map(|(subject, _)| subject))
     }
 
-    /// Whether it names this node of this cluster. `cluster` is written as by
+    /// Whether the certificate identifies node `id` of `cluster`, which must be normalized with
     /// [`cluster_label`](super::cluster_label).
     #[must_use]
     pub fn is_for_node(&self, cluster: &str, id: NodeId) -> bool {
         self.subjects(Some(cluster)).any(|subject| *subject == CertificateSubject::Node(id))
     }
 
-    /// The last second in which it is valid.
+    /// The last second in which the certificate is valid.
     #[must_use]
     pub fn expires_at(&self) -> SystemTime {
         self.validity.leaf_expires_at()
     }
 
-    /// When it and its CAs are valid. Of another side's CAs, only those that it has sent are known.
+    /// The validity of the certificate and its CAs. For a peer's certificate, only the CAs that the
+    /// peer sent are known.
     #[must_use]
     pub const fn validity(&self) -> &Validity {
         &self.validity
     }
 
-    /// Says that it has expired, if it has.
+    /// Returns an error message if the certificate has expired.
     #[must_use]
     pub fn expiry_message(&self, now: SystemTime) -> Option<String> {
         let elapsed = now.duration_since(self.expires_at()).unwrap_or_default();
         self.is_expired(now).then(|| format_expired(elapsed))
     }
 
-    /// Whether it is no longer valid at `now`.
+    /// Whether the certificate has expired at `now`.
     #[must_use]
     pub fn is_expired(&self, now: SystemTime) -> bool {
         now >= self.expires_at() + Duration::from_secs(1)
     }
 }
 
-/// Writes the names, for a message.
+/// Formats the certificate's names for error messages.
 impl fmt::Display for Certificate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mapped_subjects =
@@ -135,13 +140,13 @@ impl fmt::Display for Certificate {
     }
 }
 
-/// Whether this is the certificate of a CA. If another one were trusted as such, its owner could
-/// issue certificates for everybody.
+/// Whether `der` is a CA certificate. If any other certificate were trusted as a CA, its owner
+/// could issue certificates for anyone.
 pub(super) fn is_ca_certificate(der: &CertificateDer<'_>) -> bool {
     let Ok(parsed) = EndEntityCert::try_from(der) else { return false };
     let Ok(validity) = Validity::from_chain(slice::from_ref(der), &[]) else { return false };
     let valid_at = validity.last_accepted_time();
-    // At a time when it is valid, this is the first thing that is wrong with it.
+    // Within its validity period, this is the first error that webpki reports for a CA certificate.
     let result =
         parsed.verify_for_usage(&[], &[], &[], valid_at, KeyUsage::client_auth(), None, None);
     matches!(result, Err(webpki::Error::CaUsedAsEndEntity))

@@ -1,4 +1,4 @@
-//! The loaded files, ready for connections.
+//! Loads the TLS files into rustls configurations for inbound and outbound connections.
 
 use std::fmt;
 use std::path::Path;
@@ -24,28 +24,28 @@ use super::session::TlsSession;
 use super::validity::Validity;
 use super::verifier::{ExpectedPeer, NodeVerifier};
 
-/// What nodes and their own clients speak.
+/// The TLS versions used by nodes and native clients.
 const NODE_TLS_VERSIONS: &[&SupportedProtocolVersion] = &[&TLS13];
 
-/// The certificates of the CAs and, if there is one, the own certificate with its key.
+/// The trusted CA certificates and, optionally, the local certificate with its private key.
 #[derive(Clone)]
 pub struct Credentials {
-    /// For connections that others make. `None` without a certificate.
+    /// The configuration for inbound connections. `None` without a local certificate.
     server_config: Option<Arc<ServerConfig>>,
-    /// For connections that this side makes.
+    /// The configuration for outbound connections.
     client_config: Arc<ClientConfig>,
     certificate: Option<Certificate>,
     validity: Validity,
-    /// Verifies certificates of callers.
+    /// Verifies the certificates of inbound connections.
     client_verifier: Arc<dyn ClientCertVerifier>,
     names: Arc<CertificateNames>,
 }
 
 impl Credentials {
-    /// Loads the files, for a cluster with the certificates of `raft-ctl tls`.
+    /// Loads the files of a cluster that uses certificates issued by `raft-ctl tls`.
     ///
-    /// An own certificate that has expired is no error: other certificates may replace it while
-    /// the program runs.
+    /// An expired local certificate isn't an error, because it may be replaced while the process
+    /// runs.
     ///
     /// # Errors
     ///
@@ -54,8 +54,8 @@ impl Credentials {
         Credentials::load_with(files, &CertificateNames::default())
     }
 
-    /// Like [`Credentials::load`], with the [`names`](raft_ops::config::TlsConfig::names) that raft.ini gives nodes
-    /// and users.
+    /// Like [`Credentials::load`], with the certificate
+    /// [`names`](raft_ops::config::TlsConfig::names) that raft.ini assigns to nodes and users.
     ///
     /// # Errors
     ///
@@ -109,12 +109,13 @@ impl Credentials {
         })
     }
 
-    /// Loads the files of the node or user with this name. A node does this at its start and at each
-    /// reload, and `raft --check-config` and `raft-ctl tls show` do it to predict that.
+    /// Loads the files and checks that the certificate identifies `name`. A node does this at
+    /// startup and on each reload, and `raft --check-config` and `raft-ctl tls show` do it to
+    /// predict the result.
     ///
     /// # Errors
     ///
-    /// As for [`Credentials::load`], and if the certificate is for somebody else.
+    /// As for [`Credentials::load`], and if the certificate identifies a different subject.
     pub fn load_as(
         files: &TlsFiles,
         names: &CertificateNames,
@@ -143,30 +144,30 @@ impl Credentials {
         }
     }
 
-    /// When the own certificate and its CAs are valid. Without an own certificate, when the CA is.
+    /// The validity of the local certificate chain, or of the CA if there is no local certificate.
     #[must_use]
     pub const fn validity(&self) -> &Validity {
         &self.validity
     }
 
-    /// The own certificate.
+    /// The local certificate.
     #[must_use]
     pub const fn certificate(&self) -> Option<&Certificate> {
         self.certificate.as_ref()
     }
 
-    /// Whether the other side's certificate would still be accepted: the session may have begun
-    /// before these credentials were loaded. One that has expired since then is: otherwise a reload
-    /// could separate all nodes at once.
+    /// Checks that the peer's certificate is still acceptable, for a session that may predate these
+    /// credentials. A certificate that has expired since the handshake is accepted; otherwise a
+    /// reload could disconnect all nodes at once.
     ///
     /// # Errors
     ///
-    /// Why not.
+    /// If the certificate is no longer acceptable.
     pub fn reverify_peer(&self, session: &TlsSession) -> Result<(), TlsError> {
         let Some(certificates) = session.peer_certificates() else { return Ok(()) };
         self.verify_ignoring_time(certificates)?;
-        // The rules for names may have changed since the handshake. The certificate must still be
-        // for the same holders.
+        // The name rules may have changed since the handshake. The certificate must still identify
+        // the same subjects.
         let reparsed = Certificate::parse(certificates, &[], &self.names).ok();
         let new_subjects = || reparsed.iter().flat_map(|certificate| certificate.subjects(None));
         let is_removed =
@@ -180,7 +181,7 @@ impl Credentials {
         }
     }
 
-    /// Verifies everything about a certificate, and those of its intermediate CAs, but the time.
+    /// Verifies a certificate and its intermediates, ignoring their validity periods.
     pub(super) fn verify_ignoring_time(
         &self,
         certificates: &[CertificateDer<'_>],
@@ -195,19 +196,19 @@ impl Credentials {
         }
     }
 
-    /// Begins a session on a connection that the other side has made. Its certificate is verified
-    /// if it has one; [`TlsSession::peer`] says whether.
+    /// Starts a session on an inbound connection. If the peer presents a certificate, it is
+    /// verified and available from [`TlsSession::peer`].
     ///
     /// # Panics
     ///
-    /// Without an own certificate.
+    /// If there is no local certificate.
     #[must_use]
     pub fn accept(&self) -> TlsSession {
         let config = self.server_config.clone().expect("only a side with a certificate accepts");
         TlsSession::accept(config, self.names.clone())
     }
 
-    /// Begins a session on a connection that this side has made, to the expected node.
+    /// Starts a session on an outbound connection to the expected node.
     #[must_use]
     pub fn connect(&self, expected: &ExpectedPeer) -> TlsSession {
         let connection =
@@ -226,7 +227,7 @@ impl fmt::Debug for Credentials {
     }
 }
 
-/// The own certificate, those of intermediate CAs, and the key.
+/// The local certificate, with its intermediates and its private key.
 pub(super) struct LocalIdentity<'a> {
     paths: (&'a Path, &'a Path),
     certificate: Certificate,
@@ -244,7 +245,8 @@ impl LocalIdentity<'_> {
         let identity = LocalIdentity::read(path, key_path, cas, &verifier.names)?;
         let leaf = &identity.chain[0];
         let intermediates = &identity.chain[1..];
-        // It is verified at a time when it is valid, so that its expiry hides no other problem.
+        // Verify the certificate at a time when it is valid, so that its expiry hides no other
+        // problem.
         let valid_at = identity.certificate.validity().last_accepted_time();
         let is_node_certificate = identity
             .certificate
@@ -329,7 +331,7 @@ impl LocalIdentity<'_> {
     }
 }
 
-/// Trusts the certificates of the file at `path` as CAs.
+/// Builds a root store from `cas`, which were read from `path`.
 pub(super) fn build_root_store(
     path: &Path,
     cas: &[CertificateDer<'_>],
@@ -345,8 +347,8 @@ pub(super) fn build_root_store(
     Ok(Arc::new(roots))
 }
 
-/// The cryptography of ring, which takes half as long to build as the alternative. AES-128 comes first:
-/// it takes less time than AES-256, and no attack on either is known.
+/// The ring crypto provider, which builds in half the time of the alternative. AES-128 is
+/// preferred: it is faster than AES-256, and no attack on either is known.
 #[allow(deprecated, reason = "it has no post-quantum key exchange, which is known and accepted")]
 pub(super) fn crypto_provider() -> CryptoProvider {
     let mut provider = ring::default_provider();
@@ -372,13 +374,13 @@ fn build_client_config(
             .map_err(|error| identity.to_load_error(&error))?,
         None => builder.with_no_client_auth(),
     };
-    // The server has one certificate, and the name isn't one that it knows.
+    // SNI is useless here: the server has only one certificate, and wouldn't recognise the name.
     config.enable_sni = false;
     Ok(Arc::new(config))
 }
 
-/// Whether a certificate is refused only because of the time. The clock of a host that has just
-/// started may be wrong.
+/// Whether a certificate was rejected only because of its validity period. The clock of a freshly
+/// booted host may be wrong.
 const fn is_validity_period_error(error: &Error) -> bool {
     matches!(
         error,
@@ -393,7 +395,7 @@ const fn is_validity_period_error(error: &Error) -> bool {
 
 #[cfg(test)]
 impl Credentials {
-    /// The same credentials, which give each caller this many tickets.
+    /// Returns a copy that sends `count` session tickets to each client.
     pub(super) fn with_tickets(&self, count: usize) -> Credentials {
         let mut config = (**self.server_config.as_ref().expect("it accepts")).clone();
         config.send_tls13_tickets = count;

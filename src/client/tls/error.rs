@@ -1,4 +1,4 @@
-//! Why a TLS connection has failed, in words that say what to do.
+//! TLS connection errors, with actionable messages.
 
 use std::io;
 use std::time::Duration;
@@ -8,31 +8,33 @@ use rustls::{AlertDescription, CertificateError, Error, PeerIncompatible};
 use super::messages;
 use super::verifier::NameMismatchError;
 
-/// Why a TLS connection has failed. An [`io::Error`] of a session contains it; see
+/// Why a TLS connection failed. Sessions return it wrapped in an [`io::Error`]; see
 /// [`TlsError::from_io`].
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum TlsError {
-    /// The other side doesn't speak TLS, as far as can be seen: it has closed the connection, or
-    /// sent something else, before its first TLS record.
+    /// The peer doesn't appear to use TLS: it closed the connection or sent other data before its
+    /// first TLS record.
     #[error("the other side doesn't answer with TLS: it may take only connections without it")]
     NoTls,
-    /// This side refuses the certificate of the other one.
+    /// The peer's certificate was rejected.
     #[error("{0}")]
     Refused(String),
-    /// The other side refuses this side's certificate, or needs one.
+    /// The peer rejected the local certificate, or requires one.
     #[error("{0}")]
     RefusedByOther(String),
-    /// The other side violates the TLS protocol, or has no version or method in common with this one.
+    /// Protocol error: the peer violated the TLS protocol, or supports no common version or
+    /// algorithm.
     #[error("{0}")]
+    #[doc(alias = "Protocol")]
     Broken(String),
-    /// The other side has given up before the connection was established, without a reason.
+    /// The peer closed the connection during the handshake, without giving a reason.
     #[error("the other side has closed the connection during the TLS handshake")]
     Closed,
 }
 
 impl TlsError {
-    /// The failure of the session that `error` reports, if it does.
+    /// Returns the TLS error wrapped in `error`, if any.
     #[must_use]
     pub fn from_io(error: &io::Error) -> Option<&TlsError> {
         error.get_ref()?.downcast_ref()
@@ -70,7 +72,6 @@ impl TlsError {
     }
 }
 
-/// What is wrong with the other side's certificate.
 fn describe_peer_certificate_error(reason: &CertificateError) -> String {
     match reason {
         CertificateError::ExpiredContext { time, not_after } => {
@@ -94,7 +95,7 @@ pub(super) fn format_expired(elapsed: Duration) -> String {
     format!("the other side's certificate has expired{elapsed}: renew it")
 }
 
-/// What the other side says about this side's certificate.
+/// Converts an alert from the peer, which is usually about the local certificate.
 fn alert_to_error(alert: AlertDescription) -> TlsError {
     let reason = match alert {
         // A wrong clock on either side has the same effect.
@@ -117,7 +118,7 @@ fn alert_to_error(alert: AlertDescription) -> TlsError {
     TlsError::RefusedByOther(format!("the other side refuses this side's certificate: {reason}"))
 }
 
-/// Why the other side has ended the connection, if not because of a certificate.
+/// Describes an alert that isn't about a certificate.
 fn describe_fatal_alert(alert: AlertDescription) -> String {
     let reason = match alert {
         AlertDescription::ProtocolVersion => "it doesn't support TLS 1.3",

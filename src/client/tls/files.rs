@@ -1,4 +1,4 @@
-//! The files that TLS needs, and reading them.
+//! Locates and reads the TLS files: certificates, private keys and revocation lists (CRLs).
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -15,23 +15,25 @@ use webpki::{BorrowedCertRevocationList, CertRevocationList};
 
 use super::messages;
 
-/// The longest file that is read.
+/// The maximum size of a TLS file.
 const MAX_FILE_BYTES: u64 = 4 << 20;
 
 /// The files from which [`Credentials`](super::Credentials) are loaded.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TlsFiles {
-    /// The certificates of the CAs.
+    /// The CA certificates.
     pub ca: PathBuf,
-    /// The own certificate and its private key. A client may have none.
+    /// The local certificate and its private key. Optional for clients.
+    #[doc(alias = "identity")]
     pub own: Option<(PathBuf, PathBuf)>,
-    /// The lists of revoked certificates.
+    /// The certificate revocation lists (CRLs).
+    #[doc(alias = "crl")]
     pub revoked: Option<PathBuf>,
-    /// Whether it is no mistake if the file in `revoked` doesn't exist.
+    /// Whether the `revoked` file is optional.
     pub revoked_may_be_missing: bool,
 }
 
-/// A file of TLS can't be used.
+/// An error from loading a TLS file.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{}: {problem}", file.display())]
 pub struct LoadError {
@@ -40,19 +42,19 @@ pub struct LoadError {
     is_revoked: bool,
 }
 
-/// When the files were changed last. If two stamps differ, the files must be loaded again.
+/// The change times of a set of files. If two values differ, the files must be reloaded.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FileTimestamps(Vec<Option<(i64, i64, u64)>>);
 
 impl TlsFiles {
-    /// The files of node `id`, which is started on this host.
+    /// The files of node `id`, which runs on this host.
     #[must_use]
     pub fn for_node(settings: &config::TlsConfig, id: NodeId) -> TlsFiles {
         TlsFiles::from_config(settings, Some(settings.node_files(id)))
     }
 
-    /// The files of the clients on this host. Without a certificate of their own, they have only
-    /// those of the CAs.
+    /// The files of the clients on this host. If there is no client certificate, only the CA files
+    /// are used.
     #[must_use]
     pub fn for_client(settings: &config::TlsConfig) -> TlsFiles {
         let identity = settings.client_files();
@@ -68,7 +70,7 @@ impl TlsFiles {
         }
     }
 
-    /// The certificates of the CAs and the revocation lists don't make a verifier.
+    /// The error for CA certificates or revocation lists from which no verifier can be built.
     pub(super) fn verifier_error(&self, error: &VerifierBuilderError) -> LoadError {
         match (error, &self.revoked) {
             (VerifierBuilderError::InvalidCrl(reason), Some(path)) => LoadError::new(
@@ -79,7 +81,7 @@ impl TlsFiles {
         }
     }
 
-    /// The own certificate, which is in the file `path`, isn't accepted.
+    /// The error for a local certificate, read from `path`, that fails verification.
     pub(super) fn certificate_error(&self, path: &Path, error: &Error) -> LoadError {
         use CertificateError as Reason;
         let ca = self.ca.display();
@@ -105,7 +107,7 @@ impl TlsFiles {
         LoadError { is_revoked, ..LoadError::new(path, problem) }
     }
 
-    /// When the files were changed last.
+    /// Reads the change times of the files.
     #[must_use]
     pub fn timestamps(&self) -> FileTimestamps {
         FileTimestamps::from_paths(self.paths())
@@ -118,11 +120,11 @@ impl TlsFiles {
 }
 
 impl FileTimestamps {
-    /// When these files were changed last.
+    /// Reads the change times of `paths`.
     pub(super) fn from_paths<'a>(paths: impl IntoIterator<Item = &'a PathBuf>) -> FileTimestamps {
         let timestamp = |path: &PathBuf| {
             let metadata = fs::metadata(path).ok()?;
-            // Unlike the time of the content, this one also changes with the owner and the mode.
+            // Unlike mtime, ctime also changes with the owner and the mode.
             Some((metadata.ctime(), metadata.ctime_nsec(), metadata.ino()))
         };
         FileTimestamps(paths.into_iter().map(timestamp).collect())
@@ -140,7 +142,7 @@ impl LoadError {
         &self.file
     }
 
-    /// What is wrong with it, and what to do.
+    /// What is wrong with the file, and how to fix it.
     #[must_use]
     pub fn problem(&self) -> &str {
         &self.problem
@@ -154,7 +156,7 @@ impl LoadError {
     }
 }
 
-/// Reads the certificates in a file. There is at least one.
+/// Reads the certificates in a file. Fails if there are none.
 pub(super) fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, LoadError> {
     let text = read_pem_file(path)?;
     let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&text).collect();
@@ -166,10 +168,10 @@ pub(super) fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'stati
     }
 }
 
-/// Reads a private key. Others than its owner must not be able to read it.
+/// Reads a private key, which must not be readable by anyone but its owner.
 pub(super) fn read_private_key(path: &Path) -> Result<PrivateKeyDer<'static>, LoadError> {
     let metadata = fs::metadata(path).map_err(|error| read_error(path, &error))?;
-    // Root often owns keys that the group of a service may read.
+    // Keys are often owned by root and readable by the service's group.
     let allowed_mode = if metadata.uid() == 0 { 0o740 } else { 0o700 };
     let mode = metadata.mode() & 0o777;
     if mode & !allowed_mode != 0 {
@@ -195,7 +197,7 @@ pub(super) fn read_private_key(path: &Path) -> Result<PrivateKeyDer<'static>, Lo
     })
 }
 
-/// Reads lists of revoked certificates. `None` if there is no such file.
+/// Reads the revocation lists in a file. Returns `None` if the file doesn't exist.
 pub(super) fn read_revocation_lists(
     path: &Path,
 ) -> Result<Option<Vec<CertificateRevocationListDer<'static>>>, LoadError> {
@@ -224,7 +226,7 @@ pub(super) fn read_revocation_lists(
                 )
             })?;
             issuers.sort();
-            // Only the first one would count.
+            // Only the first list of each CA would be used.
             if issuers.windows(2).any(|pair| pair[0] == pair[1]) {
                 let problem = "has two revocation lists of the same CA: keep only the newest";
                 return Err(LoadError::new(path, problem));
@@ -242,8 +244,8 @@ fn read_pem_file(path: &Path) -> Result<Vec<u8>, LoadError> {
     if text.len() as u64 > MAX_FILE_BYTES {
         return Err(LoadError::new(path, "is longer than 4 MiB, the limit"));
     }
-    // Of joined files, the parser would skip a part without an error: one after a byte order mark, or
-    // after a file without a line break at its end.
+    // In concatenated files, the parser would silently skip a section that follows a byte order
+    // mark, or a file without a trailing newline.
     let text = String::from_utf8_lossy(&text).replace('\u{feff}', "");
     Ok(text.replace("----------BEGIN ", "-----\n-----BEGIN ").into_bytes())
 }
@@ -252,7 +254,7 @@ fn read_error(path: &Path, error: &io::Error) -> LoadError {
     LoadError::new(path, format!("can't be read: {error}"))
 }
 
-/// The message never quotes the file, which may be a key.
+/// The error for invalid PEM. It never quotes the file, which may contain a key.
 fn pem_error(path: &Path, error: &pem::Error) -> LoadError {
     let reason = match error {
         pem::Error::MissingSectionEnd { .. } => "its end is missing",

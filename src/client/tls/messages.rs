@@ -1,4 +1,4 @@
-//! The errors of rustls and webpki in plain English. Their own texts are the names of their variants.
+//! Human-readable messages for rustls and webpki errors, whose own messages are just variant names.
 
 use rustls::{CertRevocationListError, CertificateError, Error};
 
@@ -17,7 +17,7 @@ const UNSUPPORTED_EXTENSION: &str =
 const X509_VIOLATION: &str =
     "breaks a rule for X.509 certificates: `openssl verify -x509_strict` may say which";
 
-/// What is wrong with a certificate. The text follows the words "the certificate".
+/// Describes a certificate error. The text continues a sentence that starts with "the certificate".
 #[allow(deprecated, reason = "the library still returns the old variant")]
 pub(super) fn describe_certificate_error(reason: &CertificateError) -> &'static str {
     use CertificateError as Reason;
@@ -49,7 +49,7 @@ pub(super) fn describe_certificate_error(reason: &CertificateError) -> &'static 
     }
 }
 
-/// Like [`describe_certificate_error`], for an error of webpki that rustls passes on without a variant of its own.
+/// Like [`describe_certificate_error`], for a webpki error that has no rustls variant.
 pub(super) fn describe_chain_error(reason: &webpki::Error) -> &'static str {
     use webpki::Error as Reason;
     match reason {
@@ -96,14 +96,14 @@ pub(super) fn describe_chain_error(reason: &webpki::Error) -> &'static str {
     }
 }
 
-// A list of version 1 has no field for its version, so it looks damaged.
+// A version 1 CRL has no version field, so it looks malformed.
 const MALFORMED_CRL: &str = "is damaged, or isn't of version 2: have its CA write it again \
                              (OpenSSL needs `crlnumber` in its configuration for that)";
 
 const PARTIAL_CRL: &str = "is a delta, indirect or partitioned list, or has another extension that \
     isn't supported: write a complete list";
 
-/// What is wrong with a revocation list. The text follows the words "the list".
+/// Describes a revocation list error. The text continues a sentence that starts with "the list".
 #[allow(deprecated, reason = "the library still returns the old variant")]
 pub(super) fn describe_crl_error(reason: &CertRevocationListError) -> &'static str {
     use CertRevocationListError as Reason;
@@ -128,7 +128,7 @@ pub(super) fn describe_crl_error(reason: &CertRevocationListError) -> &'static s
     }
 }
 
-/// Like [`describe_crl_error`], for an error of webpki that rustls passes on without a variant of its own.
+/// Like [`describe_crl_error`], for a webpki error that has no rustls variant.
 pub(super) const fn describe_crl_parse_error(reason: &webpki::Error) -> &'static str {
     use webpki::Error as Reason;
     match reason {
@@ -142,7 +142,7 @@ pub(super) const fn describe_crl_parse_error(reason: &webpki::Error) -> &'static
     }
 }
 
-/// What went wrong, if the reason is no certificate, list or alert.
+/// Describes an error that isn't about a certificate, a revocation list or an alert.
 pub(super) const fn describe_protocol_error(error: &Error) -> &'static str {
     match error {
         Error::PeerIncompatible(_) | Error::NoApplicationProtocol => {

@@ -1,4 +1,4 @@
-//! TLS for nodes and clients: credentials, the verification of names, and sessions without I/O.
+//! TLS for nodes and clients: credentials, certificate name verification, and sans-I/O sessions.
 
 mod certificate;
 mod credentials;
@@ -26,8 +26,8 @@ pub use stream::TlsStream;
 pub use validity::Validity;
 pub use verifier::ExpectedPeer;
 
-/// The first byte of a TLS connection. One of the plain protocol begins with the first byte of
-/// [`HELLO_MAGIC`](raft_wire::HELLO_MAGIC).
+/// The first byte of a TLS connection. A plaintext connection starts with the first byte of
+/// [`HELLO_MAGIC`](raft_wire::HELLO_MAGIC) instead.
 pub const FIRST_BYTE: u8 = 0x16;
 
 #[cfg(test)]

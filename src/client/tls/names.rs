@@ -1,4 +1,4 @@
-//! The names in certificates: which node or user of which cluster has one.
+//! The default certificate names, which encode a node or user and its cluster as a DNS name.
 
 use std::fmt;
 use std::str::FromStr;
@@ -6,14 +6,14 @@ use std::str::FromStr;
 use raft_model::NodeId;
 use raft_model::names::{MAX_NAME_BYTES, is_valid_name};
 
-/// What all names end with. No public name does (`internal` is reserved for private use).
+/// The suffix of all names. No public name has it, because `internal` is reserved for private use.
 const SUFFIX: &str = ".raft.internal";
 
-/// The longest name of a cluster, as in raft.ini. With it, every name is a DNS name.
+/// The maximum length of a cluster name, as in raft.ini. It ensures that every name is a valid DNS
+/// name.
 const MAX_CLUSTER_NAME_BYTES: usize = 64;
 
-/// The name in a certificate, a DNS name in its subject alternative names. It says for which node
-/// or user of which cluster the certificate is.
+/// A DNS subject alternative name that identifies a node or user of a cluster.
 ///
 /// ```
 /// use raft_node::model::NodeId;
@@ -31,12 +31,12 @@ pub struct CertificateName {
     cluster: String,
 }
 
-/// For whom a certificate is.
+/// The node or user that a certificate identifies.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum CertificateSubject {
-    /// A node. Its certificate must allow the authentication of servers and of clients.
+    /// A node. Its certificate must allow both server and client authentication.
     Node(NodeId),
-    /// A user. Its certificate must allow the authentication of clients.
+    /// A user. Its certificate must allow client authentication.
     User(String),
 }
 
@@ -49,13 +49,13 @@ impl fmt::Display for CertificateSubject {
     }
 }
 
-/// A name can't be used in a certificate.
+/// The error for a name that can't be used in a certificate.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct NameError(String);
 
 impl CertificateName {
-    /// The name for a node or user of the cluster that is called `cluster` in raft.ini.
+    /// Creates the name for a node or user. `cluster` is the cluster name from raft.ini.
     ///
     /// # Errors
     ///
@@ -81,7 +81,7 @@ impl CertificateName {
         &self.subject
     }
 
-    /// The cluster's name, as [`cluster_label`] writes it.
+    /// The cluster name, as normalized by [`cluster_label`].
     #[must_use]
     pub fn cluster(&self) -> &str {
         &self.cluster
@@ -101,7 +101,7 @@ impl fmt::Display for CertificateName {
 impl FromStr for CertificateName {
     type Err = NameError;
 
-    /// Reads a name as [`Display`](fmt::Display) writes it.
+    /// Parses a name in the [`Display`](fmt::Display) format.
     fn from_str(text: &str) -> Result<CertificateName, NameError> {
         let invalid = || {
             let text = text.escape_debug();
@@ -123,12 +123,12 @@ impl FromStr for CertificateName {
     }
 }
 
-/// Writes the name of a cluster as certificates contain it: in lower case.
+/// Normalizes a cluster name to the lowercase form used in certificates.
 ///
 /// # Errors
 ///
-/// If the name has other characters than a DNS name. Such a cluster needs another name before it can
-/// use TLS.
+/// If the name has characters that aren't allowed in a DNS name. Such a cluster must be renamed
+/// before it can use TLS.
 pub fn cluster_label(name: &str) -> Result<String, NameError> {
     if name.len() <= MAX_CLUSTER_NAME_BYTES && name.split('.').all(is_dns_label) {
         return Ok(name.to_ascii_lowercase());

@@ -1,7 +1,8 @@
-//! A value that comes from files, such as certificates or a token, and is loaded again when they change.
+//! A value that is loaded from files, such as certificates or a token, and reloaded when they
+//! change.
 //!
-//! No thread watches the files. Using the value compares their *stamp*, the times of their last changes,
-//! with that of the last load. If the new contents can't be loaded, the earlier value stays in use.
+//! No thread watches the files. Each use of the value compares their timestamps with those of the
+//! last load. If the new contents can't be loaded, the previous value stays in use.
 
 use std::fs;
 use std::path::PathBuf;
@@ -12,23 +13,24 @@ use raft_model::log_target;
 
 use super::files::{FileTimestamps, LoadError};
 
-/// The least time between two checks of the files by [`Reloadable::revision`]. It bounds their cost under
-/// load, and is short enough that a new token is in use before its operator has removed the old one.
+/// The minimum interval between two file checks by [`Reloadable::revision`]. It bounds their cost
+/// under load, and is short enough that a new token is in use before the operator removes the old
+/// one.
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Files that can't be loaded are tried again after this time, even without a change: the reason may
-/// pass, as too many open files do.
+/// A failed load is retried after this time even if the files are unchanged, because the cause may
+/// be transient, such as too many open files.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 type Loader<T> = Box<dyn Fn() -> Result<T, LoadError> + Send>;
 
-/// A value that follows its files. While they can't be used, the earlier value remains. Clones share
-/// the value.
+/// A value that is reloaded when its files change. While the files are unusable, the previous value
+/// is kept. Clones share the value.
 pub(crate) struct Reloadable<T>(Arc<Mutex<ReloadState<T>>>);
 
 struct ReloadState<T> {
     value: T,
-    /// How often the value was replaced.
+    /// The number of times the value was replaced.
     revision: u64,
     /// `None` if the value never changes.
     source: Option<FileSource<T>>,
@@ -37,25 +39,24 @@ struct ReloadState<T> {
 struct FileSource<T> {
     paths: Vec<PathBuf>,
     load: Loader<T>,
-    /// What the files' metadata were when they were last read. Another stamp means that they have
-    /// changed.
+    /// The timestamps of the files when they were last read.
     timestamps: FileTimestamps,
     checked_at: Instant,
     /// Set when a load fails. Cleared when one succeeds, or when the files change again.
     last_failure: Option<LoadFailure>,
 }
 
-/// The last failure to load the present contents of the files.
+/// The last failure to load the current contents of the files.
 struct LoadFailure {
     error: LoadError,
-    /// When it last happened. The next attempt is due [`RETRY_INTERVAL`] later.
+    /// When the load last failed. The next attempt is made [`RETRY_INTERVAL`] later.
     failed_at: Instant,
-    /// Whether it has happened twice, and so was logged.
+    /// Whether the failure has occurred twice, and so was logged.
     is_logged: bool,
 }
 
 impl<T> Reloadable<T> {
-    /// A value without files.
+    /// Wraps a constant value that has no files.
     pub(crate) fn fixed(value: T) -> Reloadable<T> {
         Reloadable::new(value, None)
     }
@@ -70,7 +71,7 @@ impl<T> Reloadable<T> {
         if paths.iter().any(is_pipe) {
             return load().map(Reloadable::fixed);
         }
-        // The stamp is taken first, so that a change during the load is noticed later.
+        // Read the timestamps first, so that a change during the load is detected later.
         let timestamps = FileTimestamps::from_paths(&paths);
         let value = load()?;
         let source = FileSource {
@@ -87,7 +88,7 @@ impl<T> Reloadable<T> {
         Reloadable(Arc::new(Mutex::new(ReloadState { value, revision: 0, source })))
     }
 
-    /// Uses the value that the files have now.
+    /// Calls `read` with the current value, reloading it first if necessary.
     pub(crate) fn with<R>(&self, read: impl FnOnce(&T) -> R) -> R {
         let mut state = self.lock();
         state.load_if_needed();
@@ -99,7 +100,8 @@ impl<T> Reloadable<T> {
         self.lock().load_if_needed();
     }
 
-    /// A number that rises when the value is replaced. It is cheap enough for each request.
+    /// A counter that increases whenever the value is replaced. It is cheap enough to check on
+    /// every request.
     pub(crate) fn revision(&self) -> u64 {
         let mut state = self.lock();
         let is_check_due = |source: &FileSource<T>| source.checked_at.elapsed() >= CHECK_INTERVAL;
@@ -114,13 +116,13 @@ impl<T> Reloadable<T> {
         self.lock().load()
     }
 
-    /// Whether one is a clone of the other.
+    /// Whether both handles share the same value.
     pub(crate) fn ptr_eq(&self, other: &Reloadable<T>) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }
 
     fn lock(&self) -> MutexGuard<'_, ReloadState<T>> {
-        // A panic elsewhere has left the value as it was.
+        // Ignore poisoning, because a panic leaves the value unchanged.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -141,7 +143,7 @@ impl<T> ReloadState<T> {
             .as_ref()
             .is_some_and(|failure| failure.failed_at.elapsed() >= RETRY_INTERVAL);
         if is_retry_due || FileTimestamps::from_paths(&source.paths) != source.timestamps {
-            // The earlier value stays, and `load` logs a failure that lasts.
+            // On error the previous value is kept, and `load` logs a persistent failure.
             let _ = self.load();
         }
     }
@@ -150,7 +152,7 @@ impl<T> ReloadState<T> {
         let Some(source) = &mut self.source else { return Ok(()) };
         let timestamps = FileTimestamps::from_paths(&source.paths);
         if timestamps != source.timestamps {
-            // An earlier failure was about other contents.
+            // Any previous failure applied to the old contents.
             source.last_failure = None;
             source.timestamps = timestamps;
         }
@@ -170,8 +172,8 @@ impl<T> ReloadState<T> {
 }
 
 impl<T> FileSource<T> {
-    /// Logs a failure when it happens for the second time. A file that is being written, or a
-    /// certificate whose key follows, fails only once.
+    /// Records a failure, and logs it on its second occurrence. A half-written file, or a
+    /// certificate whose key is replaced just after it, fails only once.
     fn record_failure(&mut self, error: &LoadError) {
         match &mut self.last_failure {
             Some(previous) if previous.error == *error => {

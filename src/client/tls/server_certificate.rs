@@ -1,4 +1,5 @@
-//! The certificate of a server that programs of any kind call, and that they know by its host name.
+//! A conventional server certificate, for third-party clients that verify the server by its host
+//! name.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -16,12 +17,12 @@ use super::session::TlsSession;
 use super::subject;
 use super::validity::Validity;
 
-/// The certificate of a server for clients that know it by its host name, such as those of Redis.
+/// A server certificate for clients that verify the host name, such as Redis clients.
 ///
-/// Any CA can have issued it, and clients need no certificate. When the files change, new connections
-/// use what they have then. Clones share the certificate.
+/// It can come from any CA, and clients need no certificate. When the files change, new connections
+/// use the new contents. Clones share the certificate.
 ///
-/// Clients may use TLS 1.2 if the program turns on rustls' feature `tls12`, as the gate does.
+/// Clients may use TLS 1.2 if the application enables the rustls feature `tls12`, as the gate does.
 #[derive(Clone)]
 pub struct ServerCertificate {
     configs: Reloadable<ServerConfigs>,
@@ -35,7 +36,7 @@ struct ServerConfigs {
 }
 
 impl ServerCertificate {
-    /// Loads a certificate, which those of intermediate CAs may follow, and its private key.
+    /// Loads a certificate, optionally followed by intermediates, and its private key.
     ///
     /// # Errors
     ///
@@ -44,7 +45,8 @@ impl ServerCertificate {
         ServerCertificate::load_with(certificate, key, None, CertificateNames::default())
     }
 
-    /// The same, with the CAs whose certificates identify clients of HTTP, and the users of their names.
+    /// Like `load`, with the CAs that issue HTTP client certificates, and the rules that map
+    /// certificate names to users.
     ///
     /// # Errors
     ///
@@ -80,7 +82,7 @@ impl ServerCertificate {
         })
     }
 
-    /// Begins a session on a connection that a client has made. It isn't asked for a certificate.
+    /// Starts a session on an inbound connection, without requesting a client certificate.
     #[must_use]
     pub fn accept(&self) -> TlsSession {
         TlsSession::accept(
@@ -89,19 +91,20 @@ impl ServerCertificate {
         )
     }
 
-    /// The configuration for a new connection with HTTP/2 or HTTP/1. If there are CAs for clients, a
-    /// client may show a certificate, which one of them must have issued.
+    /// The configuration for a new HTTP/2 or HTTP/1 connection. If client CAs are configured, a
+    /// client may present a certificate issued by one of them.
     #[must_use]
     pub fn http_config(&self) -> Arc<ServerConfig> {
         self.configs.with(|configs| Arc::clone(&configs.http))
     }
 
-    /// The user of the certificate that the handshake has verified, or `None` if the client has shown
-    /// none. Without rules it is the Common Name, and empty if the certificate has no such name.
+    /// The user identified by the verified client certificate, or `None` if the client presented
+    /// none. Without name rules this is the Common Name, or an empty string if the certificate has
+    /// none.
     ///
     /// # Errors
     ///
-    /// If there are rules, and none fits.
+    /// If name rules are configured and none matches.
     pub fn client_name(&self, connection: &ServerConnection) -> Result<Option<String>, String> {
         let Some([leaf, ..]) = connection.peer_certificates() else { return Ok(None) };
         if !self.client_names.has_rules() {
@@ -115,7 +118,7 @@ impl ServerCertificate {
         Ok(Some(user))
     }
 
-    /// When the certificate, and the CAs in its file, are valid.
+    /// The validity of the certificate and of the CAs in its file.
     #[must_use]
     pub fn validity(&self) -> Validity {
         self.configs.with(|configs| configs.validity.clone())
@@ -131,7 +134,8 @@ impl ServerCertificate {
     }
 }
 
-/// Accepts clients without a certificate, and those with one of these CAs.
+/// Builds a verifier that accepts anonymous clients, and clients with a certificate from one of the
+/// CAs in `ca`.
 fn build_client_verifier(ca: Option<&Path>) -> Result<Arc<dyn ClientCertVerifier>, LoadError> {
     let Some(ca) = ca else { return Ok(WebPkiClientVerifier::no_client_auth()) };
     let roots = build_root_store(ca, &files::read_certificates(ca)?)?;
@@ -140,7 +144,7 @@ fn build_client_verifier(ca: Option<&Path>) -> Result<Arc<dyn ClientCertVerifier
 }
 
 impl fmt::Debug for ServerCertificate {
-    /// Leaves out the key.
+    /// Omits the private key.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ServerCertificate").finish_non_exhaustive()
     }

@@ -1,4 +1,4 @@
-//! One TLS connection without its socket.
+//! A sans-I/O TLS session: a wrapper around a rustls connection with bounded buffers.
 
 use std::cell::Cell;
 use std::fmt;
@@ -15,42 +15,43 @@ use rustls::{Connection, ServerConfig, ServerConnection};
 use super::certificate::Certificate;
 use super::error::TlsError;
 
-/// The most bytes that one read takes from the socket: one record of the largest size, about.
+/// The maximum size of one socket read, which is roughly one full-size TLS record.
 const READ_BUFFER_BYTES: usize = 16 << 10;
 
-/// The most bytes that are encrypted before they must be written to the socket. It is low, since an
-/// urgent frame can't overtake them.
+/// The maximum number of encrypted bytes buffered for the socket. It is low, because an urgent
+/// frame can't overtake them.
 const WRITE_BUFFER_BYTES: usize = 64 << 10;
 
-/// The most bytes that may arrive without any data in them. A handshake needs less. Otherwise empty
-/// records and changes of keys could keep a reader busy for ever.
+/// The maximum number of bytes that may arrive without any application data. A handshake needs
+/// less. Without this limit, empty records and key updates could keep a reader busy forever.
 const MAX_OVERHEAD_BYTES: usize = 128 << 10;
 
 thread_local! {
-    /// A buffer for reads, which the sessions of a thread hand on. Most connections are idle, so not each
-    /// can keep one, and a new one for each read would have to be cleared.
+    /// A read buffer that the sessions of a thread pass around. Most connections are idle, so they
+    /// can't each keep one, and a fresh buffer for each read would have to be zeroed.
     static SPARE_BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
 }
 
-/// One TLS connection. The caller moves the bytes between it and a socket, which may block or not.
+/// The state of one TLS connection. The caller moves bytes between the session and a socket, which
+/// may be blocking or non-blocking.
 ///
-/// Whatever the other side sends, a session holds at most one record, one message of the handshake
-/// and 16 KiB more. It keeps no data for a next read, unless `room` was too small:
-/// [`TlsSession::read`] reads until the socket has nothing more.
+/// Whatever the peer sends, a session buffers at most one record, one handshake message and another
+/// 16 KiB. It holds back no data for a later read unless `buf` was too small: [`TlsSession::read`]
+/// reads until the socket is drained.
 pub struct TlsSession {
     tls: Connection,
-    /// The buffer for reads from the socket. The session has one only while there is something to read.
+    /// The buffer for socket reads. The session owns one only while there is data to read.
     read_buf: Vec<u8>,
-    /// The part of `incoming` that was read and not taken yet.
+    /// The range of `read_buf` that rustls hasn't consumed yet.
     unread: Range<usize>,
-    /// How many bytes were taken since the last data.
+    /// The number of bytes consumed since the last application data.
     overhead_bytes: usize,
-    /// Whether the other side has sent a TLS record.
+    /// Whether the peer has sent a TLS record.
     has_received_record: bool,
-    /// Whether the other side has closed the connection.
+    /// Whether the peer has closed the connection.
     is_eof: bool,
     is_established: bool,
-    /// The rules by which `peer` is read.
+    /// The name rules used to parse `peer`.
     names: Arc<CertificateNames>,
     peer: Option<Certificate>,
     /// Why the connection has failed, if it has.
@@ -58,7 +59,7 @@ pub struct TlsSession {
 }
 
 impl TlsSession {
-    /// A session on a connection that the other side has made.
+    /// Creates a session for an inbound connection.
     pub(super) fn accept(config: Arc<ServerConfig>, names: Arc<CertificateNames>) -> TlsSession {
         let connection = ServerConnection::new(config);
         TlsSession::new(connection.expect("the configuration is complete").into(), names)
@@ -86,7 +87,7 @@ impl TlsSession {
         self.is_established
     }
 
-    /// The host name that the caller has asked for (SNI), if the other side has made the connection.
+    /// The host name that the client requested (SNI), for an inbound connection.
     #[must_use]
     pub fn server_name(&self) -> Option<&str> {
         match &self.tls {
@@ -95,64 +96,65 @@ impl TlsSession {
         }
     }
 
-    /// The certificate of the other side, once the handshake is complete. A client may have none. It
-    /// comes from a trusted CA, but its names say whether it is one for this cluster, and that of a
-    /// caller may have expired since its session began.
+    /// The peer's certificate, once the handshake is complete. A client may have none. The
+    /// certificate comes from a trusted CA, but only its names show whether it belongs to this
+    /// cluster. On an inbound connection, it may have expired since the session started.
     #[must_use]
     pub const fn peer(&self) -> Option<&Certificate> {
         self.peer.as_ref()
     }
 
-    /// The certificates that the other side has sent, its own first.
+    /// The certificate chain that the peer sent, leaf first.
     pub(super) fn peer_certificates(&self) -> Option<&[CertificateDer<'static>]> {
         self.tls.peer_certificates()
     }
 
-    /// Allows only this many further bytes without data.
+    /// Allows only `count` more bytes without application data.
     #[cfg(test)]
     pub(super) const fn set_overhead_budget(&mut self, count: usize) {
         self.overhead_bytes = MAX_OVERHEAD_BYTES - count;
     }
 
-    /// The cipher that both sides use.
+    /// The negotiated cipher suite.
     #[cfg(test)]
     pub(super) fn cipher(&self) -> Option<rustls::CipherSuite> {
         self.tls.negotiated_cipher_suite().map(|suite| suite.suite())
     }
 
-    /// Whether the handshake continued an earlier session, which costs less.
+    /// Whether the handshake resumed an earlier session, which is cheaper.
     #[cfg(test)]
     pub(super) fn is_resumed(&self) -> bool {
         self.tls.handshake_kind() == Some(rustls::HandshakeKind::Resumed)
     }
 
-    /// Whether encrypted bytes wait for the socket.
+    /// Whether encrypted bytes are waiting to be written to the socket.
     #[must_use]
     pub fn wants_write(&self) -> bool {
         self.tls.wants_write()
     }
 
-    /// The most memory that encrypted bytes take that wait for the socket.
+    /// An upper bound on the memory used by encrypted bytes that are waiting to be written.
     #[must_use]
     pub fn max_buffered_bytes(&self) -> usize {
         if self.wants_write() { WRITE_BUFFER_BYTES } else { 0 }
     }
 
-    /// Why the connection has failed, if it has. Nothing more can be read or written.
+    /// The error that ended the connection, if any. After an error, nothing more can be read or
+    /// written.
     #[must_use]
     pub const fn error(&self) -> Option<&TlsError> {
         self.error.as_ref()
     }
 
-    /// Reads decrypted bytes into `buf`. Reads from `source` as long as that is necessary, and so
-    /// returns its `WouldBlock` only when there is nothing left. 0 is the end of the stream.
+    /// Reads decrypted bytes into `buf`. It reads from `source` as often as necessary, and so
+    /// returns `WouldBlock` only when no data remains. Returns 0 at the end of the stream.
     ///
-    /// During the handshake, and now and then later, this makes bytes that [`TlsSession::flush`] must
-    /// send, also after an error.
+    /// During the handshake, and occasionally afterwards, reading produces output that
+    /// [`TlsSession::flush`] must send, even after an error.
     ///
     /// # Errors
     ///
-    /// Those of `source`, and [`TlsError`]s. After a failure, each further read fails.
+    /// Any error from `source`, or a [`TlsError`]. After a TLS error, all further reads fail.
     pub fn read(&mut self, source: &mut impl Read, buf: &mut [u8]) -> io::Result<usize> {
         loop {
             if let Some(count) = self.read_buffered(buf)? {
@@ -162,7 +164,7 @@ impl TlsSession {
         }
     }
 
-    /// Takes decrypted bytes that are there. `None` if there are none yet.
+    /// Reads bytes that are already decrypted. Returns `None` if there are none yet.
     pub(super) fn read_buffered(&mut self, buf: &mut [u8]) -> io::Result<Option<usize>> {
         if let Some(tls_error) = &self.error {
             return Err(tls_error.clone().into_io());
@@ -172,7 +174,8 @@ impl TlsSession {
                 self.overhead_bytes = 0;
                 Ok(Some(count))
             }
-            // A frame of the protocol tells its length, so an end without notice hides nothing.
+            // Protocol frames are length-prefixed, so an EOF without `close_notify` can't hide a
+            // truncation.
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                 Ok((self.is_eof && self.unread.is_empty()).then_some(0))
             }
@@ -180,8 +183,8 @@ impl TlsSession {
         }
     }
 
-    /// Whether the other side has closed the connection. `source` must not block. Data that is there is left
-    /// for the next read.
+    /// Whether the peer has closed the connection. `source` must be non-blocking. Pending data is
+    /// kept for the next read.
     pub fn is_peer_closed(&mut self, source: &mut impl Read) -> bool {
         loop {
             match self.tls.process_new_packets() {
@@ -198,7 +201,7 @@ impl TlsSession {
         }
     }
 
-    /// Reads from the socket, unless bytes are left from the last time, and decrypts.
+    /// Decrypts more input, reading from the socket unless bytes remain from the last read.
     pub(super) fn process_input(&mut self, source: &mut impl Read) -> io::Result<()> {
         if self.unread.is_empty() {
             self.fill_read_buf(source)?;
@@ -207,7 +210,7 @@ impl TlsSession {
             }
         }
         let consumed = self.tls.read_tls(&mut &self.read_buf[self.unread.clone()]);
-        // A slice can be read, so this is about what it contains.
+        // Reading from a slice can't fail, so any error is about its contents.
         let consumed = consumed.map_err(|error| self.fail(TlsError::Broken(error.to_string())))?;
         self.unread.start += consumed;
         self.overhead_bytes += consumed;
@@ -261,7 +264,7 @@ impl TlsSession {
         Ok(())
     }
 
-    /// The other side has closed the connection before it has sent anything.
+    /// Fails the session because the peer closed the connection before sending anything.
     fn fail_on_early_close(&mut self) -> io::Error {
         self.fail(match self.tls {
             Connection::Client(_) => TlsError::NoTls,
@@ -273,8 +276,9 @@ impl TlsSession {
         self.error.insert(error).clone().into_io()
     }
 
-    /// Notes who the other side is. A resumed session hasn't verified the certificate again, which
-    /// may have expired since. The called side says so itself, in the answer to the hello.
+    /// Records the peer's certificate. A resumed session doesn't verify the certificate again, so
+    /// the client checks here whether it has expired. The server reports an expired client
+    /// certificate later, in its hello reply.
     fn finish_handshake(&mut self) -> io::Result<()> {
         self.peer = self
             .peer_certificates()
@@ -289,13 +293,13 @@ impl TlsSession {
         Ok(())
     }
 
-    /// Encrypts as much of `slices` as may wait, and writes it to `sink` as far as that accepts
-    /// it. Returns how many bytes were taken. It takes none while earlier ones wait, or before the
-    /// handshake is complete.
+    /// Encrypts as much of `slices` as fits into the write buffer, and writes as much as `sink`
+    /// accepts. Returns the number of bytes consumed, which is 0 while earlier output is pending or
+    /// the handshake is incomplete.
     ///
     /// # Errors
     ///
-    /// Those of `sink` but for `WouldBlock`.
+    /// Any error from `sink` other than `WouldBlock`.
     pub fn write(&mut self, sink: &mut impl Write, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         if !self.flush(sink)? || !self.is_established || self.error.is_some() {
             return Ok(0);
@@ -305,25 +309,25 @@ impl TlsSession {
         Ok(consumed)
     }
 
-    /// Tells the other side that nothing more follows, as far as `sink` accepts that.
+    /// Sends `close_notify`, as far as `sink` accepts it.
     ///
-    /// Nodes and their clients know the end of each frame, so they need no such notice. Other programs
-    /// take an end without it for an error.
+    /// Nodes and native clients know where each frame ends, so they don't need it. Other programs
+    /// treat an EOF without it as an error.
     ///
     /// # Errors
     ///
-    /// Those of `sink` but for `WouldBlock`.
+    /// Any error from `sink` other than `WouldBlock`.
     pub fn close(&mut self, sink: &mut impl Write) -> io::Result<()> {
         self.tls.send_close_notify();
         self.flush(sink).map(drop)
     }
 
-    /// Writes the encrypted bytes that wait. Returns whether all are written; otherwise `sink`
-    /// accepts no more for now.
+    /// Writes the pending encrypted bytes. Returns `true` if all were written, and `false` if
+    /// `sink` would block.
     ///
     /// # Errors
     ///
-    /// Those of `sink` but for `WouldBlock`.
+    /// Any error from `sink` other than `WouldBlock`.
     pub fn flush(&mut self, sink: &mut impl Write) -> io::Result<bool> {
         while self.tls.wants_write() {
             match self.tls.write_tls(sink) {
@@ -338,7 +342,7 @@ impl TlsSession {
     }
 }
 
-/// What a session decrypts from a source; see [`TlsSession::read`].
+/// A `Read` adapter that decrypts a source with a session. See [`TlsSession::read`].
 #[derive(Debug)]
 pub struct DecryptingReader<'a, S> {
     /// The session.

@@ -1,11 +1,11 @@
-//! A session with its socket.
+//! A TLS session combined with its socket, which implements `Read` and `Write`.
 
 use std::io::{self, IoSlice, Read, Write};
 
 use super::certificate::Certificate;
 use super::session::TlsSession;
 
-/// A TLS connection over a socket, which may block or not. The handshake happens with the first
+/// A TLS connection over a blocking or non-blocking socket. The handshake runs during the first
 /// reads and writes, or in [`TlsStream::complete_handshake`].
 #[derive(Debug)]
 pub struct TlsStream<S> {
@@ -14,7 +14,7 @@ pub struct TlsStream<S> {
 }
 
 impl<S: Read + Write> TlsStream<S> {
-    /// A session of [`Credentials`](super::Credentials) over a connected socket.
+    /// Combines a session from [`Credentials`](super::Credentials) with a connected socket.
     pub const fn new(session: TlsSession, socket: S) -> TlsStream<S> {
         TlsStream { session, socket }
     }
@@ -23,8 +23,8 @@ impl<S: Read + Write> TlsStream<S> {
     ///
     /// # Errors
     ///
-    /// Those of the socket, and [`TlsError`](super::TlsError)s. After `WouldBlock` or a timeout, call
-    /// it again.
+    /// Any socket error, or a [`TlsError`](super::TlsError). After `WouldBlock` or a timeout, call
+    /// this again.
     pub fn complete_handshake(&mut self) -> io::Result<()> {
         if self.session.is_established() {
             return Ok(());
@@ -33,7 +33,7 @@ impl<S: Read + Write> TlsStream<S> {
             self.flush_session()?;
             let result = self.session.process_input(&mut self.socket);
             if result.is_err() {
-                // The other side learns the reason, if it still listens.
+                // Send the alert, so that the peer learns the reason if it is still listening.
                 let _ = self.session.flush(&mut self.socket);
             }
             result?;
@@ -41,12 +41,12 @@ impl<S: Read + Write> TlsStream<S> {
         self.flush_session()
     }
 
-    /// The verified certificate of the other side, once the handshake is complete.
+    /// The peer's verified certificate, once the handshake is complete.
     pub const fn peer(&self) -> Option<&Certificate> {
         self.session.peer()
     }
 
-    /// The socket, for its options.
+    /// The underlying socket, for setting options.
     pub const fn socket(&self) -> &S {
         &self.socket
     }
@@ -56,7 +56,7 @@ impl<S: Read + Write> TlsStream<S> {
         (&mut self.session, &mut self.socket)
     }
 
-    /// Sends everything that waits, or returns `WouldBlock`.
+    /// Sends all pending output, or returns `WouldBlock`.
     fn flush_session(&mut self) -> io::Result<()> {
         if self.session.flush(&mut self.socket)? {
             Ok(())
@@ -67,12 +67,12 @@ impl<S: Read + Write> TlsStream<S> {
 }
 
 impl<S: Read + Write> Read for TlsStream<S> {
-    /// Reads decrypted bytes. It reads from the socket only if none are there.
+    /// Reads decrypted bytes. The socket is only read if none are buffered.
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         self.complete_handshake()?;
         loop {
-            // What the socket doesn't take now is sent later. The other side may accept nothing until
-            // its own data is read.
+            // Output that the socket doesn't accept now is sent later. The peer may stop reading
+            // until its own data is read.
             self.session.flush(&mut self.socket)?;
             if let Some(count) = self.session.read_buffered(buf)? {
                 return Ok(count);
@@ -87,8 +87,8 @@ impl<S: Read + Write> Write for TlsStream<S> {
         self.write_vectored(&[IoSlice::new(bytes)])
     }
 
-    /// Takes no bytes while earlier ones wait for the socket. The bytes that it takes are sent now,
-    /// or with the next write, read or flush.
+    /// Accepts no bytes while earlier output is pending. Accepted bytes are sent now, or by the
+    /// next write, read or flush.
     fn write_vectored(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         self.complete_handshake()?;
         let total_len: usize = slices.iter().map(|slice| slice.len()).sum();

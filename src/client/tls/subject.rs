@@ -1,5 +1,5 @@
-//! Reads the names of a certificate's subject. webpki tells neither the Common Name nor all kinds
-//! of subject alternative names.
+//! Parses the names of a certificate's subject. webpki exposes neither the Common Name nor all
+//! kinds of subject alternative names.
 //!
 //! A certificate is DER: nested *elements*, each a tag, a length and a value. These are the parts
 //! of RFC 5280 that matter here:
@@ -29,19 +29,19 @@ const UTF8_STRING_TAG: u8 = 0x0c;
 /// The tags of `UTF8String`, `PrintableString`, `TeletexString` and `IA5String`.
 const TEXT_TAGS: [u8; 4] = [UTF8_STRING_TAG, 0x13, 0x14, 0x16];
 
-/// The tag `[3]`, of a certificate's extensions.
+/// The tag `[3]`, which marks a certificate's extensions.
 const EXTENSIONS_TAG: u8 = 0xa3;
 
-/// The tags of the kinds of alternative names.
+/// The tags of the alternative name types.
 const EMAIL_TAG: u8 = 0x81;
 const DNS_TAG: u8 = 0x82;
 const URI_TAG: u8 = 0x86;
 const IP_ADDRESS_TAG: u8 = 0x87;
 
-/// A length up to this is one byte.
+/// The largest length that is encoded in a single byte.
 const MAX_SHORT_LENGTH: u8 = 0x7f;
 
-/// A longer one begins with one of these, which says how many bytes of it follow.
+/// The prefixes of a long-form length, which give the number of length bytes that follow.
 const ONE_LENGTH_BYTE: u8 = 0x81;
 const TWO_LENGTH_BYTES: u8 = 0x82;
 
@@ -53,14 +53,14 @@ const COMMON_NAME_OID: DerElement<'_> =
 const SUBJECT_ALT_NAME_OID: DerElement<'_> =
     DerElement { tag: OBJECT_IDENTIFIER_TAG, value: &[0x55, 0x1d, 0x11] };
 
-/// The most subject alternative names that are read from one certificate.
+/// The maximum number of subject alternative names read from one certificate.
 const MAX_NAMES: usize = 256;
 
-/// How many names a message shows, and how many characters of each.
+/// The limits on the number of names in an error message, and on the length of each.
 const MAX_DISPLAYED_NAMES: usize = 4;
 const MAX_DISPLAYED_CHARS: usize = 128;
 
-/// All names, each with its kind, as `DNS:db.example.com` or `CN:Ann`.
+/// Returns all names, each prefixed with its type, as in `DNS:db.example.com` or `CN:Ann`.
 pub(super) fn parse_names(certificate: &CertificateDer<'_>) -> Vec<String> {
     let alt_names = alternative_names(certificate).unwrap_or_default();
     let mut names: Vec<String> =
@@ -71,7 +71,7 @@ pub(super) fn parse_names(certificate: &CertificateDer<'_>) -> Vec<String> {
     names
 }
 
-/// Writes names for a message.
+/// Formats names for an error message.
 pub(super) fn format_names(names: &[String]) -> String {
     let truncate =
         |name: &String| name.escape_debug().take(MAX_DISPLAYED_CHARS).collect::<String>();
@@ -95,7 +95,7 @@ fn alternative_names(certificate: &[u8]) -> Option<Vec<DerElement<'_>>> {
     })
 }
 
-/// An alternative name with its kind; `None` for a kind that isn't supported.
+/// Formats an alternative name with its type prefix. Returns `None` for an unsupported type.
 fn format_alternative_name(name: DerElement<'_>) -> Option<String> {
     let kind = match name.tag {
         EMAIL_TAG => "email",
@@ -121,7 +121,7 @@ pub(super) fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
     find_common_name(certificate.subject()).map(str::to_owned)
 }
 
-/// Of several Common Names in a subject the last one counts, as in etcd.
+/// Finds the Common Name in a subject. If there are several, the last one wins, as in etcd.
 fn find_common_name(subject: &[u8]) -> Option<&str> {
     let mut last = None;
     for set in parse_elements(subject)? {
@@ -135,13 +135,13 @@ fn find_common_name(subject: &[u8]) -> Option<&str> {
     str::from_utf8(text.value).ok()
 }
 
-/// The elements within the sequence with which these bytes begin.
+/// Parses the elements of the sequence at the start of `der`.
 fn parse_sequence(der: &[u8]) -> Option<Vec<DerElement<'_>>> {
     let sequence = *parse_elements(der)?.first()?;
     parse_elements(sequence.value)
 }
 
-/// Splits bytes into the elements that follow each other in them; `None` if they are malformed.
+/// Splits `der` into consecutive elements. Returns `None` if it is malformed.
 fn parse_elements(mut der: &[u8]) -> Option<Vec<DerElement<'_>>> {
     let mut elements = Vec::new();
     while let Some((&tag, after_tag)) = der.split_first() {
@@ -163,7 +163,7 @@ fn parse_elements(mut der: &[u8]) -> Option<Vec<DerElement<'_>>> {
 mod tests {
     use super::*;
 
-    /// The last numbers of the object identifiers 2.5.4.3 and 2.5.4.10.
+    /// The last components of the object identifiers 2.5.4.3 and 2.5.4.10.
     const CN: u8 = 3;
     const ORGANIZATION: u8 = 10;
 
@@ -190,7 +190,7 @@ mod tests {
     fn last_common_name_wins_and_other_attributes_are_ignored() {
         let ann = encode_attribute(CN, UTF8_STRING_TAG, b"ann");
         let root = encode_attribute(CN, UTF8_STRING_TAG, b"root");
-        // The padding gives each form of a length.
+        // The padding exercises each length encoding.
         for padding in [0, 150, 300] {
             let looks_like_root = [&root[..], &vec![b'x'; padding]].concat();
             let other = encode_attribute(ORGANIZATION, UTF8_STRING_TAG, &looks_like_root);

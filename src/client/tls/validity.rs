@@ -1,7 +1,7 @@
-//! When a certificate and its CAs are valid, and when to warn of their end.
+//! The validity periods of a certificate chain, and expiry warnings.
 //!
-//! A certificate is useless once one of its issuers has expired. So [`Validity`] has a *period* for each
-//! certificate on the way from it to its CA.
+//! A certificate is useless once any of its issuers has expired, so [`Validity`] holds a period for
+//! each certificate from the leaf to the CA.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -11,27 +11,27 @@ use webpki::{EndEntityCert, KeyUsage};
 
 const SECONDS_PER_HOUR: u64 = 3600;
 
-/// The warning begins when a certificate's lifetime divided by this is left. Programs that renew
-/// short-lived certificates do so earlier, so these cause no warning.
+/// The expiry warning starts when the remaining time drops below lifetime / this divisor. Tools
+/// that renew short-lived certificates do so earlier, so those cause no warning.
 const WARNING_DIVISOR: u64 = 10;
 
-/// But it begins at most 30 days before the end.
+/// The warning starts at most 30 days before expiry.
 const MAX_WARNING_SECONDS: u64 = 30 * 24 * SECONDS_PER_HOUR;
 
-/// The most certificates of a chain that are read.
+/// The maximum number of certificates read from a chain.
 const MAX_CHAIN_LEN: usize = 16;
 
-/// When a certificate and the CAs that it depends on are valid.
+/// The validity periods of a certificate and of the CAs that it depends on.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Validity {
     /// The period of the certificate, followed by those of its issuers up to the CA. There is at
     /// least one.
     periods: Vec<ValidityPeriod>,
-    /// The file that warnings name.
+    /// The file to mention in warnings.
     file: Option<PathBuf>,
 }
 
-/// The first and the last second in which one certificate is valid, counted from 1970.
+/// The first and the last second in which one certificate is valid, in Unix time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct ValidityPeriod {
     role: ChainRole,
@@ -39,19 +39,19 @@ struct ValidityPeriod {
     not_after: u64,
 }
 
-/// The place of a certificate in its chain.
+/// The position of a certificate in its chain.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum ChainRole {
     Leaf,
     Intermediate,
-    /// Nodes and their clients trust it even after its end. But it can't issue certificates any more,
-    /// and other programs refuse it.
+    /// The root. Nodes and native clients trust it even after it expires, but it can no longer
+    /// issue certificates, and other programs reject it.
     Ca,
 }
 
 impl Validity {
-    /// The validity of the first certificate of `chain`, and of its issuers there and in `cas`. Other
-    /// certificates don't count.
+    /// Reads the validity of the leaf of `chain`, and of its issuers in `chain` and `cas`.
+    /// Unrelated certificates are ignored.
     pub(super) fn from_chain(
         chain: &[CertificateDer<'_>],
         cas: &[CertificateDer<'_>],
@@ -63,8 +63,8 @@ impl Validity {
             parse_issuers(&rest[..rest.len().min(MAX_CHAIN_LEN)], ChainRole::Intermediate);
         let mut cas = parse_issuers(cas, ChainRole::Ca);
 
-        // Follow the names of the issuers upwards. Each issuer is taken from its list, so even a
-        // cycle ends.
+        // Follow the issuer names upwards. Each issuer is removed from its list, so the loop
+        // terminates even on a cycle.
         let mut name = leaf.issuer().to_vec();
         loop {
             let issuer =
@@ -82,14 +82,14 @@ impl Validity {
         Ok(Validity { periods, file: None })
     }
 
-    /// The validity of the CA that lasts longest. The others may be on their way out.
+    /// Reads the validity of the CA that expires last. The others may be being phased out.
     pub(super) fn from_cas(cas: &[CertificateDer<'_>]) -> Option<Validity> {
         let periods = parse_issuers(cas, ChainRole::Ca).into_iter().map(|issuer| issuer.period);
         let last_to_expire = periods.max_by_key(|period| period.not_after)?;
         Some(Validity { periods: vec![last_to_expire], file: None })
     }
 
-    /// Lets its warnings name this file.
+    /// Sets the file to mention in warnings.
     pub(super) fn with_file(self, file: &Path) -> Validity {
         Validity { file: Some(file.to_owned()), ..self }
     }
@@ -100,7 +100,7 @@ impl Validity {
         from_unix_secs(self.periods.iter().map(|period| period.not_after).min().unwrap_or_default())
     }
 
-    /// The last second of the certificate itself.
+    /// The last second in which the leaf certificate is valid.
     pub(super) fn leaf_expires_at(&self) -> SystemTime {
         from_unix_secs(self.periods[0].not_after)
     }
@@ -120,8 +120,8 @@ impl Validity {
             .all(|period| (period.not_before..=period.not_after).contains(&to_unix_secs(now)))
     }
 
-    /// Whether the periods of the certificate and all its CAs have begun. If so, a
-    /// [problem](Validity::problem) is that one of them has ended or ends soon.
+    /// Whether the validity periods of the certificate and all its CAs have started. If so, any
+    /// [problem](Validity::problem) is a past or imminent expiry.
     #[doc(hidden)]
     #[must_use]
     pub fn has_started(&self, now: SystemTime) -> bool {
@@ -133,18 +133,19 @@ impl Validity {
         self.periods.iter().filter(|period| period.role != ChainRole::Ca)
     }
 
-    /// Says which certificate isn't valid or ends soon, if one does. Soon is within a tenth of its
-    /// lifetime, and within 30 days.
+    /// Describes the certificate in the chain that is invalid or expires soon, if any. "Soon" means
+    /// within min(lifetime / 10, 30 days).
     #[must_use]
     pub fn problem(&self, now: SystemTime) -> Option<String> {
         let now = to_unix_secs(now);
-        // Of those that end together, report the issuer: a certificate can't be renewed before its CA.
+        // If several expire together, report the issuer, because a certificate can't be renewed
+        // before its CA.
         let issuers_first = self.periods.iter().rev();
         let expires_soon =
             |period: &ValidityPeriod| now + self.warning_lead_secs(period) > period.not_after;
         let affected =
             issuers_first.filter(|period| now < period.not_before || expires_soon(period));
-        // One that isn't valid yet is the most urgent, then the one that ends first.
+        // A certificate that isn't valid yet is the most urgent, followed by the first to expire.
         let period = affected
             .min_by_key(|period| if now < period.not_before { 0 } else { period.not_after })?;
         let subject = match period.role {
@@ -161,15 +162,15 @@ impl Validity {
         })
     }
 
-    /// How many seconds before the end of a period its warning begins.
+    /// How many seconds before the expiry of `period` its warning starts.
     fn warning_lead_secs(&self, period: &ValidityPeriod) -> u64 {
-        // The operator renews by the lifetime of the certificate itself, even if a CA has a shorter
-        // one.
+        // The operator's renewal schedule follows the lifetime of the leaf, even if a CA has a
+        // shorter one.
         let lifetime = period.lifetime().max(self.periods[0].lifetime());
         (lifetime / WARNING_DIVISOR).min(MAX_WARNING_SECONDS)
     }
 
-    /// The [problem](Validity::problem), after the name of the certificate's file if it has one.
+    /// The [problem](Validity::problem), prefixed with the certificate's file name if known.
     #[must_use]
     pub fn warning(&self, now: SystemTime) -> Option<String> {
         let problem = self.problem(now)?;
@@ -181,9 +182,9 @@ impl Validity {
 }
 
 impl ValidityPeriod {
-    /// webpki has no accessor for these times, but its errors name them. So this verifies the
-    /// certificate at the earliest and at the latest possible time. webpki checks the time before
-    /// anything else, so that costs no signature.
+    /// webpki has no accessor for the validity period, but its errors contain the bounds. So this
+    /// verifies the certificate at the earliest and the latest possible time. webpki checks the
+    /// time first, so no signature is verified.
     fn from_certificate(
         certificate: &EndEntityCert<'_>,
         role: ChainRole,
@@ -216,7 +217,7 @@ struct Issuer<'a> {
     period: ValidityPeriod,
 }
 
-/// Parses certificates, and skips those that can't be read.
+/// Parses certificates, skipping malformed ones.
 fn parse_issuers<'a>(certificates: &'a [CertificateDer<'a>], role: ChainRole) -> Vec<Issuer<'a>> {
     let parse = |der| {
         let certificate = EndEntityCert::try_from(der).ok()?;
@@ -226,8 +227,8 @@ fn parse_issuers<'a>(certificates: &'a [CertificateDer<'a>], role: ChainRole) ->
     certificates.iter().filter_map(parse).collect()
 }
 
-/// Takes the issuer with this name from the list. If it was renewed, there are several: then the
-/// first begin and the last end count.
+/// Removes the issuer `name` from the list. A renewed issuer has several certificates, and then the
+/// earliest start and the latest expiry apply.
 fn take_issuer<'a>(issuers: &mut Vec<Issuer<'a>>, name: &[u8]) -> Option<Issuer<'a>> {
     let matching =
         issuers.iter().enumerate().filter(|(_, issuer)| issuer.certificate.subject() == name);
@@ -238,7 +239,8 @@ fn take_issuer<'a>(issuers: &mut Vec<Issuer<'a>>, name: &[u8]) -> Option<Issuer<
     Some(last_to_expire)
 }
 
-/// Words for a remaining time. They change at most once an hour, since each new warning is logged.
+/// Formats a remaining time. The text changes at most once an hour, because each distinct warning
+/// is logged.
 fn format_remaining(seconds: u64) -> String {
     match seconds / SECONDS_PER_HOUR {
         0 => "less than an hour".to_owned(),
@@ -248,7 +250,7 @@ fn format_remaining(seconds: u64) -> String {
     }
 }
 
-/// Converts seconds since 1970. That can't overflow: a certificate's year is at most 9999.
+/// Converts from Unix time. This can't overflow, because a certificate's year is at most 9999.
 fn from_unix_secs(seconds: u64) -> SystemTime {
     UNIX_EPOCH + Duration::from_secs(seconds)
 }

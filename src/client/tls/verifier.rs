@@ -1,4 +1,5 @@
-//! Which certificates a caller accepts: those of the node that it calls.
+//! Server certificate verification for outbound connections: the certificate must identify the node
+//! that was dialed.
 
 use std::slice;
 use std::sync::Arc;
@@ -18,34 +19,34 @@ use rustls::{
 use super::certificate::Certificate;
 use super::names::{CertificateSubject, NameError, cluster_label};
 
-/// The end of the name for a node of any cluster.
+/// The server name suffix for a node of any cluster.
 const ANY_CLUSTER_SUFFIX: &str = ".any.internal";
 
-/// The end of the name for a node of a certain cluster.
+/// The server name suffix for a node of a specific cluster.
 const NAMED_CLUSTER_SUFFIX: &str = ".raft.internal";
 
-/// The node that a caller wants to reach.
+/// The node that an outbound connection is meant to reach.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ExpectedPeer {
-    /// The cluster's name, as certificates contain it.
+    /// The cluster name, in the form used in certificates.
     cluster: Option<String>,
     node: Option<NodeId>,
 }
 
 impl ExpectedPeer {
-    /// A node of the cluster with this name, or of any cluster that has a certificate from a
-    /// trusted CA. If its number is known, no other node is accepted.
+    /// Expects a node of `cluster`, or if that is `None`, of any cluster with a certificate from a
+    /// trusted CA. If `node` is given, no other node is accepted.
     ///
     /// # Errors
     ///
-    /// If no certificate can contain the name of the cluster.
+    /// If the cluster name isn't valid in a certificate.
     pub fn new(cluster: Option<&str>, node: Option<NodeId>) -> Result<ExpectedPeer, NameError> {
         Ok(ExpectedPeer { cluster: cluster.map(cluster_label).transpose()?, node })
     }
 
-    /// The name under which the TLS library stores tickets, and which it hands to the verifier.
-    /// Each expectation has a name of its own. So no connection is resumed with a node that this
-    /// one wouldn't accept.
+    /// The name under which rustls stores session tickets, and which it passes to the verifier.
+    /// Each `ExpectedPeer` has a distinct name, so a session is never resumed with a node that
+    /// wouldn't be accepted.
     pub(super) fn server_name(&self) -> ServerName<'static> {
         let node = self.node.map_or_else(|| "any".to_owned(), |id| format!("node-{id}"));
         let name = match &self.cluster {
@@ -80,7 +81,7 @@ impl ExpectedPeer {
     }
 }
 
-/// The other side's certificate is valid, but for something else.
+/// The peer's certificate is valid, but identifies a different subject.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{0}")]
 pub(super) struct NameMismatchError(String);
@@ -99,19 +100,20 @@ impl NameMismatchError {
     }
 }
 
-/// Verifies the certificate of a node that was called.
+/// Verifies the certificate of a dialed node.
 #[derive(Debug)]
 pub(super) struct NodeVerifier {
     pub(super) roots: Arc<RootCertStore>,
     pub(super) algorithms: WebPkiSupportedAlgorithms,
-    /// Verifies certificates of callers.
+    /// Verifies client certificates.
     pub(super) client_verifier: Arc<dyn ClientCertVerifier>,
     pub(super) names: Arc<CertificateNames>,
 }
 
 impl NodeVerifier {
-    /// Checks everything about a node's certificate but for whom it is. rustls' verifier for servers
-    /// would want a DNS name. A node is a caller, too, and that verifier reads the revocation lists.
+    /// Verifies everything about a node's certificate except its subject. The rustls server
+    /// verifier would require a DNS name. A node is also a TLS client, so this uses the client
+    /// verifier, which checks the revocation lists.
     pub(super) fn verify_chain(
         &self,
         leaf: &CertificateDer<'_>,

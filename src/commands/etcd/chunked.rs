@@ -1,7 +1,9 @@
-//! Encodes the answer to a lone range part by part, while the gate reads it.
+//! Encodes the response to a standalone `Range` request chunk by chunk, as the gate (the etcd
+//! proxy) reads it.
 //!
-//! The response shares all but the shortest values with the store. So a range of any size costs a node little more
-//! than its keys. The parts together are the same bytes as the whole encoded [`EtcdResponse`]:
+//! The response shares all but the shortest values with the store, so a range of any size needs
+//! little more memory than its keys. Concatenated, the chunks are identical to the complete encoded
+//! [`EtcdResponse`]:
 //!
 //! ```text
 //! Answer { header, txn { succeeded, responses { response_range { header, kvs ..., more, count } } } }
@@ -22,13 +24,13 @@ use super::{RESPONSE_RANGE_TAG, RESPONSE_TXN_TAG, RESPONSES_TAG};
 /// The field number of `kvs` in a [`RangeResponse`].
 const KVS_TAG: u32 = 2;
 
-/// A part ends with the key that takes it to this length.
+/// A chunk is complete once it reaches this length. Key-value pairs are never split.
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// What is left of the answer to a lone range.
+/// The part of a range response that has not been sent yet.
 #[derive(Debug)]
 pub struct ChunkedRange {
-    /// It is empty after the first part.
+    /// The bytes before the first key. Empty once the first chunk has been written.
     head: Vec<u8>,
     kvs: vec::IntoIter<KeyValue>,
     tail: Vec<u8>,
@@ -37,7 +39,8 @@ pub struct ChunkedRange {
 }
 
 impl ChunkedRange {
-    /// `header` is that of the answer. `owned_bytes` is the memory of `range` without what it shares with the store.
+    /// `header` is the header of the outer response. `owned_bytes` is the memory used by `range`,
+    /// excluding what it shares with the store.
     pub(super) fn new(
         header: Option<ResponseHeader>,
         range: RangeResponse,
@@ -63,7 +66,7 @@ impl ChunkedRange {
         ChunkedRange { head, kvs: kvs.into_iter(), tail, remaining_bytes, owned_bytes }
     }
 
-    /// Appends the next part.
+    /// Appends the next chunk.
     pub fn write_next_chunk(&mut self, out: &mut BytesMut) {
         let start = out.len();
         out.put_slice(&mem::take(&mut self.head));
@@ -79,25 +82,25 @@ impl ChunkedRange {
         self.remaining_bytes -= out.len() - start;
     }
 
-    /// The length of the parts that are still to come.
+    /// Returns the total length of the remaining chunks.
     #[must_use]
     pub const fn remaining_bytes(&self) -> usize {
         self.remaining_bytes
     }
 
-    /// About how much memory it takes, without the values that it shares with the store.
+    /// Returns the approximate memory usage, excluding values shared with the store.
     #[must_use]
     pub const fn owned_bytes(&self) -> usize {
         self.owned_bytes
     }
 }
 
-/// The length of a field that holds a message of this length.
+/// Returns the encoded length of a protobuf field that holds a message of `message_bytes` bytes.
 fn field_len(tag: u32, message_bytes: usize) -> usize {
     key_len(tag) + encoded_len_varint(message_bytes as u64) + message_bytes
 }
 
-/// Appends what precedes the message in such a field.
+/// Appends the key and length prefix of a protobuf message field.
 fn encode_field_header(tag: u32, message_bytes: usize, out: &mut Vec<u8>) {
     encode_key(tag, WireType::LengthDelimited, out);
     encode_varint(message_bytes as u64, out);

@@ -1,11 +1,12 @@
-//! The entry points by which a node runs a gate's etcd request.
+//! The entry points through which a node runs an etcd request from a gate (the etcd proxy).
 //!
-//! - [`execute`] is for a request that may write. The leader runs it on the executor thread, on a clone of its
-//!   state. The request's *effects*, its elementary writes, become the next entry of the log.
-//! - [`read`] is for a request that changes nothing. It runs on the event loop with a small budget of work. If
-//!   that isn't enough, it runs again on the executor thread with the whole budget.
+//! - [`execute`] handles a request that may write. The leader runs it on the executor thread, on a
+//!   clone of its state. The request's *effects* (primitive writes) become the next log entry.
+//! - [`read`] handles a read-only request. It runs on the event loop with a small work budget. If
+//!   that isn't enough, it runs again on the executor thread with the full budget.
 //!
-//! Both make an encoded [`EtcdResponse`]. A request that fails has changed nothing, and its answer has the problem.
+//! Both produce an encoded [`EtcdResponse`]. A failed request changes nothing, and its response
+//! contains the error.
 
 use prost::Message;
 use raft_model::{LogId, LogTime};
@@ -21,61 +22,63 @@ use super::txn::{StoreAccess, TxnExecutor};
 use super::validation::check_txn;
 use super::{ChunkedRange, EtcdResponse, Request, TxnLimit, to_key_range};
 
-/// After a request with more bytes of effects than this, the executor thread ends its job, to let other writes in.
-/// Even a short request can have that many, such as the deletion of a range.
+/// If a request's effects exceed this size, the executor thread finishes its job so that other
+/// writes can run. Even a small request, such as a range deletion, can produce that much.
 const YIELD_AFTER_BYTES: usize = 1 << 20;
 
-/// The most expired keys that are checked against the ranges of a read. If more have expired, the read is assumed
-/// to show one.
+/// The maximum number of expired keys that are checked against a read's ranges. If more keys have
+/// expired, the read is assumed to include one.
 const MAX_EXPIRED_KEYS_CHECKED: usize = 64;
 
-/// An answer without its header, and what is left of the budget.
+/// A response without its header, and the remaining budget.
 type ResponseAndBudget = (Result<EtcdResponse, EtcdError>, Budget);
 
-/// What a write may add to the store.
+/// The size and memory limits of a write.
 #[derive(Clone, Copy, Debug)]
 pub struct WriteLimits {
-    /// The longest value of a put.
+    /// The maximum length of a put's value.
     pub max_value_bytes: u64,
-    /// How large the store may become.
+    /// The maximum size of the store.
     pub max_bytes: u64,
-    /// The same for a put that may belong to a lock: `max_bytes` plus a reserve.
+    /// The maximum size of the store for a put that may belong to a lock: `max_bytes` plus a
+    /// reserve.
     pub max_bytes_for_locks: u64,
-    /// How much memory the request may take for its work and its answer.
+    /// The memory available for executing the request and building its response.
     pub memory_bytes: usize,
 }
 
-/// Where a read runs, and what it may take.
+/// Where a read runs, and how much memory it may use.
 #[derive(Clone, Copy, Debug)]
 pub struct ReadLimits {
     pub is_on_event_loop: bool,
-    /// How much memory it may take for its work and its answer.
+    /// The memory available for executing the read and building its response.
     pub memory_bytes: usize,
 }
 
 impl ReadLimits {
-    /// The budget for an answer that is encoded at once.
+    /// Returns the budget for a response that is not chunked.
     pub(super) const fn budget(self) -> Budget {
         let budget = if self.is_on_event_loop { Budget::EVENT_LOOP } else { Budget::FULL };
         budget.with_memory_limit(self.memory_bytes)
     }
 }
 
-/// What has become of a read.
+/// The outcome of a read.
 #[derive(Debug)]
 pub enum ReadOutcome {
     /// The encoded [`EtcdResponse`].
     Complete(Vec<u8>),
-    /// The answer to a lone range on the executor thread.
+    /// The response to a standalone `Range` request that ran on the executor thread.
     Chunked(ChunkedRange),
-    /// The encoded answer says that the read needs more memory than it may take.
+    /// An encoded error response: the read needs more memory than it may use.
     OutOfMemory(Vec<u8>),
-    /// It is too much for the event loop. The caller repeats it on the executor thread.
+    /// The read is too expensive for the event loop. The caller retries it on the executor thread.
     NeedsExecutor,
 }
 
-/// Executes a request as the entry `id_and_time`. `state` becomes what every node has after that entry. `sender` has the
-/// request's session, if any, and its user, if permissions are on.
+/// Executes a request as the log entry with the given id and log time. Afterwards `state` equals
+/// the state of every node that has applied that entry. `sender` holds the request's session, if
+/// any, and its user, if permissions are enabled.
 pub fn execute(
     state: &mut State,
     id_and_time: (LogId, LogTime),
@@ -87,8 +90,9 @@ pub fn execute(
     let mut copied_bytes = 0;
     let mut execution =
         state.execute(id_and_time, sender, |store, context, log, _session_capacity| {
-            // If an operation fails, the earlier ones are rolled back by restoring a clone of the store. While the
-            // clone exists, each change must copy what it touches, so a single operation runs without one.
+            // If an operation fails, the earlier ones are rolled back by restoring a clone of the
+            // store. While the clone exists, every write must copy the data it touches, so a single
+            // operation runs without a clone.
             let mut transactions = request.txn.iter().flat_map(TxnRequest::self_and_nested);
             let has_multiple_operations =
                 |txn: &TxnRequest| txn.success.len().max(txn.failure.len()) > 1;
@@ -103,9 +107,9 @@ pub fn execute(
                 *log = EffectLog::default();
             }
             ran_out_of_memory = response.as_ref().is_err_and(|error| *error == NO_MEMORY);
-            // Each effect may have copied a page, and the clone has its key and its value.
+            // Each effect may have copied a page, and adds its key and value to the cloned store.
             copied_bytes = (log.effect_count() * PAGE_BYTES).min(store_bytes) + log.len();
-            // After so much work, the job ends.
+            // An expensive request ends the executor's job.
             let should_yield = budget.exceeds_event_loop_budget() || log.len() > YIELD_AFTER_BYTES;
             (encode_response(response, context.common), should_yield)
         });
@@ -114,7 +118,7 @@ pub fn execute(
     execution
 }
 
-/// Answers a request that [changes nothing](Request::is_read_only).
+/// Serves a [read-only](Request::is_read_only) request.
 #[must_use]
 pub fn read(state: &State, request: &Request, limits: ReadLimits) -> ReadOutcome {
     let access = StoreAccess::Read(&state.machine);
@@ -141,8 +145,8 @@ pub fn read(state: &State, request: &Request, limits: ReadLimits) -> ReadOutcome
     }
 }
 
-/// Whether the answer to a read might show a key whose time to live had ended by `now`. Such keys come from
-/// clients other than etcd's. The keys of a lease don't count: they live until an entry ends the lease.
+/// Whether a read might return a key whose TTL has elapsed by `now`. Only non-etcd clients create
+/// such keys. Keys attached to a lease don't count: they live until a log entry ends the lease.
 #[must_use]
 pub fn might_return_expired(state: &State, request: &Request, now: LogTime) -> bool {
     let expired: Vec<_> =
@@ -157,14 +161,14 @@ pub fn might_return_expired(state: &State, request: &Request, now: LogTime) -> b
     transactions.flat_map(ranges_read_by).any(may_have_expired)
 }
 
-/// The keys of a transaction's comparisons and ranges, without those of nested ones.
+/// Returns the key ranges that a transaction compares or reads, excluding nested transactions.
 fn ranges_read_by(txn: &TxnRequest) -> impl Iterator<Item = KeyRange> {
     let compared = txn.compare.iter().map(|compare| to_key_range(&compare.key, &compare.range_end));
     let ranges = txn.operations().filter_map(|operation| operation.request_range.as_ref());
     compared.chain(ranges.map(|range| to_key_range(&range.key, &range.range_end)))
 }
 
-/// Encodes the answer to a read at once, unless the read must be repeated on the executor thread.
+/// Encodes the complete response to a read, unless the read must be retried on the executor thread.
 pub(super) fn finish_read(
     (response, budget): ResponseAndBudget,
     state: &State,
@@ -208,13 +212,13 @@ fn dispatch(executor: &mut TxnExecutor<'_>, request: &Request) -> Result<EtcdRes
     Ok(response)
 }
 
-/// The header of an answer as of this entry.
+/// Returns the header of a response that reflects the state after entry `id`.
 pub fn response_header(id: LogId) -> Option<ResponseHeader> {
     let revision = id.index.0.cast_signed();
     Some(ResponseHeader { revision, raft_term: id.term.0, ..ResponseHeader::default() })
 }
 
-/// Encodes an answer or a problem, with the header of the last applied entry.
+/// Encodes a response or an error, with the header for the last applied entry.
 fn encode_response(response: Result<EtcdResponse, EtcdError>, common: &CommonState) -> Vec<u8> {
     let response = EtcdResponse {
         header: response_header(common.applied()),

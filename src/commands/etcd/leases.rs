@@ -1,5 +1,5 @@
-//! Queries about etcd's leases. A lease is a session with a special name, so the gate grants, renews and revokes
-//! it with the ordinary commands of sessions; only the reads are here.
+//! Read-only queries about etcd leases. A lease is a session with a special name, so the gate (the
+//! etcd proxy) grants, renews and revokes it with the ordinary session commands.
 
 use bytes::Bytes;
 use raft_model::LogTime;
@@ -10,10 +10,11 @@ use super::executor::{ReadLimits, ReadOutcome, finish_read};
 use super::range::Budget;
 use super::{EtcdResponse, Lease, LeaseQuery, Request, attached_lease_id, lease_session_name};
 
-/// What the id of a lease takes in a growing vector, and encoded.
+/// The memory cost of one lease id: its slot in a growing vector plus its encoding.
 const ID_MEMORY_BYTES: usize = 32;
 
-/// Answers a query for one lease, or for the ids of all. With an `owner`, the list has only that user's leases.
+/// Looks up one lease, or lists all lease ids. If `owner` is set, only that user's leases are
+/// listed.
 #[must_use]
 pub fn read_leases(
     (state, now): (&State, LogTime),
@@ -42,7 +43,7 @@ fn find_lease(
     let mut lease =
         Lease { log_time: now.0, max_ttl_seconds: max_seconds.cast_signed(), ..Lease::default() };
     let Some(session) = state.session(&name).filter(|session| !session.is_closed()) else {
-        // The missing `opened_at` tells the gate that there is no such lease.
+        // An unset `opened_at` signals to the gate that the lease doesn't exist.
         return Ok(lease);
     };
     let timeout = state.effective_timeout(&name, &session);
@@ -71,7 +72,8 @@ fn list_lease_ids(
         budget.charge_steps(1)?;
         let id = attached_lease_id(Expiry::WithSession(name));
         let is_visible = owner.is_none() || owner == state.session_owner(name);
-        // Another client may have opened a session with this prefix whose name is no lease id.
+        // Another client may have opened a session whose name has this prefix but is not a lease
+        // id.
         let is_lease = id != 0;
         if is_lease && is_visible && !session.is_closed() {
             budget.reserve(ID_MEMORY_BYTES)?;

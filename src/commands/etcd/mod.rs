@@ -1,5 +1,8 @@
-//! What the calls of etcd's API do to keys, without socket or clock. The gate sends them, and a node
-//! executes them: writes at the leader, into [effects](raft_state::kv::Effect), and reads at any node.
+//! The semantics of the etcd API, without I/O or clocks.
+//!
+//! The gate (the etcd proxy) forwards requests to a node. The leader executes writes and turns them
+//! into [effects](raft_state::kv::Effect), the primitive writes that are replicated. Any node can
+//! serve reads.
 
 mod chunked;
 mod executor;
@@ -15,5 +18,5 @@ pub use leases::read_leases;
 pub use raft_state::etcd::*;
 pub use {executor::response_header, range::to_key_value};
 
-/// The feature level that writes need.
+/// The feature level that etcd writes require.
 pub const MIN_FEATURE_LEVEL: u32 = 8;

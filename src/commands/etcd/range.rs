@@ -1,9 +1,9 @@
-//! Answers etcd's `Range`, at the present revision or an earlier one, and has the [`Budget`] that limits the work of
-//! every request.
+//! Serves etcd's `Range` request, at the current revision or an earlier one. Also defines the
+//! [`Budget`] that limits the work of every request.
 //!
-//! A key is *hidden* if it has expired but is still stored, because too many keys have expired at once. [`LiveView`]
-//! is the view of the store without such keys. An earlier revision is read by undoing the store's *journal* of old
-//! values.
+//! A key is *hidden* if it has expired but is still stored, because too many keys expired at once.
+//! [`LiveView`] is the view of the store without such keys. An earlier revision is read by undoing
+//! the changes in the store's change journal, which keeps old values.
 
 use bytes::Bytes;
 use raft_model::Index;
@@ -14,45 +14,47 @@ use super::error::{COMPACTED, Code, EtcdError, NO_MEMORY};
 use super::messages::{KeyValue, RangeRequest, RangeResponse, SortOrder, SortTarget};
 use super::{attached_lease_id, to_key_range};
 
-/// What a key takes in an answer, and in memory before that, beside its own bytes and its value.
+/// The overhead of a key in a response, both in memory and encoded, in addition to the key and
+/// value bytes.
 const OVERHEAD_BYTES_PER_KEY: usize = 160;
 
-/// Comparing so many bytes takes as long as looking at a key.
+/// Comparing this many bytes costs one step, the work of visiting one key.
 pub(super) const BYTES_PER_STEP: usize = 4096;
 
-/// Passing so many hidden keys takes as long as looking at a key.
+/// Skipping this many hidden keys costs one step.
 const HIDDEN_KEYS_PER_STEP: usize = 16;
 
-/// Sorting compares each value about so often.
+/// The approximate number of comparisons per value during a sort.
 const SORT_COMPARISONS_PER_VALUE: usize = 12;
 
-/// Undoing so many changes takes as long as looking at a key.
+/// Undoing this many changes costs one step.
 const CHANGES_PER_STEP: usize = 4;
 
 /// The number of keys in a range, and an iterator over them in order.
 type CountedKeys<'a> = (usize, Box<dyn Iterator<Item = KeyVersion<'a>> + 'a>);
 
-/// The longest answer that is encoded at once.
+/// The maximum length of a response that is not chunked.
 const MAX_RESPONSE_BYTES: usize = 256 << 20;
 
-/// The longest answer that is encoded in [parts](super::chunked). No client of etcd takes a longer message.
+/// The maximum length of a [chunked](super::chunked) response. No etcd client accepts a longer
+/// message.
 const MAX_CHUNKED_RESPONSE_BYTES: usize = i32::MAX as usize;
 
-/// How much more work a request may do, how much more its answer may grow, and how much more memory it may take.
+/// The work, response bytes and memory that a request may still use.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Budget {
-    /// One step is the work of looking at one key.
+    /// One step is the work of visiting one key.
     steps: usize,
     response_bytes: usize,
     pub(super) memory_bytes: usize,
-    /// Whether the answer is encoded in parts, and so is never in memory as a whole.
+    /// Whether the response is encoded in chunks, and so is never in memory all at once.
     is_chunked: bool,
-    /// Set for good once the request has asked for more than was left.
+    /// Set permanently once the request exceeds the budget.
     pub(super) is_exhausted: bool,
 }
 
 impl Budget {
-    /// The full budget of a request, on the executor thread: about a second.
+    /// The budget of a request on the executor thread: about a second of work.
     pub(super) const FULL: Budget = Budget {
         steps: 2_000_000,
         response_bytes: MAX_RESPONSE_BYTES,
@@ -61,20 +63,19 @@ impl Budget {
         is_exhausted: false,
     };
 
-    /// The same for a lone range.
+    /// The budget of a standalone `Range` request on the executor thread.
     pub(super) const CHUNKED: Budget =
         Budget { response_bytes: MAX_CHUNKED_RESPONSE_BYTES, is_chunked: true, ..Budget::FULL };
 
-    /// About a millisecond, for the event loop.
+    /// The budget of a read on the event loop: about a millisecond of work.
     pub(super) const EVENT_LOOP: Budget =
         Budget { steps: 2000, response_bytes: 2 << 20, ..Budget::FULL };
 
-    /// The same budget with this much memory.
     pub(super) const fn with_memory_limit(self, memory_bytes: usize) -> Budget {
         Budget { memory_bytes, ..self }
     }
 
-    /// Deducts memory that the request is about to take.
+    /// Deducts memory that the request is about to allocate.
     pub(super) fn reserve(&mut self, bytes: usize) -> Result<(), EtcdError> {
         if bytes > self.memory_bytes {
             self.is_exhausted = true;
@@ -84,18 +85,22 @@ impl Budget {
         Ok(())
     }
 
-    /// The memory that a key takes in an answer, with so many bytes of its value that must be copied.
+    /// Returns the memory that a key needs in a response, if `value_bytes` bytes of its value must
+    /// be copied.
     pub(super) const fn memory_cost(&self, key: &[u8], value_bytes: usize) -> usize {
-        // A whole answer is there twice: as messages and encoded, and then encoded and in frames.
+        // An unchunked response is in memory twice: first as messages and their encoding, then as
+        // the encoding and its frames.
         let copies = if self.is_chunked { 1 } else { 2 };
         copies * (OVERHEAD_BYTES_PER_KEY + key.len() + value_bytes)
     }
 
-    /// Deducts work and bytes of the answer. Once the budget is exceeded, this call and all later ones fail.
+    /// Deducts work and response bytes. Once the budget is exceeded, this call and all later ones
+    /// fail.
     pub(super) fn charge(&mut self, steps: usize, response_bytes: usize) -> Result<(), EtcdError> {
         self.is_exhausted |= steps > self.steps || response_bytes > self.response_bytes;
         if self.is_exhausted {
-            // A client sees this only for the whole budget: a read that exceeds the quick one is repeated.
+            // A client sees this error only for the full budget: a read that exceeds the event
+            // loop's budget is retried.
             let steps = Budget::FULL.steps;
             let max_bytes =
                 if self.is_chunked { MAX_CHUNKED_RESPONSE_BYTES } else { MAX_RESPONSE_BYTES };
@@ -111,7 +116,7 @@ impl Budget {
         Ok(())
     }
 
-    /// Deducts work that adds nothing to the answer.
+    /// Deducts work that adds nothing to the response.
     pub(super) fn charge_steps(&mut self, steps: usize) -> Result<(), EtcdError> {
         self.charge(steps, 0)
     }
@@ -120,13 +125,14 @@ impl Budget {
         self.charge(0, response_bytes)
     }
 
-    /// Whether a budget that began as [`Budget::FULL`] has spent more than [`Budget::EVENT_LOOP`] allows.
+    /// Whether more has been charged than [`Budget::EVENT_LOOP`] allows. The budget must have
+    /// started as [`Budget::FULL`].
     pub(super) const fn exceeds_event_loop_budget(&self) -> bool {
         Budget::FULL.steps - self.steps > Budget::EVENT_LOOP.steps
             || Budget::FULL.response_bytes - self.response_bytes > Budget::EVENT_LOOP.response_bytes
     }
 
-    /// Converts a key for the answer, and deducts its bytes.
+    /// Converts a stored key for the response, and charges its bytes to the budget.
     pub(super) fn build_key_value(
         &mut self,
         key: KeyVersion<'_>,
@@ -146,7 +152,7 @@ impl Budget {
     }
 }
 
-/// Whether an answer includes a key's value. It always includes its revisions, version and lease.
+/// Whether a response includes a key's value. The revisions, version and lease are always included.
 #[derive(Clone, Copy)]
 pub(super) enum Projection {
     KeyOnly,
@@ -168,7 +174,8 @@ fn to_key_only(key: KeyVersion<'_>) -> KeyValue {
     }
 }
 
-/// The keys of a range as they are now, without [hidden](raft_state::kv::live_view) ones.
+/// Returns the keys in a range at the current revision, excluding
+/// [hidden](raft_state::kv::live_view) keys.
 pub(super) fn current_keys<'a>(
     live_view: LiveView<'a>,
     range: &'a KeyRange,
@@ -191,7 +198,7 @@ pub(super) fn current_keys<'a>(
     Ok((count, Box::new(keys.take(count))))
 }
 
-/// The keys of a range after the entry `index`.
+/// Returns the keys in a range as they were after entry `index`.
 fn keys_at_revision<'a>(
     live_view: LiveView<'a>,
     range: &'a KeyRange,
@@ -215,7 +222,8 @@ fn count_hidden(
     live_view.count_hidden_in_range(range, |keys| budget.charge_steps(keys / HIDDEN_KEYS_PER_STEP))
 }
 
-/// Answers a range request, without a header. The caller has checked that its revision isn't in the future.
+/// Builds the response to a range request, without a header. The caller has checked that the
+/// revision isn't in the future.
 pub(super) fn read_range(
     live_view: LiveView<'_>,
     request: &RangeRequest,
@@ -223,7 +231,7 @@ pub(super) fn read_range(
 ) -> Result<RangeResponse, EtcdError> {
     let range = to_key_range(&request.key, &request.range_end);
     let (count, keys) = match request.revision {
-        // In etcd's API, a revision of 0 or less means the present one.
+        // In etcd's API, a revision of 0 or less means the current one.
         ..=0 => current_keys(live_view, &range, budget)?,
         revision => keys_at_revision(live_view, &range, Index(revision.cast_unsigned()), budget)?,
     };
@@ -236,11 +244,11 @@ pub(super) fn read_range(
         Ok(0) | Err(_) => usize::MAX,
         Ok(limit) => limit,
     };
-    // One key beyond the limit tells whether there are more.
+    // Read one key beyond the limit to find out whether there are more.
     let scan_count = if can_stop_at_limit(request) { limit.saturating_add(1) } else { usize::MAX };
     let scan_count = scan_count.min(count);
     budget.charge_steps(scan_count)?;
-    // Sorting takes as much memory again as the list.
+    // Sorting needs a scratch buffer as large as the list.
     let list_bytes = 2 * scan_count * size_of::<KeyVersion<'_>>();
     budget.reserve(list_bytes)?;
     let mut matching_keys = Vec::with_capacity(scan_count);
@@ -257,7 +265,7 @@ pub(super) fn read_range(
     for key in matching_keys.into_iter().take(limit) {
         response.kvs.push(budget.build_key_value(key, projection)?);
     }
-    // The list is freed.
+    // The list has been freed, so return its memory to the budget.
     budget.memory_bytes += list_bytes;
     Ok(response)
 }
@@ -277,7 +285,7 @@ fn is_sorted_by_ascending_key(request: &RangeRequest) -> bool {
     request.sort_order() != SortOrder::Descend && request.sort_target() == SortTarget::Key
 }
 
-/// Whether a key is within the request's bounds for revisions. A bound of 0 means no bound.
+/// Whether a key is within the request's revision bounds. A bound of 0 means no bound.
 fn is_within_revision_bounds(request: &RangeRequest, key: &KeyVersion<'_>) -> bool {
     let is_within = |index: Index, min: i64, max: i64| {
         index.0.cast_signed() >= min && (max == 0 || index.0.cast_signed() <= max)
@@ -286,7 +294,7 @@ fn is_within_revision_bounds(request: &RangeRequest, key: &KeyVersion<'_>) -> bo
         && is_within(key.mod_index, request.min_mod_revision, request.max_mod_revision)
 }
 
-/// Sorts as the request asks. The sort is stable, so ties stay in ascending order of their keys.
+/// Sorts keys in the requested order. The sort is stable, so ties stay in ascending key order.
 fn sort_keys(request: &RangeRequest, keys: &mut [KeyVersion<'_>]) {
     if is_sorted_by_ascending_key(request) {
         return;

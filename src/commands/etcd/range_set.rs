@@ -1,11 +1,12 @@
-//! The union of ranges of keys. The check of a transaction uses it to find a put of a key that is also deleted.
+//! A union of key ranges. Transaction validation uses it to detect a put of a key that is also
+//! deleted.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Included, Unbounded};
 
 use raft_state::kv::KeyRange;
 
-/// Ranges that don't overlap, by their first key. A look-up takes logarithmic time.
+/// Disjoint key ranges, indexed by their start key. Lookups take logarithmic time.
 #[derive(Default)]
 pub(super) struct KeyRangeSet(BTreeMap<Vec<u8>, RangeEnd>);
 
@@ -43,9 +44,10 @@ impl KeyRangeSet {
         }
     }
 
-    /// Inserts a range that isn't empty, and merges it with those that it overlaps.
+    /// Inserts a non-empty range, merging it with the ranges that it overlaps.
     fn insert(&mut self, start: Vec<u8>, mut end: RangeEnd) {
-        // If the new range begins within an existing one, extend it to the left, so that the loop merges both.
+        // If the new range starts inside an existing one, extend it to the left, so that the loop
+        // merges both.
         let start = self.containing_range_start(&start).cloned().unwrap_or(start);
         while let Some((next, _)) = self.0.range::<Vec<u8>, _>(&start..).next()
             && end.is_after(next)

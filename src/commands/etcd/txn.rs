@@ -1,12 +1,14 @@
-//! Runs etcd's transactions and compactions on the store. A client's plain `Range`, `Put` or `DeleteRange` arrives
-//! as a transaction, too, and is called *lone*.
+//! Runs etcd transactions and compactions on the store. A client's plain `Range`, `Put` or
+//! `DeleteRange` also arrives as a transaction, and is called *standalone*.
 //!
 //! A transaction has three phases:
 //!
-//! 1. *Plan*: evaluate all comparisons, also the nested ones, and so choose the operations.
-//! 2. *Check* the keys and leases that the chosen puts need, and the revisions that the ranges ask for.
-//! 3. *Carry out* the operations in order. Each change is an [`Effect`]. It is applied to the store at once, and
-//!    added to the [`EffectLog`], which becomes the entry. That entry's index is the new revision.
+//! 1. *Plan*: evaluate all comparisons, including nested ones, to choose the operations.
+//! 2. *Check* the keys and leases that the chosen puts need, and the revisions that the ranges
+//!    request.
+//! 3. *Execute* the operations in order. Each write is an [`Effect`]. It is applied to the store
+//!    immediately and added to the [`EffectLog`], which becomes the log entry. That entry's index
+//!    is the new revision.
 //!
 //! A key is *hidden* if it has expired but is still stored. It counts as absent.
 
@@ -29,51 +31,55 @@ use super::messages::{
 use super::range::{BYTES_PER_STEP, Budget, Projection, current_keys, read_range};
 use super::{attached_lease_id, lease_session_name, to_key_range};
 
-/// The most keys that one entry deletes. Applying it takes each node a few microseconds for each.
+/// The maximum number of keys that one entry deletes. Each key takes every node a few microseconds
+/// to delete.
 const MAX_DELETED_KEYS: usize = 100_000;
 
-/// What the effect of a put takes in an entry beside its key and value.
+/// The encoded size of a put effect, excluding its key and value.
 const PUT_EFFECT_BYTES: usize = 64;
 
-/// What the effect of a deletion takes in an entry beside its key.
+/// The encoded size of a delete effect, excluding its key.
 const DELETE_EFFECT_BYTES: usize = 8;
 
-/// The most bytes of a put that may use the memory that is reserved for locks and leases.
+/// The maximum value length of a put that may use the memory reserved for locks and leases.
 const MAX_LOCK_BYTES: u64 = 4 << 10;
 
-/// The store that a transaction sees.
+/// A transaction's read-only or mutable access to the store.
 pub(super) enum StoreAccess<'a> {
     Read(&'a Store),
-    /// The store that the transaction changes, its effects so far, and the limits on what it may add.
+    /// The store, the transaction's effects so far, and the limits on what it may add.
     Write(&'a mut Store, &'a mut EffectLog, &'a WriteLimits),
 }
 
-/// A request under way. An operation that fails has changed nothing; the caller rolls back those before it.
+/// Executes one request. A failed operation changes nothing; the caller rolls back the operations
+/// before it.
 pub(super) struct TxnExecutor<'a> {
     pub(super) access: StoreAccess<'a>,
-    /// The sessions and settings. For a write, `common.applied()` is already the entry that is being made.
+    /// The sessions and settings. For a write, `common.applied()` already refers to the entry being
+    /// built.
     pub(super) common: &'a CommonState,
     pub(super) budget: Budget,
-    /// Whether the client has sent a lone operation, and no transaction.
+    /// Whether the client sent a single operation rather than a transaction.
     pub(super) is_standalone: bool,
-    /// Set if a lone deletion has filled its entry or its memory, and has left keys for the next request.
+    /// Set if a standalone deletion reached the entry or memory limit, and left keys for the next
+    /// request.
     pub(super) is_partial: bool,
-    /// How many keys all deletions of the request have found so far; see [`MAX_DELETED_KEYS`].
+    /// The number of keys matched so far by the request's deletions; see [`MAX_DELETED_KEYS`].
     pub(super) deleted_keys: usize,
 }
 
-/// The branch that a transaction's comparisons have chosen. As in etcd, all branches, also those of nested
-/// transactions, are chosen before the first operation runs.
+/// The branch chosen by a transaction's comparisons. As in etcd, all branches, including those of
+/// nested transactions, are chosen before the first operation runs.
 struct TxnPlan<'a> {
     /// Whether all comparisons hold.
     succeeded: bool,
     operations: &'a [RequestOp],
-    /// The plans of the transactions among the operations, in order.
+    /// The plans of the nested transactions in `operations`, in order.
     nested: Vec<TxnPlan<'a>>,
 }
 
 impl TxnPlan<'_> {
-    /// Checks each operation, also those of nested transactions.
+    /// Calls `check` on each operation, including those of nested transactions.
     fn check(&self, check: &impl Fn(&RequestOp) -> Result<(), EtcdError>) -> Result<(), EtcdError> {
         let mut nested = self.nested.iter();
         self.operations.iter().try_for_each(|operation| match operation.request_txn {
@@ -97,15 +103,16 @@ impl StoreAccess<'_> {
 }
 
 impl TxnExecutor<'_> {
-    /// Carries out a transaction that was [checked](super::check).
+    /// Executes a transaction that has been [validated](super::check).
     pub(super) fn execute_txn(&mut self, txn: &TxnRequest) -> Result<TxnResponse, EtcdError> {
-        // As in etcd, all comparisons come first, then the errors of puts, then those of ranges.
+        // As in etcd, comparisons are evaluated first, then puts are checked, then ranges.
         let plan = self.plan(txn)?;
         plan.check(&|operation| match &operation.request_put {
             Some(put) => self.check_put(put),
             None => Ok(()),
         })?;
-        // The revision of the last compaction is still readable. One of 0 or less means the present one.
+        // The revision of the last compaction is still readable. A revision of 0 or less means the
+        // current one.
         let compacted = 1..self.access.store().journal.compact_revision.0.cast_signed();
         plan.check(&|operation| match &operation.request_range {
             Some(range) if range.revision > self.revision() => Err(FUTURE_REVISION),
@@ -115,10 +122,11 @@ impl TxnExecutor<'_> {
         self.execute_plan(&plan)
     }
 
-    /// The revision that the transaction sees at this moment.
+    /// Returns the revision that the transaction currently sees.
     ///
-    /// A write sees the previous revision until its entry has changed something, and then that of its entry. An
-    /// expiry counts as such a change: keys that expire with the entry are deleted before the transaction begins.
+    /// A write sees the previous revision until its entry has changed something, and the entry's
+    /// revision from then on. An expiry counts as such a change: keys that expire with the entry
+    /// are deleted before the transaction starts.
     pub(super) fn revision(&self) -> i64 {
         let applied = self.common.applied().index.0.cast_signed();
         match &self.access {
@@ -139,14 +147,15 @@ impl TxnExecutor<'_> {
             succeeded = succeeded && self.evaluate_compare(compare)?;
         }
         let operations = if succeeded { &txn.success } else { &txn.failure };
-        // Each comparison and operation takes a look-up, even if it finds no key.
+        // Each comparison and operation costs a lookup, even if it finds no key.
         self.budget.charge_steps(txn.compare.len() + operations.len())?;
         let nested = operations.iter().filter_map(|operation| operation.request_txn.as_ref());
         let nested = nested.map(|txn| self.plan(txn)).collect::<Result<_, _>>()?;
         Ok(TxnPlan { succeeded, operations, nested })
     }
 
-    /// Whether a comparison holds for all keys of its range, or for an absent one if there are none.
+    /// Whether a comparison holds for all keys in its range. An empty range is compared like an
+    /// absent key.
     fn evaluate_compare(&mut self, compare: &Compare) -> Result<bool, EtcdError> {
         let range = to_key_range(&compare.key, &compare.range_end);
         let live_view = self.access.store().live_view(self.common);
@@ -163,14 +172,16 @@ impl TxnExecutor<'_> {
         self.access.store().live_view(self.common).is_hidden(key)
     }
 
-    /// Checks that a put's lease exists, and also its key if the put is to keep the old value or lease.
+    /// Checks that a put's lease exists. If the put keeps the old value or lease, the key must
+    /// exist too.
     fn check_put(&self, put: &PutRequest) -> Result<(), EtcdError> {
         let needs_key = put.ignore_value || put.ignore_lease;
         let is_key_missing = needs_key
             && (self.access.store().key_version(&put.key).is_none() || self.is_hidden(&put.key));
         let is_lease_missing = put.lease != 0
             && self.common.sessions.opened_at(&lease_session_name(put.lease)).is_none();
-        // If both are missing, etcd names the lease for a lone put, and the key in a transaction.
+        // If both are missing, etcd reports the lease for a standalone put, and the key in a
+        // transaction.
         if is_lease_missing && (self.is_standalone || !is_key_missing) {
             return Err(LEASE_NOT_FOUND);
         }
@@ -219,7 +230,7 @@ impl TxnExecutor<'_> {
         if put.value.len() as u64 > limits.max_value_bytes || logged_bytes > MAX_EFFECT_BYTES {
             return Err(TOO_LARGE);
         }
-        // In the store, a lease is a session, and a key with a lease ends with that session.
+        // In the store, a lease is a session, and a key with a lease expires with that session.
         let expiration = match previous {
             Some(previous) if put.ignore_lease => OwnedExpiry::from_expiry(previous.expiry),
             _ if put.lease != 0 => {
@@ -228,7 +239,8 @@ impl TxnExecutor<'_> {
             _ => None,
         };
         let expiry = expiration.as_ref().map_or(Expiry::Never, OwnedExpiry::as_expiry);
-        // A lease holds a limited number of keys. A key that is attached to it already adds none.
+        // A lease holds a limited number of keys. A key that is already attached to it doesn't
+        // count again.
         if let Expiry::WithSession(name) = expiry
             && previous.is_none_or(|previous| previous.expiry != expiry)
             && store.count_session_keys(name) >= self.common.max_session_keys(name)
@@ -263,14 +275,16 @@ impl TxnExecutor<'_> {
         Ok(DeleteRangeResponse { header: self.header(), deleted, prev_kvs })
     }
 
-    /// All keys of the range, or as many as fit into the entry and the memory if the gate can ask again for the rest.
+    /// Returns all keys in the range. If the gate can repeat the request for the rest, returns only
+    /// as many keys as fit into the entry and the memory budget.
     fn keys_to_delete(&mut self, request: &DeleteRangeRequest) -> Result<Vec<KeyValue>, EtcdError> {
         let range = to_key_range(&request.key, &request.range_end);
         let projection = if request.prev_kv { Projection::WithValue } else { Projection::KeyOnly };
         let live_view = self.access.store().live_view(self.common);
         let (_, keys) = current_keys(live_view, &range, &mut self.budget)?;
-        // The gate repeats a lone deletion until all keys are gone. That won't do for a transaction, which must be
-        // atomic, or with `prev_kv`, whose answer must have all keys.
+        // The gate repeats a standalone deletion until all keys are gone. That doesn't work for a
+        // transaction, which must be atomic, or with `prev_kv`, where the response must contain all
+        // keys.
         let may_be_partial = self.is_standalone && !request.prev_kv;
         let mut kvs = Vec::new();
         let mut logged_bytes = self.access.logged_bytes();
@@ -297,10 +311,11 @@ impl TxnExecutor<'_> {
         Ok(kvs)
     }
 
-    /// Makes the revisions before this one unreadable.
+    /// Makes the revisions before `revision` unreadable.
     pub(super) fn compact(&mut self, revision: i64) -> Result<(), EtcdError> {
         let compacted = self.access.store().journal.compact_revision.0.cast_signed();
-        // `compacted` is 0 before the first compaction, so a request for 0 repeats none.
+        // `compacted` is 0 before the first compaction, so a request for revision 0 is not a
+        // repeat.
         let is_repeated = revision == compacted && revision != 0;
         if revision < compacted || is_repeated {
             return Err(COMPACTED);
@@ -324,7 +339,7 @@ impl TxnExecutor<'_> {
 }
 
 impl WriteLimits {
-    /// Refuses a put that would make the store larger than it may be.
+    /// Rejects a put that would grow the store beyond its size limit.
     fn check_memory(
         &self,
         store: &Store,

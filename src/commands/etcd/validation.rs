@@ -1,4 +1,4 @@
-//! Checks requests before they run, by the rules of etcd.
+//! Validates requests before they run, following etcd's rules.
 
 use std::collections::HashSet;
 
@@ -12,7 +12,7 @@ use super::messages::{PutRequest, RequestOp, TxnRequest};
 use super::range_set::KeyRangeSet;
 use super::{TxnLimit, to_key_range};
 
-/// Checks that the key isn't empty, and that neither the key nor the end of the range is too long.
+/// Checks that the key isn't empty, and that neither the key nor the range end is too long.
 fn check_range(key: &[u8], range_end: &[u8]) -> Result<(), EtcdError> {
     if key.is_empty() {
         return Err(NO_KEY);
@@ -35,15 +35,16 @@ fn check_put(put: &PutRequest) -> Result<(), EtcdError> {
     Ok(())
 }
 
-/// Checks all that can be checked without the store: the number of operations, their form, and duplicate keys.
+/// Checks everything that doesn't depend on the store: the number of operations, their form, and
+/// duplicate keys.
 pub(super) fn check_txn(txn: &TxnRequest, limit: TxnLimit) -> Result<(), EtcdError> {
     check_operations(txn, limit.max_operations() as usize)?;
     check_duplicate_keys(&txn.success)?;
     check_duplicate_keys(&txn.failure).map(drop)
 }
 
-/// Checks each operation. As in etcd, a transaction's longest list counts against the limit `max_operations`, and each
-/// nested transaction gets the remainder as its limit.
+/// Checks each operation. As in etcd, a transaction's longest list counts against `max_operations`,
+/// and each nested transaction gets the remainder as its limit.
 fn check_operations(txn: &TxnRequest, max_operations: usize) -> Result<(), EtcdError> {
     let count = txn.compare.len().max(txn.success.len()).max(txn.failure.len());
     let remaining = max_operations.checked_sub(count).ok_or(TOO_MANY_OPS)?;
@@ -57,7 +58,7 @@ fn check_operations(txn: &TxnRequest, max_operations: usize) -> Result<(), EtcdE
             (None, Some(put), None, None) => check_put(put)?,
             (None, None, Some(delete), None) => check_range(&delete.key, &delete.range_end)?,
             (None, None, None, Some(txn)) => check_operations(txn, remaining)?,
-            // That is etcd's error for an empty operation.
+            // etcd returns this error for an empty operation.
             (None, None, None, None) => return Err(KEY_NOT_FOUND),
             _ => {
                 let message = "an operation has only one of request_range, request_put, \
@@ -69,7 +70,7 @@ fn check_operations(txn: &TxnRequest, max_operations: usize) -> Result<(), EtcdE
     Ok(())
 }
 
-/// What a list of operations may change.
+/// The keys that a list of operations may modify.
 #[derive(Default)]
 struct WriteSet<'a> {
     puts: HashSet<&'a [u8]>,
@@ -85,11 +86,12 @@ impl<'a> WriteSet<'a> {
     }
 }
 
-/// Refuses operations that put a key twice, or put and delete it. Returns what they may change, for the check of
-/// an enclosing transaction.
+/// Rejects operations that put a key twice, or both put and delete it. Returns their write set,
+/// which is needed to check an enclosing transaction.
 fn check_duplicate_keys(operations: &[RequestOp]) -> Result<WriteSet<'_>, EtcdError> {
     let mut write_set = WriteSet::default();
-    // Only a put is checked against what was collected before it. So the deletions come first, and the puts last.
+    // Only puts are checked against the keys collected so far, so deletions are collected first and
+    // puts last.
     let deletes = operations.iter().filter_map(|operation| operation.request_delete_range.as_ref());
     for delete in deletes {
         write_set.deletes.add(&to_key_range(&delete.key, &delete.range_end));
@@ -97,7 +99,7 @@ fn check_duplicate_keys(operations: &[RequestOp]) -> Result<WriteSet<'_>, EtcdEr
     for txn in operations.iter().filter_map(|operation| operation.request_txn.as_ref()) {
         let success = check_duplicate_keys(&txn.success)?;
         let failure = check_duplicate_keys(&txn.failure)?;
-        // Only one of the two lists is carried out, so both may put the same key.
+        // Only one of the two branches is executed, so both may put the same key.
         for key in success.puts.union(&failure.puts) {
             write_set.add_put(key)?;
         }

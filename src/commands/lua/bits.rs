@@ -1,4 +1,4 @@
-//! The library `bit`: operations on the lowest 32 bits of numbers, whose results are signed.
+//! Lua's `bit` library: operations on the low 32 bits of numbers, with signed results.
 
 use mlua::{Lua, Result, Table, Variadic};
 
@@ -24,7 +24,7 @@ pub(super) fn create_library(lua: &Lua) -> Result<Table> {
         })?;
         library.set(name, function)?;
     }
-    // Only the lowest five bits of the distance count.
+    // Only the low five bits of the shift amount are used.
     let shifts: [(&str, BinaryOp); 5] = [
         ("lshift", u32::wrapping_shl),
         ("rshift", u32::wrapping_shr),
@@ -42,7 +42,8 @@ pub(super) fn create_library(lua: &Lua) -> Result<Table> {
     Ok(library)
 }
 
-/// `bit.tohex`: the lowest `count` hexadecimal digits of a number. A negative count asks for upper case.
+/// `bit.tohex`: the lowest `count` hexadecimal digits of a number. A negative count selects upper
+/// case.
 fn to_hex(_: &Lua, (number, count): (f64, Option<f64>)) -> Result<String> {
     const MAX_DIGITS: usize = 8;
     let count = count.map_or(MAX_DIGITS as i32, |count| to_bits(count).cast_signed());

@@ -1,4 +1,5 @@
-//! The interpreter's process: it confines itself, and runs scripts until its input closes.
+//! The main loop of the interpreter, the child process that runs Lua. It sandboxes itself, then
+//! runs scripts until its input is closed.
 
 use std::io;
 use std::os::fd::AsFd;
@@ -21,24 +22,24 @@ use super::protocol::{
 use super::sandbox;
 use super::state::ScriptState;
 
-/// What `ps` shows.
+/// The process name that `ps` shows.
 pub(super) const PROCESS_NAME: &str = "raft-lua";
 
-/// The only argument of the child.
+/// The child's only command-line argument.
 pub(super) const CHILD_ARG: &str = "--run-scripts-of-parent";
 
 /// Whether this program calls [`serve_if_child`], and so understands [`CHILD_ARG`]. If it doesn't, starting it
 /// again as a child would run its ordinary `main`.
 pub(super) static SUPPORTS_CHILD_MODE: AtomicBool = AtomicBool::new(false);
 
-/// The first thing that `main` does. If this process is a node's interpreter, it serves the node, and
-/// returns the exit code.
+/// Must be called first in `main`. If this process was started as a node's interpreter, serves the
+/// node and returns the exit code.
 pub fn serve_if_child() -> Option<ExitCode> {
     SUPPORTS_CHILD_MODE.store(true, Ordering::Relaxed);
     if std::env::args_os().nth(1)? != CHILD_ARG {
         return None;
     }
-    // Serving always ends with an error. The end of the input is the normal one: the node has closed the pipe.
+    // Serving always ends with an error. EOF is the normal case: the node has closed the pipe.
     let is_closed = serve_parent().is_err_and(|error| error.kind() == io::ErrorKind::UnexpectedEof);
     Some(if is_closed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
@@ -55,7 +56,7 @@ fn serve_parent() -> io::Result<()> {
     serve(mailbox)
 }
 
-/// Ties this process to the node, and limits its resources and system calls.
+/// Ties the lifetime of this process to the node, and limits its resources and system calls.
 fn confine_process() -> io::Result<()> {
     // Die with the node. A script that is stuck in a C function wouldn't notice that the pipes have closed.
     set_parent_process_death_signal(Some(Signal::KILL))?;
@@ -83,7 +84,7 @@ fn confine_process() -> io::Result<()> {
     sandbox::enter()
 }
 
-/// Runs scripts until the node is gone.
+/// Runs scripts until the node disconnects.
 pub(super) fn serve(mailbox: Mailbox) -> io::Result<()> {
     let state = Rc::new(ScriptState::new(mailbox));
     let mut instance = LuaInstance::new(&state).map_err(to_io_error)?;
@@ -92,7 +93,7 @@ pub(super) fn serve(mailbox: Mailbox) -> io::Result<()> {
         // Between two scripts, the node sends only `RUN`.
         let (_, message) = state.channel.borrow_mut().mailbox.receive(usize::MAX)?;
         let request = RunRequest::decode(&message).map_err(io::Error::other)?;
-        // The node may have less to spare than for the last script.
+        // The node may have less memory available than it had for the previous script.
         if instance.retains_too_much_memory(request.lua_memory_limit()) {
             instance = LuaInstance::new(&state).map_err(to_io_error)?;
         }

@@ -1,16 +1,17 @@
-//! Converts between replies of Redis and values of Lua, by Redis' rules: a command's reply for the script that has
-//! called it, and a script's result for its client.
+//! Converts between Redis replies and Lua values, following Redis' rules: a command's reply for the
+//! calling script, and a script's result for its client.
 
 use mlua::{IntoLua, Lua, LuaString, Result, Table, Value};
 
 use super::limits::{LimitError, MAX_MESSAGE_BYTES, MAX_REPLY_DEPTH};
 use crate::redis::{Reply, RespVersion, format_double};
 
-/// How many bytes a message may still have. A small table can stand for a huge reply, if it contains
-/// the same text many times.
+/// The bytes that a message may still use. A small table can expand to a huge reply if it contains
+/// the same string many times.
 pub(super) struct MessageBudget {
     message_bytes: usize,
-    /// The memory that the message may still take on its way, in the interpreter and the node together.
+    /// The memory that the message may still use in transit, in the interpreter and the node
+    /// combined.
     memory_bytes: usize,
 }
 
@@ -19,11 +20,12 @@ impl MessageBudget {
         MessageBudget { message_bytes: MAX_MESSAGE_BYTES, memory_bytes }
     }
 
-    /// Uses room for a text of this length.
+    /// Deducts the cost of a value whose string data has `length` bytes.
     pub(super) fn charge(&mut self, length: usize) -> std::result::Result<(), LimitError> {
-        /// What a value needs besides its text.
+        /// The encoded size of a value, excluding its string data.
         const VALUE_OVERHEAD_BYTES: usize = 32;
-        /// Both processes have the text in a message and in a reply, where each value has its place in a vector.
+        /// Both processes hold the data in a message and in a reply, where each value also has a
+        /// slot in a vector.
         const COPIES: usize = 4;
         const VALUE_MEMORY_BYTES: usize = 200;
         self.message_bytes = self
@@ -37,14 +39,14 @@ impl MessageBudget {
     }
 }
 
-/// The reply to a command as a value of Lua, in the types of this version of the protocol.
+/// Converts a command's reply to a Lua value, using the types of the given RESP version.
 pub(super) fn to_lua(lua: &Lua, reply: &Reply, version: RespVersion) -> Result<Value> {
     // Lua's own limit bounds the memory of these values.
     let budget = MessageBudget::new(usize::MAX);
     LuaValueBuilder { lua, is_resp3: version == RespVersion::Resp3, budget }.build_value(reply)
 }
 
-/// Makes values of Lua from replies.
+/// Converts replies to Lua values.
 struct LuaValueBuilder<'a> {
     lua: &'a Lua,
     is_resp3: bool,
@@ -54,7 +56,8 @@ struct LuaValueBuilder<'a> {
 impl LuaValueBuilder<'_> {
     fn build_value(&mut self, reply: &Reply) -> Result<Value> {
         let LuaValueBuilder { lua, is_resp3, .. } = *self;
-        // Lua has no type for most replies. They become a table with one field, whose name tells the type.
+        // Lua has no type for most replies. They become a table with one field, whose name
+        // identifies the type.
         let tagged_table =
             |name: &str, value| lua.create_table_from([(name, value)]).map(Value::Table);
         match reply {
@@ -137,8 +140,8 @@ impl LuaValueBuilder<'_> {
     }
 }
 
-/// The value as a number, if it is one. `Value::as_f64` won't do: it rejects `Value::Integer`, which `mlua`
-/// uses for whole numbers.
+/// Returns the value as a number, if it is one. Unlike `Value::as_f64`, this accepts
+/// `Value::Integer`, which `mlua` uses for whole numbers.
 pub(super) const fn as_number(value: &Value) -> Option<f64> {
     match value {
         Value::Integer(number) => Some(*number as f64),
@@ -147,14 +150,15 @@ pub(super) const fn as_number(value: &Value) -> Option<f64> {
     }
 }
 
-/// Reads the lowest `width` bytes of `bits` as a signed number in two's complement. `width` is 1 to 8.
+/// Interprets the low `width` bytes of `bits` as a two's complement number. `width` must be in
+/// `1..=8`.
 pub(super) const fn sign_extend(bits: u64, width: usize) -> i64 {
     let unused_bits = u64::BITS - u8::BITS * width as u32;
     // The arithmetic shift to the right fills the unused bits with the sign.
     bits.cast_signed() << unused_bits >> unused_bits
 }
 
-/// What a script returns, as the reply to its client.
+/// Converts a script's return value to the reply for its client.
 pub(super) fn to_reply(
     value: &Value,
     version: RespVersion,
@@ -163,7 +167,7 @@ pub(super) fn to_reply(
     ReplyBuilder { version, budget }.build_reply(value, 0)
 }
 
-/// Makes replies from values of Lua.
+/// Converts Lua values to replies.
 struct ReplyBuilder {
     version: RespVersion,
     budget: MessageBudget,
@@ -171,7 +175,7 @@ struct ReplyBuilder {
 
 impl ReplyBuilder {
     fn build_reply(&mut self, value: &Value, depth: usize) -> Result<Reply> {
-        // Even a value without a text takes room.
+        // Values other than strings still cost the per-value overhead.
         self.budget.charge(value.as_string().map_or(0, |string| string.as_bytes().len()))?;
         Ok(match value {
             Value::String(string) => Reply::Bulk(string.as_bytes().to_vec().into()),

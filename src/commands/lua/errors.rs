@@ -1,5 +1,6 @@
-//! Converts the errors of Lua: for a script that catches one, and for the client if the script doesn't.
-//! It also recognises the errors that come from a [`LimitError`], which no script may catch.
+//! Converts Lua errors into the value that a script sees when it catches one, or into the client's
+//! reply if the error is uncaught. Also recognises errors caused by a [`LimitError`], which scripts
+//! must not catch.
 
 use mlua::{Error, Lua, Result, Value};
 
@@ -8,22 +9,22 @@ use super::memory::memory_limit;
 use super::state::UncaughtError;
 use crate::redis::{Reply, quote_arg};
 
-/// The name of `prelude.lua` in Lua's errors. Users don't know that file, so such a location is removed, or
-/// replaced with the line of the script that has called the prelude.
+/// The chunk name of `prelude.lua` in Lua errors. Users don't know that file, so such a location is
+/// removed, or replaced with the script line that called the prelude.
 pub(super) const PRELUDE_CHUNK_NAME: &str = "prelude";
 
-/// The name of every script in errors.
+/// The chunk name of every script in Lua errors.
 pub(super) const SCRIPT_CHUNK_NAME: &str = "@user_script";
 
-/// The longest part of an error's text that a client gets.
+/// Error messages for clients are truncated to this length.
 const MAX_ERROR_BYTES: usize = 4096;
 
-/// An error whose first word is the code that clients compare.
+/// An error whose message starts with a Redis error code, which clients match on.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(super) struct RedisError(pub(super) String);
 
-/// An error with the code that Redis has for most errors.
+/// Creates an error with the generic Redis code `ERR`.
 pub(super) fn redis_error(text: &str) -> Error {
     Error::external(RedisError(format!("ERR {text}")))
 }
@@ -47,7 +48,7 @@ pub(super) fn error_message(error: &Error) -> String {
     }
 }
 
-/// The limit that has caused an error which Lua passes as a value, if one has.
+/// Returns the limit that caused a Lua error value, if any.
 pub(super) fn limit_from_value(lua: &Lua, error_value: &Value) -> Option<LimitError> {
     match error_value {
         Value::Error(error) => limit_from_error(lua, error),
@@ -56,7 +57,7 @@ pub(super) fn limit_from_value(lua: &Lua, error_value: &Value) -> Option<LimitEr
     }
 }
 
-/// The limit that has caused an error of `mlua`, if one has.
+/// Returns the limit that caused an `mlua` error, if any.
 pub(super) fn limit_from_error(lua: &Lua, error: &Error) -> Option<LimitError> {
     match error {
         Error::CallbackError { cause, .. } | Error::BadArgument { cause, .. } => {
@@ -64,16 +65,17 @@ pub(super) fn limit_from_error(lua: &Lua, error: &Error) -> Option<LimitError> {
         }
         Error::MemoryError(_) => Some(LimitError::LuaMemory),
         Error::StackError if may_stack_growth_fail(lua) => Some(LimitError::LuaMemory),
-        // `mlua` can hold some 8,000 strings and tables at once.
+        // `mlua` can reference about 8,000 strings and tables at once.
         Error::StackError => Some(LimitError::Arguments),
         error => error.downcast_ref().copied(),
     }
 }
 
-/// Recognises a lack of memory by the error's text, since Lua passes nothing else to a handler. A script's
-/// own `error("not enough memory")` doesn't match, because Lua prefixes it with its line.
+/// Recognises an out-of-memory error by its message, since Lua passes nothing else to a handler. A
+/// script's own `error("not enough memory")` doesn't match, because Lua prefixes it with the line
+/// number.
 fn limit_from_message(lua: &Lua, text: &str) -> Option<LimitError> {
-    /// Parts of Lua's errors about a stack that can't grow.
+    /// Fragments of the errors that Lua raises when a stack can't grow.
     const STACK_FULL_MESSAGES: [&str; 3] =
         ["too many results to", "too many arguments to", "overflow ("];
     let is_stack_full = may_stack_growth_fail(lua)
@@ -121,7 +123,7 @@ pub(super) fn convert_caught_error(lua: &Lua, error_value: Value) -> Result<Valu
 /// line can still be found. It allocates nothing in Lua, whose memory may be exhausted.
 pub(super) fn describe_uncaught_error(lua: &Lua, error_value: &Value) -> UncaughtError {
     let location = script_location(lua);
-    // Lua's own errors begin with the line, so the others get it, too.
+    // Lua's own errors start with the location, so add it to the other errors too.
     let line = match &location {
         Some(location) => format!("{}: ", location.trim_start_matches('@')),
         // After a tail call, the script has no frame on the stack.
@@ -143,12 +145,11 @@ pub(super) fn describe_uncaught_error(lua: &Lua, error_value: &Value) -> Uncaugh
     UncaughtError { message, location }
 }
 
-/// The reply of a script that an error has ended at this place.
+/// Builds the reply for a script that failed at `location`.
 pub(super) fn script_error_reply(text: &str, digest: &[u8], location: &str) -> Reply {
     Reply::Error(format!("{text} script: {}, on {location}.", quote_arg(digest)).into())
 }
 
-/// As much of an error as a client gets.
 fn truncate_message(text: &[u8]) -> String {
     String::from_utf8_lossy(&text[..text.len().min(MAX_ERROR_BYTES)]).into_owned()
 }
@@ -164,7 +165,7 @@ fn script_location(lua: &Lua) -> Option<String> {
             lua.inspect_stack(level, |frame| {
                 let line = frame.current_line()?;
                 let source = frame.source();
-                // The source of a text that the script has loaded is the text itself.
+                // For a chunk that the script loaded from a string, the source is that string.
                 let name =
                     source.source.filter(|name| name.starts_with('@')).or(source.short_src)?;
                 (name != PRELUDE_CHUNK_NAME).then(|| format!("{name}:{line}"))

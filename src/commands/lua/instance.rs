@@ -1,8 +1,8 @@
-//! The instance of Lua that compiles and runs all scripts, one after the other. The interpreter's main loop gives
-//! it each job that the node sends, and replaces it when it holds too much memory.
+//! The Lua instance that compiles and runs all scripts, one at a time. The interpreter's main loop
+//! passes it each request from the node, and replaces it when it retains too much memory.
 //!
-//! The *prelude* (`prelude.lua`) is loaded first. It builds what scripts see of Lua, and returns the two functions
-//! through which they are compiled and run.
+//! The *prelude* (`prelude.lua`) is loaded first. It builds the environment that scripts see, and
+//! returns the two functions that compile and run them.
 
 use std::rc::Rc;
 
@@ -20,16 +20,17 @@ use super::protocol::RunRequest;
 use super::state::{ScriptState, UncaughtError};
 use crate::redis::{COMPILE_ERROR, Reply};
 
-/// How a job has ended.
+/// The outcome of a request to run a script.
 #[derive(Debug)]
 pub(super) enum ScriptOutcome {
     /// The script's reply, which may be its own error. Its writes are kept.
     Finished(Reply),
-    /// A limit or a failure of Lua has aborted the script with this error. The node rolls its writes back.
+    /// A limit or an internal Lua failure aborted the script with this error. The node rolls back
+    /// its writes.
     Aborted(Reply),
-    /// The same for a script that needs more memory than the node can spare at present.
+    /// The script was aborted because it needs more memory than the node can currently spare.
     OutOfMemory,
-    /// The job has only a digest, and no script with that digest is compiled.
+    /// The request contains only a digest, and no script with that digest is compiled.
     NeedsSource,
 }
 
@@ -48,12 +49,12 @@ impl ScriptOutcome {
 #[derive(Debug)]
 pub(super) struct LuaInstance {
     lua: Lua,
-    /// The function of `prelude.lua` that compiles a script. It returns a function, or nil and an error.
+    /// The prelude function that compiles a script. It returns a function, or nil and an error.
     compile: Function,
-    /// The function of `prelude.lua` that runs a compiled script. Like `xpcall`, it returns whether the script
-    /// has succeeded, and a value.
+    /// The prelude function that runs a compiled script. Like `xpcall`, it returns a success flag
+    /// and a value.
     run_compiled: Function,
-    /// The scripts that were compiled, by their digests.
+    /// The compiled scripts, keyed by digest.
     compiled_scripts: Table,
     state: Rc<ScriptState>,
 }
@@ -80,7 +81,8 @@ impl LuaInstance {
         let result =
             self.state.start_script(&self.lua, request).and_then(|()| self.try_run(request));
         self.state.pause_stopwatch();
-        // A recorded limit comes first: whatever the script has returned or raised since is only its consequence.
+        // A recorded limit takes precedence: anything that the script returned or raised afterwards
+        // is only a consequence of it.
         if let Some(limit) = self.state.aborted_by.get() {
             return ScriptOutcome::from_limit(limit, request);
         }
@@ -93,7 +95,7 @@ impl LuaInstance {
         }
     }
 
-    /// Compiles the job's text, if it has one, and runs the script.
+    /// Compiles the request's source code, if present, and runs the script.
     fn try_run(&mut self, request: &RunRequest<'_>) -> Result<ScriptOutcome> {
         // The previous script may have left this marker.
         self.lua.remove_app_data::<UsesCoroutines>();
@@ -107,7 +109,8 @@ impl LuaInstance {
                 ))
             })?;
         if let Some(text) = request.source {
-            // Forget the old script first. If the new text doesn't compile, the digest must not find the old one.
+            // Remove the old script first. If the new source doesn't compile, the digest must not
+            // find the old script.
             self.compiled_scripts.raw_set(&digest, Value::Nil)?;
             let (function, error): (Option<Function>, Value) =
                 self.compile.call((self.lua.create_string(text)?, SCRIPT_CHUNK_NAME))?;
@@ -128,7 +131,8 @@ impl LuaInstance {
         }
     }
 
-    /// Runs a compiled script. Its own error is a reply; `Err` is for limits and failures of Lua.
+    /// Runs a compiled script. A script error is returned as a reply; `Err` means an exceeded limit
+    /// or an internal Lua failure.
     fn run_script(
         &self,
         function: Function,
@@ -142,14 +146,15 @@ impl LuaInstance {
         if succeeded {
             let convert =
                 || to_reply(&value, self.state.resp_version.get(), self.state.message_budget());
-            // The reply is made in Rust. Only the names of a table's fields take memory of Lua.
+            // The reply is built in Rust. Only looking up a table's field names allocates Lua
+            // memory.
             return if value.is_table() {
                 without_limit_if_safe(&self.lua, 0, convert)
             } else {
                 convert()
             };
         }
-        // The prelude's handler of errors has left the failure in the state, and returned nil.
+        // The prelude's error handler has stored the error in the state, and returned nil.
         let uncaught_error = self.state.uncaught_error.take();
         match uncaught_error.filter(|_| value.is_nil()) {
             Some(UncaughtError { message, location: Some(place) }) => {
@@ -164,7 +169,7 @@ impl LuaInstance {
         }
     }
 
-    /// Makes `KEYS` or `ARGV`.
+    /// Creates the `KEYS` or `ARGV` table.
     fn create_string_array(&self, strings: &[&[u8]]) -> Result<Table> {
         self.lua.create_sequence_from(strings.iter().map(mlua::LuaString::wrap))
     }

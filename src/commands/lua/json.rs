@@ -1,5 +1,5 @@
-//! The library `cjson`. Texts are bytes, as everywhere in Redis, so that a value which isn't UTF-8
-//! can be encoded and comes back as it was.
+//! Lua's `cjson` library. Strings are byte strings, as everywhere in Redis, so a value that isn't
+//! UTF-8 survives a round trip unchanged.
 
 mod settings;
 
@@ -14,18 +14,19 @@ use self::settings::Switch;
 use super::limits::{LimitError, MAX_JSON_DEPTH, MAX_STRING_BYTES};
 use super::memory::without_limit_if_safe;
 
-/// The field of a metatable that makes an empty table an array.
+/// The metatable field that makes an empty table encode as an array.
 const ARRAY_MARKER: &str = "__is_cjson_array";
 
 const BACKSPACE: u8 = 0x08;
 const FORM_FEED: u8 = 0x0c;
 const DELETE: u8 = 0x7f;
 
-/// What all instances of the library share. `cjson.new` makes further ones, each with its own settings.
+/// The Lua functions that all instances of the library share. `cjson.new` creates further
+/// instances, each with its own settings.
 struct LuaBuiltins {
     /// Lua's `string.format`.
     format: Function,
-    /// Lua's `getmetatable`. `Table::metatable` of `mlua` would panic if Lua's memory is full.
+    /// Lua's `getmetatable`. `mlua`'s `Table::metatable` would panic if Lua is out of memory.
     get_metatable: Function,
 }
 
@@ -35,7 +36,7 @@ pub(super) fn create_library(lua: &Lua, settings: &Rc<Cell<JsonSettings>>) -> Re
     new_instance(lua, &Rc::new(LuaBuiltins { format, get_metatable }), settings)
 }
 
-/// An instance of the library with these settings.
+/// Creates an instance of the library with the given settings.
 fn new_instance(
     lua: &Lua,
     builtins: &Rc<LuaBuiltins>,
@@ -83,12 +84,12 @@ fn new_instance(
     Ok(library)
 }
 
-/// One run of `cjson.encode`. In its methods, `nesting` counts the tables that are open.
+/// The state of one `cjson.encode` call. In its methods, `depth` is the number of open tables.
 struct JsonEncoder<'a> {
     lua: &'a Lua,
     builtins: &'a LuaBuiltins,
     settings: JsonSettings,
-    /// The JSON so far.
+    /// The JSON written so far.
     out: Vec<u8>,
 }
 
@@ -107,7 +108,7 @@ impl JsonEncoder<'_> {
         Ok(())
     }
 
-    /// Fails if so many more bytes would make the JSON too long. With 0 it checks what is already written.
+    /// Fails if the output plus `additional` bytes would be too long.
     fn check_size(&self, additional: usize) -> Result<()> {
         if self.out.len() + additional > MAX_STRING_BYTES {
             Err(LimitError::StringSize.into())
@@ -249,14 +250,15 @@ fn serialise_error(value: &Value, reason: &str) -> Error {
     Error::runtime(format_args!("Cannot serialise {}: {reason}", value.type_name()))
 }
 
-/// One run of `cjson.decode`. In its methods, `nesting` counts the arrays and objects that are open.
+/// The state of one `cjson.decode` call. In its methods, `depth` is the number of open arrays and
+/// objects.
 struct JsonDecoder<'a> {
     lua: &'a Lua,
     settings: JsonSettings,
-    /// The metatable of arrays, if they get one.
+    /// The metatable for decoded arrays, if that setting is enabled.
     array_metatable: Option<Table>,
     input: &'a [u8],
-    /// The position in `text` of the first unread byte.
+    /// The position in `input` of the first unread byte.
     pos: usize,
 }
 
@@ -269,7 +271,7 @@ impl JsonDecoder<'_> {
         self.input.get(self.pos).copied()
     }
 
-    /// Reads the next character that isn't a space, if it is this one.
+    /// Skips whitespace, and consumes the next character if it equals `character`.
     fn consume_if(&mut self, character: u8) -> bool {
         let is_next = self.peek() == Some(character);
         self.pos += usize::from(is_next);
@@ -293,7 +295,7 @@ impl JsonDecoder<'_> {
         }
     }
 
-    /// Reads the first character of an array or an object, and makes its table.
+    /// Consumes the opening bracket of an array or object, and creates its table.
     fn open_container(&mut self, depth: usize) -> Result<Table> {
         self.pos += 1;
         if depth > self.settings.decode_max_depth {
@@ -306,7 +308,7 @@ impl JsonDecoder<'_> {
         self.lua.create_table()
     }
 
-    /// Reads a constant or a number.
+    /// Parses `true`, `false`, `null` or a number.
     fn parse_literal(&mut self) -> Result<Value> {
         let rest = &self.input[self.pos..];
         let literals = [
@@ -330,7 +332,7 @@ impl JsonDecoder<'_> {
         }
     }
 
-    /// Reads a number that C knows and JSON doesn't, such as `NaN`, `0x1f` or `+1`.
+    /// Parses a number that is valid in C but not in JSON, such as `NaN`, `0x1f` or `+1`.
     fn parse_nonstandard_number(&mut self) -> Result<Value> {
         let is_number_byte = |byte: &u8| byte.is_ascii_alphanumeric() || b"+-.".contains(byte);
         let rest = &self.input[self.pos..];
@@ -398,7 +400,7 @@ impl JsonDecoder<'_> {
     }
 
     fn parse_string(&mut self) -> Result<LuaString> {
-        // The opening quotation mark.
+        // Skip the opening quotation mark.
         self.pos += 1;
         let mut string = Vec::new();
         loop {
@@ -415,7 +417,7 @@ impl JsonDecoder<'_> {
         }
     }
 
-    /// Reads what follows a backslash.
+    /// Parses the escape sequence after a backslash.
     fn parse_escape(&mut self, string: &mut Vec<u8>) -> Result<()> {
         let byte = match self.input.get(self.pos) {
             Some(byte @ (b'"' | b'\\' | b'/')) => *byte,
@@ -438,7 +440,7 @@ impl JsonDecoder<'_> {
         Ok(())
     }
 
-    /// Reads `uXXXX`, or `uXXXX\uXXXX` for a character beyond U+FFFF, which takes two code units of UTF-16.
+    /// Parses `uXXXX`, or the UTF-16 surrogate pair `uXXXX\uXXXX` for a character beyond U+FFFF.
     fn parse_unicode_escape(&mut self) -> Option<char> {
         const HIGH_SURROGATES: Range<u16> = 0xd800..0xdc00;
         let (first, mut rest) = parse_code_unit(&self.input[self.pos..])?;
@@ -454,7 +456,7 @@ impl JsonDecoder<'_> {
     }
 }
 
-/// The number in the `uXXXX` with which a text begins, and the rest of the text.
+/// Parses a leading `uXXXX`, and returns its value and the rest of the text.
 fn parse_code_unit(text: &[u8]) -> Option<(u16, &[u8])> {
     let (digits, rest) = text.strip_prefix(b"u")?.split_first_chunk::<4>()?;
     // `from_str_radix` would also accept a sign.

@@ -4,49 +4,53 @@ use std::time::Duration;
 
 use crate::redis::Reply;
 
-/// The longest text of a script.
+/// The maximum length of a script's source code.
 pub(super) const MAX_SCRIPT_BYTES: usize = 512 << 10;
 
-/// After how many instructions Lua checks its time.
+/// The number of Lua instructions between two checks of the time limit.
 pub(super) const INSTRUCTIONS_PER_CHECK: u32 = 1000;
 
-/// How long the node waits for the scripts of a command or transaction, if Lua may compute for `max_time`. After
-/// that it kills the interpreter. This catches one that gets no processor, or spends its time on sending commands.
+/// Returns how long the node waits for the scripts of a command or transaction, if Lua may compute
+/// for `max_time`. After that, the node kills the interpreter. This catches an interpreter that
+/// gets no CPU time, or spends its time sending commands.
 pub(super) fn max_wait(max_time: Duration) -> Duration {
     const MIN_WAIT: Duration = Duration::from_secs(2);
     const FACTOR: u32 = 5;
     (FACTOR * max_time).max(MIN_WAIT)
 }
 
-/// What the kernel lets the interpreter's process have: the memory of Lua, messages, and their copies.
+/// The kernel-enforced memory limit of the interpreter process. It covers Lua's heap, messages, and
+/// their copies.
 pub(super) const MAX_PROCESS_BYTES: u64 = 512 << 20;
 pub(super) const STACK_BYTES: usize = 8 << 20;
 
-/// The most bytes that Lua itself may allocate, if the node has them to spare.
+/// The maximum size of Lua's heap, if the node can spare that much memory.
 pub(super) const MAX_LUA_BYTES: usize = 64 << 20;
 
-/// If Lua holds more than this part of its limit between two scripts, the interpreter replaces it with a new
-/// instance. Otherwise the garbage of one script could make the next one run out of memory.
+/// If Lua retains more than `limit / RETAINED_MEMORY_DIVISOR` between two scripts, the interpreter
+/// replaces it with a new instance. Otherwise one script's garbage could make the next one run out
+/// of memory.
 pub(super) const RETAINED_MEMORY_DIVISOR: usize = 4;
 pub(super) const MAX_RETAINED_BYTES: usize = MAX_LUA_BYTES / RETAINED_MEMORY_DIVISOR;
 
-/// The longest text that a single function makes, such as `string.rep`. This is the highest
-/// `MaxValueSize` that a cluster can have.
+/// The maximum length of a string produced by a single function, such as `string.rep`. This is the
+/// highest `MaxValueSize` that a cluster can have.
 pub(super) const MAX_STRING_BYTES: usize = 4 << 20;
 
-/// The most bytes of a command's words, of its reply, and of the script's reply.
+/// The maximum size of a command's arguments, of its reply, and of the script's reply.
 pub(super) const MAX_MESSAGE_BYTES: usize = 32 << 20;
 
-/// The longest line of `redis.log`, with its level. The rest is cut off.
+/// The maximum length of a `redis.log` line, including its level. Longer lines are truncated.
 pub(super) const MAX_LOG_LINE_BYTES: usize = 1024;
 
-/// How deep tables can be nested in a reply.
+/// The maximum nesting depth of tables in a reply.
 pub(super) const MAX_REPLY_DEPTH: usize = 100;
 
-/// The same in JSON and MessagePack, whatever the settings of `cjson` allow. It is their default.
+/// The maximum nesting depth in JSON and MessagePack, whatever the `cjson` settings allow. It is
+/// also the default of those settings.
 pub(super) const MAX_JSON_DEPTH: usize = 1000;
 
-/// A limit that ends a script, whether it catches errors or not.
+/// An exceeded limit. It aborts the script, even if the script catches errors.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub(super) enum LimitError {
     /// Lua has computed for longer than this.

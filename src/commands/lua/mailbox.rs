@@ -1,13 +1,16 @@
-//! Carries messages between the node and its interpreter, through shared memory.
+//! Transfers messages between the node and its Lua interpreter process through shared memory.
 //!
-//! The two take turns. The end that *holds* the mailbox writes a message, and hands the mailbox over. A long
-//! message goes in chunks, and its receiver hands the mailbox back for each further one.
+//! The two sides alternate. The side that *holds* the mailbox writes a message and hands the
+//! mailbox over. A long message is sent in chunks, and the receiver hands the mailbox back for each
+//! further chunk.
 //!
-//! A system call costs more than most commands. So the waiting end *spins* briefly, if the node allows that. Then it
-//! sleeps on a pipe, and the other end wakes it with a byte. The pipes also tell each end when the other has died.
+//! A system call costs more than most commands, so the waiting side spins briefly, if the node
+//! allows it. Then it sleeps on a pipe, and the other side wakes it by writing a byte. The pipes
+//! also let each side detect that the other has died.
 //!
-//! The interpreter may write anything at any time. The node checks one reading of the header, and decodes only its
-//! own copy of a payload. A false flag can only make it wait, which its watchdog limits.
+//! The interpreter is untrusted and may write anything at any time. The node validates a single
+//! load of the header, and decodes only its own copy of a payload. A forged flag can only make the
+//! node wait, and the watchdog limits that wait.
 
 use std::fs::File;
 use std::io::{self, ErrorKind, PipeReader, PipeWriter, Read, Write};
@@ -22,7 +25,7 @@ use super::shared_memory::{self, SharedMemory};
 const CELL_BYTES: usize = size_of::<AtomicU64>();
 const MEMORY_BYTES: usize = 64 << 10;
 
-// The positions of the cells. The flags seldom change, so they stay out of the cache lines of the messages.
+// Cell indexes. The flags seldom change, so they are kept out of the cache lines that messages use.
 const NODE_ASLEEP_CELL: usize = 0;
 const INTERPRETER_ASLEEP_CELL: usize = 1;
 const MAY_SPIN_CELL: usize = 2;
@@ -31,13 +34,14 @@ const PAYLOAD_CELL: usize = HEADER_CELL + 1;
 
 pub(super) const CHUNK_BYTES: usize = MEMORY_BYTES - PAYLOAD_CELL * CELL_BYTES;
 
-/// How often a spinning end looks at the header between two readings of the clock.
+/// How many times a spinning side polls the header between two clock reads.
 const POLLS_PER_CLOCK_READ: usize = 128;
 
-/// Longer than waking a process usually takes. Otherwise each end would fall asleep while the other wakes up.
+/// Longer than waking a process usually takes. Otherwise each side would fall asleep while the
+/// other wakes up.
 const MAX_SPIN: Duration = Duration::from_micros(50);
 
-/// The two ends. New memory has zeros, so the interpreter holds the mailbox first.
+/// The two sides of the mailbox. New memory is zeroed, so the interpreter holds the mailbox first.
 #[derive(Clone, Copy, Debug)]
 enum Side {
     Interpreter = 0,
@@ -63,7 +67,7 @@ impl Side {
 #[derive(Clone, Copy, Debug)]
 struct MessageHeader {
     kind: u8,
-    /// The length of the whole payload.
+    /// The total length of the payload, over all chunks.
     payload_len: u32,
 }
 
@@ -77,7 +81,7 @@ impl MessageHeader {
         u64::from_le_bytes(cell)
     }
 
-    /// `None` if this end doesn't hold the mailbox.
+    /// Returns `None` if `side` doesn't hold the mailbox.
     fn decode(cell: u64, side: Side) -> Option<MessageHeader> {
         let [holder, kind, _, _, length @ ..] = cell.to_le_bytes();
         (holder == side as u8)
@@ -85,7 +89,7 @@ impl MessageHeader {
     }
 }
 
-/// What the interpreter needs to open its end.
+/// The file descriptors that the interpreter needs to open its side.
 #[derive(Debug)]
 pub(super) struct MailboxFds {
     pub(super) input: PipeReader,
@@ -93,7 +97,7 @@ pub(super) struct MailboxFds {
     pub(super) memory: File,
 }
 
-/// One end of the mailbox.
+/// One side of the mailbox.
 #[derive(Debug)]
 pub(super) struct Mailbox {
     side: Side,
@@ -103,7 +107,7 @@ pub(super) struct Mailbox {
 }
 
 impl Mailbox {
-    /// Creates a mailbox, and returns the node's end.
+    /// Creates a mailbox, and returns the node's side.
     pub(super) fn create() -> io::Result<(Mailbox, MailboxFds)> {
         let file = shared_memory::create_file("raft-mailbox", MEMORY_BYTES)?;
         let memory = SharedMemory::map(&file)?;
@@ -113,7 +117,7 @@ impl Mailbox {
         Ok((Mailbox { side: Side::Node, memory, input, output }, descriptors))
     }
 
-    /// Opens the interpreter's end.
+    /// Opens the interpreter's side.
     pub(super) fn open(MailboxFds { input, output, memory }: MailboxFds) -> io::Result<Mailbox> {
         let memory = SharedMemory::map(&memory)?;
         if size_of_val(memory.cells()) != MEMORY_BYTES {
@@ -122,17 +126,18 @@ impl Mailbox {
         Ok(Mailbox { side: Side::Interpreter, memory, input, output })
     }
 
-    /// Sets whether both ends spin before they sleep. That only helps while they are on different processors.
+    /// Sets whether both sides spin before they sleep. Spinning only helps while they run on
+    /// different CPUs.
     pub(super) fn allow_spinning(&self, is_allowed: bool) {
         self.set_flag(MAY_SPIN_CELL, is_allowed);
     }
 
-    /// Makes the next message write to the pipe, so that sending it fails if the other end has died.
+    /// Makes the next message write to the pipe, so that sending fails if the other side has died.
     pub(super) fn assume_peer_asleep(&self) {
         self.set_flag(self.side.other().sleep_flag(), true);
     }
 
-    /// Sends a message. This end must hold the mailbox.
+    /// Sends a message. This side must hold the mailbox.
     pub(super) fn send(&mut self, kind: u8, payload: &[u8]) -> io::Result<()> {
         let payload_len = u32::try_from(payload.len()).map_err(io::Error::other)?;
         let mut rest = payload;
@@ -185,8 +190,11 @@ impl Mailbox {
         cells.iter().map(|cell| cell.load(Relaxed).to_le_bytes())
     }
 
-    /// This writes the header and then reads the flag; [`Mailbox::sleep`] writes the flag and then reads the header.
-    /// With `SeqCst`, at least one of them sees the other's write, so no end sleeps through its turn.
+    /// Passes the mailbox to the other side, and wakes that side if it is asleep.
+    ///
+    /// This writes the header and then reads the flag; [`Mailbox::sleep`] writes the flag and then
+    /// reads the header. With `SeqCst`, at least one of them sees the other's write, so no wakeup
+    /// is lost.
     fn hand_over(&mut self, header: MessageHeader) -> io::Result<()> {
         let other = self.side.other();
         self.memory.cells()[HEADER_CELL].store(header.encode(other), SeqCst);
@@ -196,13 +204,14 @@ impl Mailbox {
         Ok(())
     }
 
-    /// Waits until this end holds the mailbox.
+    /// Waits until this side holds the mailbox.
     fn wait(&mut self) -> io::Result<MessageHeader> {
         let header = match self.spin() {
             Some(header) => header,
             None => self.sleep()?,
         };
-        // `sleep` or `assume_asleep` may have set it. A needless write would take it from the other end's cache.
+        // `sleep` or `assume_peer_asleep` may have set the flag. A needless write would invalidate
+        // the other side's cache line.
         if self.flag(self.side.sleep_flag()) {
             self.set_flag(self.side.sleep_flag(), false);
         }
@@ -232,7 +241,8 @@ impl Mailbox {
             if let Some(header) = self.poll() {
                 return Ok(header);
             }
-            // The byte may be left from an earlier message, which this end has found before it slept.
+            // The byte may be left over from an earlier message, which this side saw before it
+            // slept.
             self.input.read_exact(&mut [0])?;
         }
     }
@@ -258,7 +268,7 @@ mod tests {
 
     use super::*;
 
-    /// The ends of the node and of the interpreter.
+    /// Returns the node's side and the interpreter's side.
     fn mailbox_pair() -> (Mailbox, Mailbox) {
         let (node, descriptors) = Mailbox::create().unwrap();
         (node, Mailbox::open(descriptors).unwrap())
@@ -283,7 +293,7 @@ mod tests {
                 interpreter.send(kind, &payload).unwrap();
                 assert!(interpreter.receive(len).unwrap() == (kind, payload), "{len}");
             }
-            // The last byte for the pipe may follow the last message.
+            // The last wakeup byte may be written after the last message has arrived.
             drop(interpreter.output);
             echo.join().unwrap();
         }
@@ -319,7 +329,7 @@ mod tests {
             drop(interpreter);
             assert_eq!(node.receive(0).unwrap_err().kind(), ErrorKind::UnexpectedEof);
             node.assume_peer_asleep();
-            // A child that another test starts has a copy of the pipe for a moment.
+            // A child process spawned by another test briefly holds a copy of the pipe.
             let error = (0..MEMORY_BYTES * 2).find_map(|_| node.send(0, b"").err());
             assert_eq!(error.unwrap().kind(), ErrorKind::BrokenPipe);
         }

@@ -7,20 +7,21 @@ use mlua::{Lua, Result};
 
 use super::limits::MAX_LUA_BYTES;
 
-/// An input of up to this part of the limit is converted without the limit. A message, JSON or MessagePack
-/// grows less than a hundredfold as values of Lua.
+/// An input of up to `limit / SHORT_INPUT_DIVISOR` bytes is converted with the limit lifted. A
+/// message, JSON or MessagePack grows less than a hundredfold when converted to Lua values.
 const SHORT_INPUT_DIVISOR: usize = 1024;
 
-/// The deepest stack at which the limit is lifted: far below the 200 nested C calls that Lua allows.
+/// The maximum stack depth at which the limit is lifted: far below the 200 nested C calls that Lua
+/// allows.
 const MAX_SAFE_STACK_DEPTH: usize = 64;
 
-/// What `mlua` takes for no limit.
+/// The value that disables the limit in `mlua`.
 const NO_LIMIT: usize = 0;
 
 /// A marker in Lua's app data: the running script uses coroutines.
 pub(super) struct UsesCoroutines;
 
-/// In Lua's app data: the limit of the running script, in bytes.
+/// The running script's memory limit in bytes, stored in Lua's app data.
 struct MemoryLimit(usize);
 
 pub(super) fn set_memory_limit(lua: &Lua, bytes: usize) -> Result<()> {
@@ -29,13 +30,13 @@ pub(super) fn set_memory_limit(lua: &Lua, bytes: usize) -> Result<()> {
     lua.set_memory_limit(bytes).map(drop)
 }
 
-/// The most bytes that Lua may allocate.
+/// Returns the maximum number of bytes that Lua may allocate.
 pub(super) fn memory_limit(lua: &Lua) -> usize {
     lua.app_data_ref::<MemoryLimit>().map_or(MAX_LUA_BYTES, |limit| limit.0)
 }
 
-/// Runs `convert`, which builds Lua values from an input of so many `input_len`. The memory limit is lifted meanwhile
-/// if those values can't reach it. `convert` must not run code of a script.
+/// Runs `convert`, which builds Lua values from an input of `input_len` bytes. The memory limit is
+/// lifted meanwhile if those values can't reach it. `convert` must not run script code.
 pub(super) fn without_limit_if_safe<T>(
     lua: &Lua,
     input_len: usize,
@@ -54,9 +55,10 @@ pub(super) fn without_limit_if_safe<T>(
 
 /// Whether one more nested call might overflow Lua's stack.
 ///
-/// Any allocation can start the garbage collector, which may call a finalizer. If that call overflows the stack,
-/// Lua raises an error with `longjmp`, and without a protected call this would skip Rust's frames. Inside a
-/// coroutine the depth is unknown, since it can't see the levels of those that have resumed it.
+/// Any allocation can start the garbage collector, which may call a finalizer. If that call
+/// overflows the stack, Lua raises an error with `longjmp`, and without a protected call this would
+/// skip Rust frames. Inside a coroutine the depth is unknown, since the stack frames of its
+/// resumers are not visible.
 fn may_overflow_stack(lua: &Lua) -> bool {
     lua.app_data_ref::<UsesCoroutines>().is_some()
         || lua.inspect_stack(MAX_SAFE_STACK_DEPTH, |_| ()).is_some()
@@ -70,7 +72,8 @@ mod tests {
     fn limit_is_not_lifted_in_deep_calls_or_with_coroutines() {
         let lua = Lua::new();
         set_memory_limit(&lua, MAX_LUA_BYTES).unwrap();
-        // `set_memory_limit` returns the previous limit, so Lua's `limit()` tells which one was in force.
+        // `Lua::set_memory_limit` returns the previous limit, so `limit()` reports which one was in
+        // force.
         let limit =
             |lua: &Lua, ()| without_limit_if_safe(lua, 0, || lua.set_memory_limit(MAX_LUA_BYTES));
         lua.globals().set("limit", lua.create_function(limit).unwrap()).unwrap();

@@ -1,11 +1,13 @@
-//! Lua scripts. They run in a child process of the node, which is killed if it takes too long, so that
-//! no script can crash or block a node. Their commands come back through shared memory.
+//! Lua scripting. Scripts run in a child process of the node, the *interpreter*, which is killed if
+//! it takes too long, so that no script can crash or block a node. A script's commands reach the
+//! node through shared memory.
 //!
-//! `runner`, `timed`, `placement` and `pinning` are the node's side. `link` has the messages, which `mailbox`
-//! carries in `shared` memory. The other modules are the child's. `src/lua_strings.c` replaces Lua's hash of long strings.
+//! `runner`, `watchdog`, `placement` and `pinning` are the node's side. `protocol` defines the
+//! messages, which `mailbox` transfers through `shared_memory`. The other modules run in the
+//! interpreter. `src/lua_strings.c` replaces Lua's hash function for long strings.
 //!
-//! The child is also called the *interpreter*. A *call* is a client's single command or transaction; it may run
-//! several scripts, which share one time limit.
+//! A *call* is a client's single command or transaction. It may run several scripts, which share
+//! one time limit.
 
 mod bits;
 mod child;

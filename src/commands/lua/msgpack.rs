@@ -1,4 +1,5 @@
-//! The library `cmsgpack`. As in Redis, it has no binary or extension types: all bytes are strings.
+//! Lua's `cmsgpack` library. As in Redis, it has no binary or extension types: all bytes are
+//! strings.
 
 use mlua::{Error, Lua, LuaString, MultiValue, Result, Table, Value};
 
@@ -9,7 +10,7 @@ use super::memory::{memory_limit, without_limit_if_safe};
 /// A table that is nested deeper is packed as nil, so that packing a cyclic table terminates.
 const MAX_PACK_DEPTH: usize = 16;
 
-/// The most results that Lua's stack takes from a function (`LUAI_MAXCSTACK`).
+/// The maximum number of results that a function can push on Lua's stack (`LUAI_MAXCSTACK`).
 const MAX_RESULTS: usize = 8000;
 
 /// The limit that makes `unpack` return all values, if it starts at offset 0.
@@ -18,10 +19,10 @@ const NO_LIMIT: i64 = 0;
 /// The next offset that `unpack` returns when no input is left.
 const END_OF_INPUT: i64 = -1;
 
-/// The first byte of a value, with the names of MessagePack's specification. Numbers are big-endian.
+/// The first byte of each value, named as in the MessagePack specification. Numbers are big-endian.
 mod tag {
-    // Each "fix" tag begins a range of bytes: the distance from the tag is the length. The bytes below `FIXMAP`
-    // and from `NEGATIVE_FIXINT` on are small integers that stand for themselves.
+    // Each "fix" tag starts a range of bytes, where `length = byte - tag`. The bytes below `FIXMAP`
+    // and from `NEGATIVE_FIXINT` on are small integers that encode themselves.
     pub(super) const FIXMAP: u8 = 0x80;
     pub(super) const FIXARRAY: u8 = 0x90;
     pub(super) const FIXSTR: u8 = 0xa0;
@@ -61,7 +62,7 @@ fn pack(lua: &Lua, values: MultiValue) -> Result<LuaString> {
         return Err(Error::runtime("bad argument #0 to 'pack' (MessagePack pack needs input.)"));
     }
     let mut out = Vec::new();
-    // The text is there twice at the end: here, and in Lua.
+    // The output ends up in memory twice: here and in Lua.
     let max_bytes = memory_limit(lua) / 2;
     values.iter().try_for_each(|value| put_value(value, 0, max_bytes, &mut out))?;
     lua.create_string(out)
@@ -72,7 +73,7 @@ fn put_value(value: &Value, depth: usize, max_bytes: usize, out: &mut Vec<u8>) -
         Value::Boolean(false) => out.push(tag::FALSE),
         Value::Boolean(true) => out.push(tag::TRUE),
         Value::Integer(number) => put_integer(*number, out),
-        // Negative zero, which `mlua` doesn't take for an integer.
+        // Negative zero, which `mlua` doesn't treat as an integer.
         Value::Number(number) if *number == 0.0 => put_integer(0, out),
         // Four bytes suffice if no precision is lost.
         Value::Number(number) if f64::from(*number as f32) == *number => {
@@ -99,13 +100,14 @@ fn put_value(value: &Value, depth: usize, max_bytes: usize, out: &mut Vec<u8>) -
     if out.len() > max_bytes { Err(LimitError::LuaMemory.into()) } else { Ok(()) }
 }
 
-/// Appends a tag, and the lowest `width` of a number.
+/// Appends a tag and the low `width` bytes of a number.
 fn put_tagged(tag: u8, number: u64, width: usize, out: &mut Vec<u8>) {
     out.push(tag);
     out.extend_from_slice(&number.to_be_bytes()[size_of::<u64>() - width..]);
 }
 
-/// Appends a length with this tag if it fits into 16 bits, and else with the next one.
+/// Appends a length with `tag_16` if it fits into 16 bits, and otherwise with the 32-bit tag that
+/// follows it.
 fn put_length(tag_16: u8, length: u64, out: &mut Vec<u8>) {
     if length <= u16::MAX.into() {
         put_tagged(tag_16, length, size_of::<u16>(), out);
@@ -119,7 +121,7 @@ fn put_integer(number: i64, out: &mut Vec<u8>) {
     let (tag_8, bits) = match number {
         // A "fixint" is its own tag.
         -32..128 => return out.push(number as u8),
-        // One of the leading ones stays as the sign.
+        // Keep one of the leading one bits as the sign bit.
         ..-32 => (tag::INT_8, i64::BITS - number.leading_ones() + 1),
         128.. => (tag::UINT_8, i64::BITS - number.leading_zeros()),
     };
@@ -128,7 +130,7 @@ fn put_integer(number: i64, out: &mut Vec<u8>) {
     put_tagged(tag_8 + width.ilog2() as u8, number.cast_unsigned(), width as usize, out);
 }
 
-/// A table is an array if its keys are the numbers from 1 to their count.
+/// Appends a table: as an array if its keys are exactly `1..=count`, and otherwise as a map.
 fn put_table(table: &Table, depth: usize, max_bytes: usize, out: &mut Vec<u8>) -> Result<()> {
     let mut count = 0;
     let mut highest_index = 0;
@@ -153,7 +155,7 @@ fn put_table(table: &Table, depth: usize, max_bytes: usize, out: &mut Vec<u8>) -
     })
 }
 
-/// Appends the beginning of an array or a map.
+/// Appends the header of an array or a map.
 fn put_container_header(fixed_tag: u8, tag_16: u8, count: u64, out: &mut Vec<u8>) {
     match count {
         ..16 => out.push(fixed_tag + count as u8),
@@ -206,7 +208,7 @@ impl<'a> MsgpackDecoder<'a> {
         bytes.ok_or_else(|| Error::runtime("Missing bytes in input."))
     }
 
-    /// Reads an unsigned number of so many bytes.
+    /// Reads an unsigned integer of `width` bytes.
     fn read_uint(&mut self, width: u64) -> Result<u64> {
         let append = |number: u64, byte: &u8| number << u8::BITS | u64::from(*byte);
         Ok(self.read_bytes(width)?.iter().fold(0, append))
@@ -217,7 +219,8 @@ impl<'a> MsgpackDecoder<'a> {
             return Err(LimitError::NestingDepth.into());
         }
         let tag = self.read_bytes(1)?[0];
-        // Within a family of tags, each tag doubles the bytes of the number after it. Hence the shifts below.
+        // Within a family, each tag doubles the width of the number that follows it. Hence the
+        // shifts below.
         Ok(match tag {
             ..tag::FIXMAP | tag::NEGATIVE_FIXINT.. => Value::Integer(tag.cast_signed().into()),
             tag::FIXMAP..tag::FIXARRAY => self.read_map((tag - tag::FIXMAP).into(), depth)?,

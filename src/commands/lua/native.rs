@@ -1,5 +1,6 @@
-//! The functions in Rust that `prelude.lua` offers to scripts, or uses itself. That file, the *prelude*, runs once
-//! in each instance of Lua, and builds what scripts see. It gets all these functions in one table, `native`.
+//! The Rust functions that `prelude.lua` exposes to scripts or uses itself. That file, the
+//! *prelude*, runs once in each Lua instance and builds the environment that scripts see. It
+//! receives all these functions in one table, `native`.
 
 use std::rc::Rc;
 
@@ -18,7 +19,7 @@ use super::{bits, json, msgpack, redis_call, structs};
 use crate::redis::RespVersion;
 use crate::redis::table::{REDIS_VERSION, REDIS_VERSION_NUMBER};
 
-/// The table that `prelude.lua` gets as its argument.
+/// Creates the table that `prelude.lua` receives as its argument.
 pub(super) fn create_table(lua: &Lua, state: &Rc<ScriptState>) -> Result<Table> {
     let native = lua.create_table()?;
     native.set("prelude", PRELUDE_CHUNK_NAME)?;
@@ -67,14 +68,14 @@ fn add_error_handlers(native: &Table, lua: &Lua, state: &Rc<ScriptState>) -> Res
         Ok(())
     };
     native.set("fatal", state.create_function(lua, on_uncaught)?)?;
-    // The prelude asks this before it calls a script's own handler of errors.
+    // The prelude checks this before it calls a script's own error handler.
     let is_aborted =
         state.create_function(lua, |_, state, ()| Ok(state.aborted_by.get().is_some()))?;
     native.set("has_ended", is_aborted)
 }
 
-/// Adds the limits that the prelude checks itself. `max_NAME` is the number of bytes, and `refuse_NAME` a
-/// function that raises the limit's error.
+/// Adds the limits that the prelude checks itself. `max_NAME` is the number of bytes, and
+/// `reject_NAME` is a function that raises the limit's error.
 fn add_limits(native: &Table, lua: &Lua) -> Result<()> {
     let limits = [
         ("text", MAX_STRING_BYTES, LimitError::StringSize),
@@ -88,7 +89,6 @@ fn add_limits(native: &Table, lua: &Lua) -> Result<()> {
     Ok(())
 }
 
-/// The library `redis`.
 fn create_redis_library(lua: &Lua, state: &Rc<ScriptState>) -> Result<Table> {
     let redis = lua.create_table()?;
     redis.set("sha1hex", lua.create_function(sha1hex)?)?;
@@ -120,7 +120,7 @@ fn sha1hex(_: &Lua, args: Variadic<LuaString>) -> Result<String> {
     }
 }
 
-/// `math.random`: a number from 0 to 1, or a whole one up to a limit, or between two.
+/// `math.random`: returns a float in `[0, 1)`, or an integer in `1..=high` or `low..=high`.
 fn random(_: &Lua, state: &ScriptState, bounds: (Option<f64>, Option<f64>)) -> Result<f64> {
     let fraction = state.next_random();
     let (low, high) = match bounds {
@@ -134,10 +134,10 @@ fn random(_: &Lua, state: &ScriptState, bounds: (Option<f64>, Option<f64>)) -> R
     Ok((fraction * (high - low + 1.0)).floor() + low)
 }
 
-/// The levels of `redis.log`, in the order of their numbers.
+/// The levels of `redis.log`, indexed by their numeric value.
 const LOG_LEVELS: [&str; 4] = ["LOG_DEBUG", "LOG_VERBOSE", "LOG_NOTICE", "LOG_WARNING"];
 
-/// `redis.log`. The node logs every line at its debug level, whatever level the script names.
+/// `redis.log`. The node logs every line at debug level, whatever level the script passes.
 fn log(lua: &Lua, state: &ScriptState, (level, args): (Value, Variadic<Value>)) -> Result<()> {
     if args.is_empty() {
         return Err(redis_error("redis.log() requires two arguments or more."));

@@ -1,5 +1,6 @@
-//! Keeps the executor's thread and the interpreter on the processors of their [`Placement`]. Left to itself, Linux
-//! may wake another processor for each `redis.call`, or let one end spin on the processor that the other needs.
+//! Pins the executor thread and the Lua interpreter process to CPUs according to their
+//! [`Placement`]. Otherwise Linux may wake another CPU for each `redis.call`, or let one side spin
+//! on the CPU that the other needs.
 
 use std::process::Child;
 
@@ -8,16 +9,16 @@ use rustix::thread::{CpuSet, sched_getaffinity, sched_getcpu, sched_setaffinity}
 
 use super::placement::Placement;
 
-/// A guard for the pinning. Dropping it gives this thread the same affinity as the main thread again.
+/// Keeps this thread pinned. Dropping the guard resets its affinity to that of the main thread.
 #[derive(Debug)]
 pub(super) struct AffinityGuard {
-    /// It is `SameCpu` if there is no second processor, whatever was wanted.
+    /// The effective placement. It is `SameCpu` if there is no second CPU, whatever was requested.
     pub(super) placement: Placement,
 }
 
 impl AffinityGuard {
-    /// Pins this thread to its current processor, and the child to the same one or to all others. `None` if that
-    /// fails, which only makes scripts slower.
+    /// Pins this thread to its current CPU, and the child either to the same CPU or to all others.
+    /// Returns `None` on failure, which only makes scripts slower.
     pub(super) fn pin(child: &Child, requested: Placement) -> Option<AffinityGuard> {
         let cpu = sched_getcpu();
         if cpu >= CpuSet::MAX_CPU {
@@ -40,12 +41,12 @@ impl AffinityGuard {
 
 impl Drop for AffinityGuard {
     fn drop(&mut self) {
-        // A thread that isn't released only runs on fewer processors.
+        // If this fails, the thread merely runs on fewer CPUs.
         let _ = reset_affinity();
     }
 }
 
-/// The other processors that this thread may use, if there are any.
+/// Returns the CPUs other than `cpu` that this thread may use, if there are any.
 fn other_cpus(cpu: usize) -> Option<CpuSet> {
     let mut cpus = sched_getaffinity(None).ok()?;
     cpus.unset(cpu);
@@ -53,8 +54,8 @@ fn other_cpus(cpu: usize) -> Option<CpuSet> {
 }
 
 fn reset_affinity() -> rustix::io::Result<()> {
-    // Linux remembers the mask that a thread has asked for. With a copy of today's mask, the thread couldn't
-    // use processors that are added to its cpuset later. So ask for all of them.
+    // Linux remembers the mask that a thread requested. With a copy of the current mask, the thread
+    // couldn't use CPUs that are added to its cpuset later, so request all CPUs.
     let mut all_cpus = CpuSet::new();
     (0..CpuSet::MAX_CPU).for_each(|cpu| all_cpus.set(cpu));
     sched_setaffinity(None, &all_cpus)?;

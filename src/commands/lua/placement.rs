@@ -1,21 +1,25 @@
-//! Chooses whether the executor's thread and the interpreter share a processor.
+//! Chooses whether the executor thread and the Lua interpreter process share a CPU.
 //!
-//! On one processor, each `redis.call` costs two context switches. On two, each end spins while the other works,
-//! which is much faster for short commands. But it gains nothing for scripts that mostly compute, and on a busy host
-//! the two seldom run at the same time. So the node measures both ways.
+//! On one CPU, each `redis.call` costs two context switches. On two, each side spins while the
+//! other works, which is much faster for short commands. But that gains nothing for scripts that
+//! mostly compute, and on a busy host the two seldom run at the same time. So the node measures
+//! both placements.
+//!
+//! The placement is applied once per *time slice*, which is one job of the executor thread.
 
 use std::time::Duration;
 
-/// A *period* has one placement, and lasts until scripts have run for so long.
+/// The script run time of one measurement *period*. The placement is fixed within a period.
 const PERIOD: Duration = Duration::from_millis(20);
 
-/// One period in so many is a *trial* of the placement that seems worse.
+/// One period in this many is a *trial* of the placement that seems worse.
 const PERIODS_PER_TRIAL: u32 = 24;
 
-/// How many times as fast scripts must be, to be worth a second processor.
+/// The speedup that justifies using a second CPU.
 const MIN_SPEEDUP: f64 = 1.3;
 
-/// Each turn must wake the second processor. That isn't worth it for fewer round trips, on average.
+/// Each time slice must wake the second CPU, which only pays off with at least this many round
+/// trips on average.
 const MIN_ROUND_TRIPS_PER_SLICE: u64 = 32;
 
 /// The weight of the last period in a moving average.
@@ -39,12 +43,12 @@ pub(super) struct PlacementTuner {
     period: u32,
     time_in_period: Duration,
     round_trips_in_period: u64,
-    /// Only turns with scripts count.
+    /// Only time slices that ran scripts count.
     slices_in_period: u64,
 }
 
 impl PlacementTuner {
-    /// The placement for the next turn.
+    /// Returns the placement for the next time slice.
     pub(super) fn placement(&self) -> Placement {
         if !self.has_long_slices {
             return Placement::SameCpu;
@@ -56,7 +60,7 @@ impl PlacementTuner {
         }
     }
 
-    /// Notes a turn, whose scripts took this time.
+    /// Records a time slice whose scripts ran for `elapsed`.
     pub(super) fn record_slice(&mut self, elapsed: Duration, round_trips: u64) {
         self.time_in_period += elapsed;
         self.round_trips_in_period += round_trips;
@@ -78,7 +82,7 @@ impl PlacementTuner {
             Placement::SameCpu => &mut self.same_cpu_rate,
             Placement::SeparateCpus => &mut self.separate_cpus_rate,
         };
-        // The rate before a trial may be that of other scripts.
+        // A trial replaces the old rate, which may have been measured with different scripts.
         let weight = if is_trial || *rate == 0.0 { 1.0 } else { SMOOTHING_FACTOR };
         *rate += weight * (measured_rate - *rate);
         self.has_long_slices =
@@ -94,7 +98,8 @@ impl PlacementTuner {
 mod tests {
     use super::*;
 
-    /// Runs the periods from one trial to the next, with so many round trips each. Returns how many were apart.
+    /// Runs one trial cycle with the given round trips per period. Returns how many periods used
+    /// separate CPUs.
     fn count_separate_periods(
         tuner: &mut PlacementTuner,
         same_cpu_trips: u64,

@@ -1,15 +1,16 @@
-//! The messages between a node and its *interpreter*, the child process that runs scripts. Each has a kind and
-//! a payload, and the ends take turns. Both ends are the same program, so the format can change at any time.
+//! The messages between a node and its *interpreter*, the child process that runs scripts. Each
+//! message has a kind and a payload, and the two sides send alternately. Both sides are the same
+//! executable, so the format can change at any time.
 //!
 //! ```text
-//! node                      interpreter
-//!      <-- READY ---------  once, at its start
-//!      --- RUN ---------->  a script
-//!      <-- LOG -----------  for each redis.log
-//!      --- REPLY | HALT -->
-//!      <-- CALL ----------  for each redis.call
-//!      --- REPLY | HALT -->
-//!      <-- REPLY | HALT --  the end of the script; or NO_MEMORY; or UNKNOWN, if it needs the script's text
+//! node                       interpreter
+//!      <-- READY ----------  once, at startup
+//!      --- RUN ----------->  a script
+//!      <-- LOG ------------  for each redis.log
+//!      --- REPLY | ABORT -->
+//!      <-- CALL -----------  for each redis.call
+//!      --- REPLY | ABORT -->
+//!      <-- REPLY | ABORT --  the script's result; or NO_MEMORY, or NEEDS_SOURCE
 //! ```
 
 use std::convert::identity;
@@ -34,17 +35,18 @@ pub(super) const ABORT: u8 = b'!';
 pub(super) const NO_MEMORY: u8 = b'M';
 /// To the node: the interpreter has started.
 pub(super) const READY: u8 = b'+';
-/// To the node: the words of a command.
+/// To the node: a command and its arguments.
 pub(super) const CALL: u8 = b'C';
 /// To the node: the level and the text of `redis.log`. Its reply is empty.
 pub(super) const LOG: u8 = b'L';
-/// To the node: the interpreter has no script with the job's digest. Send the job again, with the text.
+/// To the node: the interpreter has no script with the request's digest. Resend the request with
+/// the source code.
 pub(super) const NEEDS_SOURCE: u8 = b'?';
 
-/// Each word follows its length.
+/// The size of the length prefix of each argument.
 const LENGTH_BYTES: usize = size_of::<u32>();
 
-/// One end of the mailbox, with a buffer in which it encodes its messages.
+/// One side of the mailbox, with a buffer for encoding outgoing messages.
 #[derive(Debug)]
 pub(super) struct MessageChannel {
     pub(super) mailbox: Mailbox,
@@ -56,7 +58,7 @@ impl MessageChannel {
         MessageChannel { mailbox, payload: Vec::new() }
     }
 
-    /// Sends a message whose payload `write_payload` writes.
+    /// Sends a message whose payload is written by `write_payload`.
     pub(super) fn send(
         &mut self,
         kind: u8,
@@ -66,7 +68,8 @@ impl MessageChannel {
         self.finish_message(kind)
     }
 
-    /// Begins a payload. It is discarded unless [`MessageChannel::finish_message`] follows.
+    /// Returns an empty payload buffer. Its contents are sent only if
+    /// [`MessageChannel::finish_message`] is called next.
     pub(super) fn start_message(&mut self) -> &mut Vec<u8> {
         self.payload.clear();
         &mut self.payload
@@ -79,7 +82,7 @@ impl MessageChannel {
         result
     }
 
-    /// Waits for the node's reply to the interpreter; `None` if the node has sent `HALT`, or is gone.
+    /// Waits for the node's reply. Returns `None` if the node sent `ABORT` or has disconnected.
     pub(super) fn receive_reply(&mut self) -> Option<Vec<u8>> {
         let (kind, payload) = self.mailbox.receive(usize::MAX).ok()?;
         (kind == REPLY).then_some(payload)
@@ -87,7 +90,7 @@ impl MessageChannel {
 }
 
 pub(super) fn put_reply(reply: &Reply, out: &mut Vec<u8>) {
-    // Growing in steps would take up to three times the memory.
+    // Growing the buffer incrementally would take up to three times the memory.
     out.reserve(reply.encoded_len());
     reply.write(out);
 }
@@ -102,12 +105,12 @@ fn put_args(args: &[Bytes], out: &mut Vec<u8>) {
     args.iter().for_each(|arg| out.put_long_bytes(arg));
 }
 
-/// Reads a list of words, and converts each with `convert`.
+/// Reads a list of arguments, and passes each through `convert`.
 pub(super) fn read_args<'a, Word>(
     reader: &mut ByteReader<'a>,
     convert: impl Fn(&'a [u8]) -> Word,
 ) -> Result<Vec<Word>, DecodeError> {
-    // Even an empty word has its length.
+    // Even an empty argument has a length prefix.
     let count = reader.count("words", u32::MAX, LENGTH_BYTES)?;
     let mut args = Vec::with_capacity(count);
     for _ in 0..count {
@@ -116,13 +119,14 @@ pub(super) fn read_args<'a, Word>(
     Ok(args)
 }
 
-/// A script that is to be compiled, and perhaps run. The default for `Words` is what the interpreter decodes.
+/// A request to compile a script and, usually, run it. The default list type is the one that the
+/// interpreter decodes into.
 #[derive(Debug)]
 pub(super) struct RunRequest<'a, Words = Vec<&'a [u8]>> {
-    /// Whether this is the first script of a client's command or transaction, which resets the time limit. Later
-    /// scripts of the same transaction get only the time that is left.
+    /// Whether this is the first script of a client's command or transaction, which resets the time
+    /// limit. Later scripts of the same transaction get only the remaining time.
     pub(super) starts_call: bool,
-    /// Whether the script is only checked for errors of syntax, and not run.
+    /// Whether the script is only checked for syntax errors, and not run.
     pub(super) compile_only: bool,
     /// The seed of `math.random`.
     pub(super) seed: u32,
@@ -130,9 +134,9 @@ pub(super) struct RunRequest<'a, Words = Vec<&'a [u8]>> {
     pub(super) max_time: Duration,
     /// [`ScriptInvocation::max_memory_bytes`](crate::redis::ScriptInvocation::max_memory_bytes).
     pub(super) memory_bytes: usize,
-    /// The name under which the interpreter keeps the compiled script.
+    /// The key under which the interpreter caches the compiled script.
     pub(super) digest: &'a [u8],
-    /// The script's code; `None` if it is the text that was last sent with this digest.
+    /// The script's source code; `None` if it is the source that was last sent with this digest.
     pub(super) source: Option<&'a [u8]>,
     pub(super) keys: Words,
     pub(super) arguments: Words,
@@ -152,12 +156,12 @@ impl RunRequest<'_, &[Bytes]> {
 }
 
 impl<'a> RunRequest<'a> {
-    /// The most bytes that Lua may allocate.
+    /// Returns the maximum number of bytes that Lua may allocate.
     pub(super) fn lua_memory_limit(&self) -> usize {
         self.memory_bytes.min(MAX_LUA_BYTES)
     }
 
-    /// About how much of the message becomes values of Lua for each run.
+    /// Returns roughly how many bytes of the request are converted to Lua values on each run.
     pub(super) fn input_bytes(&self) -> usize {
         let args = self.keys.iter().chain(&self.arguments);
         self.digest.len() + args.map(|arg| LENGTH_BYTES + arg.len()).sum::<usize>()

@@ -1,5 +1,5 @@
-//! `redis.call` and `redis.pcall` in the interpreter. Each sends its command to the node, and blocks
-//! until the reply comes. That time doesn't count toward the script's own limit.
+//! `redis.call` and `redis.pcall` in the interpreter process. Each sends its command to the node
+//! and blocks until the reply arrives. The wait doesn't count toward the script's time limit.
 
 use bytes::Bytes;
 use mlua::{Error, Lua, MultiValue, Result, Value};
@@ -13,13 +13,14 @@ use super::protocol::CALL;
 use super::state::ScriptState;
 use crate::redis::{Reply, format_double};
 
-/// A longer reply goes to Lua item by item, since its tree would take several times its length.
+/// A longer reply is converted to Lua item by item, since decoding it completely would take several
+/// times its length in memory.
 const MAX_EAGER_DECODE_BYTES: usize = 16 << 10;
 
-/// The node's answer to a command.
+/// The node's response to a command.
 struct CommandResponse {
     reply: Reply,
-    /// The length of its message, which bounds the memory that it takes in Lua.
+    /// The length of the message, which bounds the memory that the reply needs in Lua.
     encoded_len: usize,
 }
 
@@ -31,7 +32,7 @@ impl CommandResponse {
         Some(CommandResponse { reply, encoded_len: message.len() })
     }
 
-    /// The error for a command that isn't sent to the node.
+    /// Creates the error response for a command that isn't sent to the node.
     fn error(text: &str) -> CommandResponse {
         CommandResponse { reply: Reply::error(text), encoded_len: 0 }
     }
@@ -39,14 +40,14 @@ impl CommandResponse {
     fn to_lua(&self, lua: &Lua, state: &ScriptState) -> Result<Value> {
         let convert = || to_lua(lua, &self.reply, state.resp_version.get());
         match self.reply {
-            // These take no memory of Lua.
+            // These replies need no Lua allocation.
             Reply::Integer(_) | Reply::Null => convert(),
             _ => without_limit_if_safe(lua, self.encoded_len, convert),
         }
     }
 }
 
-/// `redis.call`, which raises the error of its command.
+/// `redis.call`, which raises a Lua error if the command fails.
 pub(super) fn call(lua: &Lua, state: &ScriptState, values: MultiValue) -> Result<Value> {
     state.run_untimed(|| {
         let response = send_command(lua, state, values)?;
@@ -57,12 +58,12 @@ pub(super) fn call(lua: &Lua, state: &ScriptState, values: MultiValue) -> Result
     })
 }
 
-/// `redis.pcall`, which returns the error of its command as a table.
+/// `redis.pcall`, which returns the command's error as a table.
 pub(super) fn pcall(lua: &Lua, state: &ScriptState, values: MultiValue) -> Result<Value> {
     state.run_untimed(|| send_command(lua, state, values)?.to_lua(lua, state))
 }
 
-/// Sends a command to the node, and waits for the answer.
+/// Sends a command to the node, and waits for the response.
 fn send_command(lua: &Lua, state: &ScriptState, values: MultiValue) -> Result<CommandResponse> {
     // A script that was aborted sends no further commands.
     if let Some(limit) = state.aborted_by.get() {
@@ -81,14 +82,14 @@ fn send_command(lua: &Lua, state: &ScriptState, values: MultiValue) -> Result<Co
     let mut channel = state.channel.borrow_mut();
     encode_command(&values, state.message_budget(), channel.start_message())?;
     channel.finish_message(CALL).map_err(|_| state.abort(lua, LimitError::AbortedByNode))?;
-    // Releasing them now overlaps with the node's work.
+    // Free the values now, while the node is executing the command.
     drop(values);
     let response =
         channel.receive_reply().and_then(|message| CommandResponse::decode(&message.into()));
     response.ok_or_else(|| state.abort(lua, LimitError::AbortedByNode))
 }
 
-/// Writes strings and numbers as the words of a command. Fails if they exceed the size of a message.
+/// Encodes strings and numbers as command arguments. Fails if they exceed the message budget.
 fn encode_command(
     values: &MultiValue,
     mut budget: MessageBudget,

@@ -1,17 +1,20 @@
-//! The node's side of scripts: it starts the *interpreter*, the child process that runs Lua, gives it scripts, and
-//! kills it. The executor thread calls it through [`ScriptEngine`]. The interpreter's messages aren't trusted.
+//! The node's side of scripting: starts the *interpreter* (the child process that runs Lua), sends
+//! it scripts, and kills it. The executor thread calls this module through [`ScriptEngine`]. The
+//! interpreter's messages aren't trusted.
 //!
-//! The life of a script:
+//! A script runs in three steps:
 //!
 //! 1. The runner starts an interpreter if it has none, and sends it the script as a `RunRequest`.
-//! 2. The interpreter sends each `redis.call` back. The runner has the executor carry it out, and replies.
-//! 3. The interpreter sends the script's reply, or the limit that has aborted the script.
+//! 2. The interpreter sends back each `redis.call`. The runner passes it to the executor, and
+//!    replies.
+//! 3. The interpreter sends the script's reply, or the limit that aborted the script.
 //!
-//! If the interpreter crashes, times out or sends nonsense, the runner kills it. That script fails, and the next
-//! one starts a new interpreter.
+//! If the interpreter crashes, times out or sends an invalid message, the runner kills it. That
+//! script fails, and the next one starts a new interpreter.
 //!
-//! Time is counted over two spans. A *call* is a client's command or transaction; its scripts share one time limit.
-//! A *turn* is one job of the executor thread, which may have many calls; it ends early if scripts take long.
+//! Time is accounted at two levels. A *call* is a client's command or transaction; its scripts
+//! share one time limit. A *time slice* is one job of the executor thread, which may contain many
+//! calls; it ends early if scripts are slow.
 
 use std::collections::HashMap;
 use std::io::{self, ErrorKind};
@@ -39,29 +42,31 @@ use super::protocol::{
 use super::watchdog::TimedChannel;
 use crate::redis::{AbortError, Reply, ScriptEngine, ScriptInvocation};
 
-/// Once scripts have run for so long, the executor ends its batch, so that other work gets a turn.
+/// Once scripts have run for this long, the executor ends its batch so that other work can run.
 const TIME_SLICE: Duration = Duration::from_millis(15);
 
-/// The interpreter's memory is measured whenever scripts have run for so long since the last time.
+/// The script run time between two measurements of the interpreter's memory.
 const MEMORY_SAMPLE_INTERVAL: Duration = Duration::from_millis(5);
 
-/// How long an interpreter may compute to start.
+/// The CPU time that an interpreter may use to start.
 const MAX_START_TIME: Duration = Duration::from_secs(2);
 
-/// The most lines of `redis.log` that are kept for a batch.
+/// The maximum number of `redis.log` lines kept per batch.
 const MAX_LOG_LINES: usize = 64;
 
-/// The memory that an entry of `InterpreterHandle::sources` needs in addition to its digest and text.
+/// The memory that an entry of `InterpreterHandle::sources` needs in addition to its digest and
+/// source code.
 const SOURCE_OVERHEAD_BYTES: usize = 128;
 
 /// Runs scripts in a child process. The child is started for the first script, and dies with the thread that
 /// has started it. A program that doesn't call [`serve_if_child`](super::serve_if_child) gets a thread instead.
 pub type ProcessRunner = LuaRunner<true>;
 
-/// Runs scripts in a thread, for tests. It can't be killed, and never cuts a batch short.
+/// Runs scripts in a thread, for tests. The thread can't be killed, and this runner never ends a
+/// batch early.
 pub type ThreadRunner = LuaRunner<false>;
 
-/// A [`ProcessRunner`] or an [`ThreadRunner`].
+/// The implementation of [`ProcessRunner`] and [`ThreadRunner`].
 #[derive(Debug, Default)]
 pub struct LuaRunner<const IS_PROCESS: bool> {
     /// `None` before the first script, and after a failure until the next script.
@@ -72,7 +77,7 @@ pub struct LuaRunner<const IS_PROCESS: bool> {
     call_wait_time: Option<Duration>,
     /// The lines of `redis.log` since the last [`ScriptEngine::take_log`].
     log_lines: Vec<Bytes>,
-    /// The digest and the time of the slowest script since the last [`ScriptEngine::take_slowest`].
+    /// The digest and run time of the slowest script since the last [`ScriptEngine::take_slowest`].
     slowest: Option<(String, Duration)>,
 }
 
@@ -83,12 +88,13 @@ impl ThreadRunner {
     }
 }
 
-/// Executes a command for a script, as `redis.call` asks.
+/// Executes a command that a script has issued with `redis.call`.
 type CommandCallback<'a> = &'a mut dyn FnMut(&[Bytes]) -> Result<Reply, AbortError>;
 
 impl<const IS_PROCESS: bool> ScriptEngine for LuaRunner<IS_PROCESS> {
     fn stop_if_oversized(&mut self) {
-        // An idle process doesn't return what it has freed. The next script starts a new one.
+        // An idle process doesn't return freed memory to the OS. The next script starts a new
+        // process.
         if self.retained_bytes() > MAX_RETAINED_BYTES {
             self.interpreter = None;
         }
@@ -138,7 +144,7 @@ impl<const IS_PROCESS: bool> ScriptEngine for LuaRunner<IS_PROCESS> {
         let run_result = self.try_run(invocation, execute);
         let elapsed = start.elapsed();
         self.time_in_slice += elapsed;
-        // A script that is shorter than a turn isn't worth reporting as slow.
+        // A script that is shorter than a time slice isn't worth reporting as slow.
         let longest = self.slowest.as_ref().map_or(TIME_SLICE, |(_, longest)| *longest);
         if elapsed > longest {
             self.slowest = Some((String::from_utf8_lossy(invocation.digest).into_owned(), elapsed));
@@ -154,15 +160,15 @@ impl<const IS_PROCESS: bool> ScriptEngine for LuaRunner<IS_PROCESS> {
 }
 
 impl<const IS_PROCESS: bool> LuaRunner<IS_PROCESS> {
-    /// Runs a script. The inner result is the script's. An I/O error means that the interpreter has crashed,
-    /// timed out or sent nonsense, and must be replaced.
+    /// Runs a script. The inner result is the script's. An I/O error means that the interpreter has
+    /// crashed, timed out or sent an invalid message, and must be replaced.
     fn try_run(
         &mut self,
         invocation: &ScriptInvocation<'_>,
         execute: CommandCallback<'_>,
     ) -> io::Result<Result<Reply, AbortError>> {
-        // If the interpreter has died since the last turn, sending fails. This script hasn't run yet, so a
-        // new interpreter gets it below.
+        // If the interpreter has died since the last time slice, sending fails. The script hasn't
+        // run yet, so it is sent to a new interpreter below.
         if let Some(interpreter) = &mut self.interpreter {
             let send_result = interpreter.send_script(invocation, self.call_wait_time);
             if send_result.is_err() {
@@ -183,7 +189,7 @@ impl<const IS_PROCESS: bool> LuaRunner<IS_PROCESS> {
         run_result
     }
 
-    /// Kills the interpreter after this error, and returns the reply to its script.
+    /// Kills the interpreter after `error`, and returns the reply for the failed script.
     fn kill_interpreter(&mut self, error: io::Error) -> Reply {
         let status = self.interpreter.take().and_then(|mut interpreter| interpreter.kill());
         let cause = match status {
@@ -207,20 +213,24 @@ struct InterpreterHandle {
     /// `None` for a thread.
     child: Option<Child>,
     channel: TimedChannel,
-    /// Keeps this thread and the child on their processors, from the first script of a turn to its end. It ends
-    /// with the handle, so the watchdog of the next interpreter doesn't inherit the affinity.
+    /// Pins this thread and the child from the first script of a time slice until the slice ends.
+    /// The guard is dropped with the handle, so the next interpreter's watchdog thread doesn't
+    /// inherit the affinity.
     affinity: Option<AffinityGuard>,
     tuner: PlacementTuner,
-    /// Spinning would use up a smaller quota of processor time, and Linux would then pause the whole node.
+    /// Whether at least two CPUs are available. Spinning would exhaust a smaller CPU quota, and
+    /// Linux would then throttle the whole node.
     has_multiple_cpus: bool,
     round_trips_in_slice: u64,
-    /// The text that was last sent with each digest. Nodes don't verify digests, so a user could send another
-    /// text under a known digest. Therefore a compiled script is reused only if the texts are equal.
+    /// The source code that was last sent with each digest. Nodes don't verify digests, so a user
+    /// could send different code under a known digest. A compiled script is therefore reused only
+    /// if the source matches.
     sources: HashMap<Box<[u8]>, Box<[u8]>>,
-    /// The memory that was added to `texts` since it was last cleared.
+    /// The memory added to `sources` since it was last cleared.
     source_bytes: usize,
-    /// The memory of the child at the last measurement, and how long scripts have run since.
+    /// The child's memory usage at the last sample.
     process_bytes: usize,
+    /// The script run time since the last memory sample.
     time_since_sample: Duration,
 }
 
@@ -247,7 +257,7 @@ impl InterpreterHandle {
             sources: HashMap::new(),
             source_bytes: 0,
             process_bytes: 0,
-            // So the first turn ends with a measurement.
+            // Take a sample at the end of the first time slice.
             time_since_sample: MEMORY_SAMPLE_INTERVAL,
         };
         if let Some(child) = &interpreter.child {
@@ -268,7 +278,7 @@ impl InterpreterHandle {
         self.channel.mailbox().assume_peer_asleep();
     }
 
-    /// Ends a turn whose scripts have run for this long.
+    /// Ends a time slice whose scripts ran for `run_time`.
     fn end_slice(&mut self, run_time: Duration) {
         self.channel.mailbox().allow_spinning(false);
         self.affinity = None;
@@ -276,7 +286,7 @@ impl InterpreterHandle {
         self.maybe_sample_memory(run_time);
     }
 
-    /// Notes that scripts have run for this long, and measures the child's memory if that is due.
+    /// Accounts for `run_time`, and measures the child's memory if the sample interval has elapsed.
     fn maybe_sample_memory(&mut self, run_time: Duration) {
         self.time_since_sample += run_time;
         if self.time_since_sample >= MEMORY_SAMPLE_INTERVAL {
@@ -285,7 +295,8 @@ impl InterpreterHandle {
         }
     }
 
-    /// Starts a script. `wait_time` is the time of the earlier scripts of its call, if there were any.
+    /// Starts a script. `wait_time` is the time spent waiting for earlier scripts of the same call,
+    /// if there were any.
     fn send_script(
         &mut self,
         invocation: &ScriptInvocation<'_>,
@@ -300,7 +311,7 @@ impl InterpreterHandle {
         self.send_run_request(invocation, starts_call)
     }
 
-    /// Sends the message that runs a script. It has the script's text, unless that was sent before.
+    /// Sends the `RUN` message. It includes the source code unless that was sent before.
     fn send_run_request(
         &mut self,
         invocation: &ScriptInvocation<'_>,
@@ -335,7 +346,8 @@ impl InterpreterHandle {
         self.channel.send(RUN, |out| request.encode(out))
     }
 
-    /// Notes the text of a digest. A full table is cleared, which only means that texts are sent again.
+    /// Records the source code for a digest. A full cache is cleared, which only causes sources to
+    /// be sent again.
     fn cache_source(&mut self, digest: &[u8], source: &[u8]) {
         if self.source_bytes > MAX_RETAINED_BYTES {
             self.sources = HashMap::new();
@@ -345,7 +357,7 @@ impl InterpreterHandle {
         self.sources.insert(digest.into(), source.into());
     }
 
-    /// Carries out the commands of the script until it has ended.
+    /// Executes the script's commands until the script finishes.
     fn serve_script(
         &mut self,
         invocation: &ScriptInvocation<'_>,
@@ -356,7 +368,8 @@ impl InterpreterHandle {
             let (kind, message) = self.channel.receive(MAX_MESSAGE_BYTES)?;
             self.round_trips_in_slice += 1;
             if matches!(kind, ABORT | NO_MEMORY | NEEDS_SOURCE) {
-                // The interpreter may not have got to the text, and still have another script under this digest.
+                // The interpreter may not have compiled this source, and may still have another
+                // script under the digest.
                 self.sources.remove(invocation.digest);
             }
             match kind {
@@ -375,10 +388,11 @@ impl InterpreterHandle {
                 REPLY => return read_reply(&message).map(Ok),
                 ABORT => return Ok(Err(AbortError::LimitExceeded(read_reply(&message)?))),
                 NO_MEMORY => return Ok(Err(AbortError::OutOfMemory)),
-                // The job came without its text, but the interpreter lacks the compiled script: it has reset
-                // Lua to free memory, or the text didn't compile the last time.
+                // The request had no source code, but the interpreter lacks the compiled script: it
+                // has reset Lua to free memory, or the source didn't compile last time.
                 NEEDS_SOURCE => {
-                    // The call has begun by now, at the latest with the job that lacked the text.
+                    // The call has already started, at the latest with the request that lacked the
+                    // source.
                     let starts_call = false;
                     self.send_run_request(invocation, starts_call)?;
                 }
@@ -391,7 +405,7 @@ impl InterpreterHandle {
         }
     }
 
-    /// Aborts a script that waits for the reply to a command, and discards what it still sends.
+    /// Aborts a script that is waiting for a command's reply, and discards its remaining messages.
     fn abort_script(&mut self) -> io::Result<()> {
         loop {
             self.channel.send(ABORT, |_| {})?;
@@ -416,7 +430,7 @@ impl Drop for InterpreterHandle {
     }
 }
 
-/// Logs a line of `redis.log`, and keeps it for the gate if there is room.
+/// Logs a `redis.log` line, and keeps it for the gate unless the buffer is full.
 fn record_log_line(line: Bytes, log_lines: &mut Vec<Bytes>) {
     let decoded = String::from_utf8_lossy(&line);
     let (level, text) = decoded.split_once(' ').unwrap_or_default();
@@ -426,7 +440,8 @@ fn record_log_line(line: Bytes, log_lines: &mut Vec<Bytes>) {
     }
 }
 
-/// The memory of a process, without the pages of its program, which it shares with the node.
+/// Returns the child's anonymous resident memory. This excludes the executable's pages, which it
+/// shares with the node.
 fn anonymous_rss(child: &Child) -> Option<usize> {
     let status = std::fs::read_to_string(format!("/proc/{}/status", child.id())).ok()?;
     let size = status.lines().find_map(|line| line.strip_prefix("RssAnon:"))?;
@@ -435,7 +450,7 @@ fn anonymous_rss(child: &Child) -> Option<usize> {
 }
 
 fn spawn_interpreter(MailboxFds { input, output, memory }: MailboxFds) -> io::Result<Child> {
-    // This path names the node's own program, also after an upgrade has replaced its file.
+    // This path refers to the node's own executable, even after an upgrade has replaced the file.
     Command::new("/proc/self/exe")
         .arg0(PROCESS_NAME)
         .arg(CHILD_ARG)

@@ -1,5 +1,5 @@
-//! Takes from the interpreter's process all that it doesn't need to compute and to use its pipes. That limits the
-//! harm if a script exploits a bug of Lua.
+//! Restricts the interpreter process to computing and using its pipes, by dropping capabilities and
+//! installing a seccomp filter. This limits the harm if a script exploits a bug in Lua.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -26,7 +26,7 @@ const ALLOWED_SYSCALLS: &[libc::c_long] = &[
     libc::SYS_sched_yield,
     // The time limit.
     libc::SYS_clock_gettime,
-    // Signals, and the end.
+    // Signals and process exit.
     libc::SYS_restart_syscall,
     libc::SYS_rt_sigaction,
     libc::SYS_rt_sigprocmask,
@@ -39,16 +39,16 @@ const ALLOWED_SYSCALLS: &[libc::c_long] = &[
 /// The system calls that are allowed unless they make memory executable.
 const MAPPING_SYSCALLS: [libc::c_long; 2] = [libc::SYS_mmap, libc::SYS_mprotect];
 
-/// The position of `prot` among their arguments, counted from 0.
+/// The zero-based index of the `prot` argument of `mmap` and `mprotect`.
 const PROT_ARG_INDEX: u8 = 2;
 
 /// Confines the calling thread permanently. It must be the only thread, since others would stay unconfined.
 pub(super) fn enter() -> io::Result<()> {
     drop_capabilities()?;
-    // On a processor for which no filter can be built, scripts run without one.
+    // On a CPU architecture for which no filter can be built, scripts run without one.
     let Ok(architecture) = TargetArch::try_from(std::env::consts::ARCH) else { return Ok(()) };
     match seccompiler::apply_filter(&build_filter(architecture).map_err(io::Error::other)?) {
-        // They also do so on a kernel without seccomp filters, which answers `EINVAL`.
+        // Scripts also run unfiltered on a kernel without seccomp filters, which returns `EINVAL`.
         Err(seccompiler::Error::Prctl(error)) if error.kind() == io::ErrorKind::InvalidInput => {
             Ok(())
         }

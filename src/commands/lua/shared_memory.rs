@@ -1,7 +1,7 @@
-//! Memory that the node shares with its interpreter.
+//! Memory that the node shares with its Lua interpreter process.
 //!
-//! The other process can write to it at any time, so it is only ever seen as atomic integers. Turning a mapping
-//! into those needs `unsafe`.
+//! The other process can write to it at any time, so it is only accessed as atomic integers.
+//! Casting the mapping to atomics needs `unsafe`.
 
 use std::fs::File;
 use std::io::{self, Seek, SeekFrom};
@@ -14,16 +14,18 @@ use rustix::fs::{MemfdFlags, SealFlags, fcntl_add_seals, memfd_create};
 #[derive(Debug)]
 pub(super) struct SharedMemory(MmapRaw);
 
-/// Creates a file of so many zeros in memory. No process can resize it, so no access to a mapping gets `SIGBUS`.
+/// Creates a zero-filled in-memory file of `len` bytes. Its size is sealed, so accessing a mapping
+/// can't raise `SIGBUS`.
 pub(super) fn create_file(name: &str, len: usize) -> io::Result<File> {
     let flags = MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING;
-    // A hardened kernel may demand this further flag, and one before 6.3 refuses it.
+    // A hardened kernel may require `NOEXEC_SEAL`, while kernels before 6.3 reject it.
     let memfd =
         memfd_create(name, flags | MemfdFlags::NOEXEC_SEAL).or_else(|_| memfd_create(name, flags));
     let mut file = File::from(memfd?);
     file.set_len(len as u64)?;
     fcntl_add_seals(&file, SealFlags::SHRINK | SealFlags::GROW | SealFlags::SEAL)?;
-    // The interpreter inherits the file as its standard error. At the end, the text of a panic can't be written.
+    // The interpreter inherits the file as its standard error. With the offset at the end, a panic
+    // message can't overwrite the contents.
     file.seek(SeekFrom::End(0))?;
     Ok(file)
 }

@@ -1,14 +1,16 @@
-//! The interpreter's state for the running script: the time that it has used, why it was aborted, and its settings.
-//! All functions in Rust that Lua calls share it, which is why its fields are cells.
+//! The interpreter's state for the running script: the time used, the abort reason, and the
+//! settings. All Rust callbacks that Lua calls share this state, which is why its fields are cells.
 //!
-//! [`ScriptState::start_script`] resets it for each script. The time is the exception: the scripts of a *call*, a client's command
-//! or transaction, share one limit. Two clocks measure them:
+//! [`ScriptState::start_script`] resets it for each script. The time is the exception: the scripts
+//! of a *call* (a client's command or transaction) share one limit. Two clocks measure them:
 //!
-//! - A *stopwatch* counts real time. It is paused while the node executes a `redis.call`, and between scripts.
-//! - The thread's processor time is compared with a reading from the beginning of the call.
+//! - A *stopwatch* counts wall-clock time. It is paused while the node executes a `redis.call`, and
+//!   between scripts.
+//! - The thread's CPU time is compared with a reading from the start of the call.
 //!
-//! A Lua hook checks both regularly. At this or any other limit, [`ScriptState::abort`] records the limit, and replaces
-//! the hook with one that fails at every instruction, so that the script unwinds whatever it catches.
+//! A Lua hook checks both regularly. When this or any other limit is exceeded,
+//! [`ScriptState::abort`] records it and installs a hook that fails at every instruction, so that
+//! the script unwinds even if it catches errors.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -25,13 +27,13 @@ use super::memory::set_memory_limit;
 use super::protocol::{MessageChannel, RunRequest};
 use crate::redis::RespVersion;
 
-/// The generator of random numbers is that of Redis, `lrand48`. POSIX defines these constants.
+/// The random number generator is `lrand48`, as in Redis. POSIX defines these constants.
 const RANDOM_MULTIPLIER: u64 = 0x5_deec_e66d;
 const RANDOM_INCREMENT: u64 = 0xb;
 const RANDOM_MASK: u64 = (1 << 48) - 1;
 const SEED_LOW_BITS: u64 = 0x330e;
 
-/// A reading of this thread's processor time, and when it was taken.
+/// A reading of this thread's CPU time, and when it was taken.
 #[derive(Clone, Copy, Debug)]
 struct CpuTimeSample {
     cpu_time: Duration,
@@ -42,17 +44,17 @@ struct CpuTimeSample {
 #[derive(Debug)]
 pub(super) struct UncaughtError {
     pub(super) message: String,
-    /// Where it was raised, as `source:line`, if that is known.
+    /// Where the error was raised, as `source:line`, if known.
     pub(super) location: Option<String>,
 }
 
 #[derive(Debug)]
 pub(super) struct ScriptState {
-    /// The link to the node.
+    /// The channel to the node.
     pub(super) channel: RefCell<MessageChannel>,
-    /// The clocks when the call began. The scripts of a call share their time.
+    /// The CPU time at the start of the call. The scripts of a call share their time limit.
     call_start: Cell<CpuTimeSample>,
-    /// What the stopwatch showed when it was last paused; zero at the beginning of a call.
+    /// The stopwatch reading when it was last paused; zero at the start of a call.
     time_at_pause: Cell<Duration>,
     /// When the stopwatch was last started.
     resumed_at: Cell<Instant>,
@@ -62,13 +64,13 @@ pub(super) struct ScriptState {
     memory_bytes: Cell<usize>,
     /// The limit that has aborted the script, if any.
     pub(super) aborted_by: Cell<Option<LimitError>>,
-    /// The settings of the library `cjson`.
+    /// The settings of the `cjson` library.
     pub(super) json_settings: Rc<Cell<JsonSettings>>,
-    /// The version of RESP whose types the script uses, as `redis.setresp` chooses it.
+    /// The RESP version whose types the script uses, as set by `redis.setresp`.
     pub(super) resp_version: Cell<RespVersion>,
-    /// The state of the random number generator.
     rng_state: Cell<u64>,
-    /// The uncaught error that has ended the script. The error handler sets it, and it is taken for the reply.
+    /// The error that terminated the script. The error handler sets it, and it is taken to build
+    /// the reply.
     pub(super) uncaught_error: RefCell<Option<UncaughtError>>,
 }
 
@@ -92,7 +94,7 @@ impl ScriptState {
         }
     }
 
-    /// Makes a function for Lua that uses this state.
+    /// Creates a Lua function whose callback receives this state.
     pub(super) fn create_function<A: FromLuaMulti, R: IntoLuaMulti>(
         self: &Rc<ScriptState>,
         lua: &Lua,
@@ -121,7 +123,7 @@ impl ScriptState {
         lua: &Lua,
         request: &RunRequest<'_>,
     ) -> Result<()> {
-        /// Reading the processor time costs a system call. A reading that is at most this old is reused.
+        /// Reading the CPU time costs a system call, so a sample of at most this age is reused.
         const MAX_SAMPLE_AGE: Duration = Duration::from_millis(1);
         let now = Instant::now();
         if request.starts_call {
@@ -143,7 +145,7 @@ impl ScriptState {
         if previous_abort.is_some() { self.install_time_check(lua) } else { Ok(()) }
     }
 
-    /// The room for a command or the reply of the running script.
+    /// Returns the budget for one command or for the reply of the running script.
     pub(super) fn message_budget(&self) -> MessageBudget {
         MessageBudget::new(self.memory_bytes.get().saturating_mul(2))
     }
@@ -153,12 +155,13 @@ impl ScriptState {
         self.time_at_pause.set(self.read_stopwatch());
     }
 
-    /// What the stopwatch shows, while it is running.
+    /// Returns the elapsed time. The stopwatch must be running.
     fn read_stopwatch(&self) -> Duration {
         self.time_at_pause.get() + self.resumed_at.get().elapsed()
     }
 
-    /// Does work that doesn't count as the script's time, such as a command. Only the node's watchdog limits it.
+    /// Runs work that doesn't count toward the script's time, such as a command. Only the node's
+    /// watchdog limits it.
     pub(super) fn run_untimed<T>(&self, work: impl FnOnce() -> T) -> T {
         self.pause_stopwatch();
         let result = work();
@@ -168,14 +171,15 @@ impl ScriptState {
 
     /// Whether the scripts of this call have used up their time.
     ///
-    /// Each clock overestimates it: real time includes other processes, and processor time includes the spinning
-    /// during commands. So both must be over the limit. The second costs a system call, and comes last.
+    /// Both clocks overestimate: wall-clock time includes other processes, and CPU time includes
+    /// spinning during commands. So both must exceed the limit. The CPU time costs a system call,
+    /// and is checked last.
     pub(super) fn is_out_of_time(&self) -> bool {
         let max_time = self.max_time.get();
         self.read_stopwatch() > max_time && self.call_cpu_time() > max_time
     }
 
-    /// The limit to report for a script that is out of time.
+    /// Returns the error for a script that is out of time.
     pub(super) fn time_limit_error(&self) -> LimitError {
         LimitError::ScriptTime(self.max_time.get())
     }
@@ -194,7 +198,7 @@ impl ScriptState {
         self.read_stopwatch().min(self.call_cpu_time())
     }
 
-    /// The processor time since the call began.
+    /// Returns the CPU time used since the call started.
     fn call_cpu_time(&self) -> Duration {
         thread_cpu_time().saturating_sub(self.call_start.get().cpu_time)
     }
@@ -203,7 +207,7 @@ impl ScriptState {
         self.rng_state.set(u64::from(seed) << 16 | SEED_LOW_BITS);
     }
 
-    /// A random number from 0 to 1, 1 excluded.
+    /// Returns a random number in `[0, 1)`.
     pub(super) fn next_random(&self) -> f64 {
         let product = self.rng_state.get().wrapping_mul(RANDOM_MULTIPLIER);
         let next = product.wrapping_add(RANDOM_INCREMENT) & RANDOM_MASK;

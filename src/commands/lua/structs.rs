@@ -1,4 +1,5 @@
-//! The library `struct`: numbers and strings as the fields of a record in C, on a little-endian machine.
+//! Lua's `struct` library, which packs numbers and strings like the fields of a C struct on a
+//! little-endian host.
 //!
 //! A format has a letter for each field. Lower case is signed, and `n` is a number.
 //!
@@ -28,7 +29,7 @@ pub(super) fn create_library(lua: &Lua) -> Result<Table> {
     Ok(library)
 }
 
-/// A parser of a format string: the unread part, and the options that the part before has set.
+/// A format string parser: the unread input, and the options set so far.
 struct FormatParser<'a> {
     rest: &'a [u8],
     is_big_endian: bool,
@@ -37,12 +38,12 @@ struct FormatParser<'a> {
     function_name: &'static str,
 }
 
-/// A field of a record.
+/// A field of a packed struct.
 struct StructField {
     letter: u8,
-    /// Its position, after any padding.
+    /// The field's offset, after any padding.
     start: usize,
-    /// Its bytes; 0 if they depend on the value.
+    /// The field's size in bytes; 0 if it depends on the value.
     size: usize,
 }
 
@@ -58,7 +59,7 @@ impl<'a> FormatParser<'a> {
         ))
     }
 
-    /// The next field, if the last one ends at `end`.
+    /// Parses the next field. `end` is the offset at which the previous field ends.
     fn next_field(&mut self, end: usize) -> Result<Option<StructField>> {
         while let Some(&letter) = self.rest.split_off_first() {
             let size = match letter {
@@ -85,8 +86,8 @@ impl<'a> FormatParser<'a> {
                     format!("integral size {size} is larger than limit of {MAX_INTEGER_BYTES}");
                 return Err(Error::runtime(message));
             }
-            // This is the formula of Redis. It rounds up only for sizes that are powers of two, but `i3` must
-            // get the same padding as there.
+            // This is the formula that Redis uses. It rounds up only for sizes that are powers of
+            // two, but `i3` must get the same padding as in Redis.
             let mask = size.clamp(1, self.alignment) - 1;
             let padding = (mask + 1 - (end & mask)) & mask;
             return Ok(Some(StructField { letter, start: end + padding, size }));
@@ -140,7 +141,8 @@ fn pack(lua: &Lua, (format, mut values): (LuaString, MultiValue)) -> Result<LuaS
                 let text = LuaString::from_lua(next_value(), lua)?.as_bytes();
                 let length = if size == 0 { text.len() } else { size };
                 let Some(text) = text.get(..length) else {
-                    // The format is argument 1, and Redis names the argument after the wrong one.
+                    // The format is argument 1, and Redis reports the argument after the invalid
+                    // one.
                     let argument = count - values.len() + 2;
                     return Err(format.bad_argument(argument, "string too short"));
                 };
@@ -152,7 +154,7 @@ fn pack(lua: &Lua, (format, mut values): (LuaString, MultiValue)) -> Result<LuaS
             _ => {
                 let bits = number_to_bits(letter, f64::from_lua(next_value(), lua)?);
                 out.extend(bits.to_le_bytes());
-                // This cuts the eight bytes to the field's size, or fills it up.
+                // Truncate or zero-pad the eight bytes to the field's size.
                 out.resize(start + size, 0);
                 if format.is_big_endian {
                     out[start..].reverse();

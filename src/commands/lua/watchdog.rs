@@ -1,11 +1,15 @@
-//! The node's end of the link to the interpreter, with a limit on the total time for which it blocks.
+//! The node's side of the channel to the Lua interpreter, with a limit on the total time for which
+//! it blocks.
 //!
-//! A timeout would cost a system call and two readings of the clock for each message. So reads and writes
-//! block, and a watchdog thread samples them. At a limit it kills the interpreter, which unblocks them.
+//! A timeout would cost a system call and two clock reads per message. So reads and writes block,
+//! and a watchdog thread samples them. When a limit is exceeded, it kills the interpreter, which
+//! unblocks them.
 //!
-//! 1. Before a read or write, the executor thread puts a [`PendingIo`] where the watchdog finds it.
-//! 2. With each sample the watchdog adds to the time of that wait. At a limit it notes which one, and kills.
-//! 3. When the read or write returns, the executor thread takes the wait back, and fails if a limit is noted.
+//! 1. Before a read or write, the executor thread publishes a [`PendingIo`] for the watchdog.
+//! 2. With each sample, the watchdog adds to the wait time. If a limit is exceeded, it records the
+//!    limit and kills the interpreter.
+//! 3. When the read or write returns, the executor thread takes the record back, and fails if it
+//!    contains a limit.
 
 use std::io::{self, ErrorKind};
 use std::process::Child;
@@ -24,14 +28,15 @@ use super::protocol::MessageChannel;
 /// So a pause of the node itself isn't blamed on the script.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A link with a limit on the time for which it blocks.
+/// A message channel with a limit on the time for which it blocks.
 #[derive(Debug)]
 pub(super) struct TimedChannel {
     channel: MessageChannel,
-    /// How long the link has blocked for the scripts of one command or transaction. The runner sets this and
-    /// `max_time` before each script.
+    /// How long the channel has blocked for the scripts of one command or transaction. The runner
+    /// sets this and `max_time` before each script.
     pub(super) wait_time: Duration,
-    /// How long the interpreter may compute. [`max_wait`] derives the limit for `waited` from it.
+    /// How long the interpreter may compute. [`max_wait`] derives the limit for `wait_time` from
+    /// it.
     pub(super) max_time: Duration,
     /// The read or write in progress, if any. It is shared with the watchdog.
     pending_io: Arc<Mutex<Option<PendingIo>>>,
@@ -40,11 +45,12 @@ pub(super) struct TimedChannel {
 /// A read or a write that hasn't returned.
 #[derive(Debug, Default)]
 struct PendingIo {
-    /// It begins as [`TimedChannel::wait_time`], grows with each sample, and is copied back at the end.
+    /// Starts as [`TimedChannel::wait_time`], grows with each sample, and is copied back at the
+    /// end.
     wait_time: Duration,
     /// A copy of [`TimedChannel::max_time`].
     max_time: Duration,
-    /// The interpreter's processor time at the first sample of this wait.
+    /// The interpreter's CPU time at the first sample of this wait.
     initial_cpu_time: Option<Duration>,
     /// Why the interpreter was killed, if it was.
     exceeded_limit: Option<LimitError>,
@@ -60,7 +66,7 @@ impl TimedChannel {
         &self.channel.mailbox
     }
 
-    /// Sends a message whose payload `write_payload` writes.
+    /// Sends a message whose payload is written by `write_payload`.
     pub(super) fn send(
         &mut self,
         kind: u8,
@@ -76,7 +82,8 @@ impl TimedChannel {
         Ok((kind, payload.into()))
     }
 
-    /// Starts the watchdog for the process at the other end. The thread exits when `self` is dropped.
+    /// Starts the watchdog thread for the interpreter process. The thread exits when `self` is
+    /// dropped.
     pub(super) fn start_watchdog(&self, child: &Child) -> io::Result<()> {
         let weak_slot = Arc::downgrade(&self.pending_io);
         let child = Pid::from_child(child);
@@ -113,7 +120,7 @@ impl TimedChannel {
 }
 
 impl PendingIo {
-    /// Takes a sample, and kills the interpreter if it has passed a limit.
+    /// Takes a sample, and kills the interpreter if it has exceeded a limit.
     fn sample(&mut self, child: Pid) {
         self.wait_time += SAMPLE_INTERVAL;
         let cpu_time = self.measure_cpu_time(child);
@@ -131,7 +138,7 @@ impl PendingIo {
         let _ = kill_process(child, Signal::KILL);
     }
 
-    /// How long the interpreter has computed since the first sample; zero if Linux doesn't tell.
+    /// Returns the interpreter's CPU time since the first sample, or zero if it is unavailable.
     fn measure_cpu_time(&mut self, child: Pid) -> Duration {
         let Some(now) = process_cpu_time(child) else { return Duration::ZERO };
         let initial = *self.initial_cpu_time.get_or_insert(now);
@@ -143,7 +150,7 @@ fn lock(pending_io: &Mutex<Option<PendingIo>>) -> MutexGuard<'_, Option<PendingI
     pending_io.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The processor time of all threads of a process.
+/// Returns the CPU time of all threads of a process.
 fn process_cpu_time(process: Pid) -> Option<Duration> {
     /// The number of fields between the program's name and `utime` and `stime`; see proc_pid_stat(5).
     const SKIPPED_FIELDS: usize = 11;

@@ -1,23 +1,25 @@
-//! The words of a request, read one after the other.
+//! Parses the arguments of a Redis command, and maps a client's key names to *store keys*, which
+//! include a database prefix.
 
 use bytes::Bytes;
 use raft_state::kv::MAX_KEY_BYTES;
 
 use super::Reply;
 
-/// How many databases `SELECT` offers, as Redis does.
+/// The number of databases that `SELECT` offers, as in Redis.
 pub const DATABASE_COUNT: u8 = 16;
 
-/// The first byte of the keys of all databases but the first one. It never occurs in UTF-8.
+/// The first byte of the store keys of all databases except 0. It never occurs in UTF-8.
 const DATABASE_MARKER: u8 = 0xff;
 
 /// The length of the shortest key that is too long for the store.
 const OVERLONG_BYTES: usize = MAX_KEY_BYTES as usize + 1;
 
-/// Stands for the names of database 0 that begin with the mark, and so would find the keys of other databases.
+/// A placeholder for names in database 0 that start with the marker byte, and would otherwise
+/// address keys of other databases.
 static RESERVED_PREFIX_KEY: [u8; OVERLONG_BYTES] = [DATABASE_MARKER; OVERLONG_BYTES];
 
-/// What is wrong with a request.
+/// An error in a command's arguments.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ArgError {
     #[error("syntax error")]
@@ -51,7 +53,7 @@ pub enum ArgError {
 }
 
 impl ArgError {
-    /// Whether the request only breaks a limit of this cluster, and Redis would accept it.
+    /// Whether the request only violates a limit of this cluster, and Redis would accept it.
     pub const fn is_cluster_limit(&self) -> bool {
         matches!(self, ArgError::InvalidKeyLength | ArgError::ReservedKeyPrefix)
     }
@@ -63,25 +65,25 @@ impl From<ArgError> for Reply {
     }
 }
 
-/// The database that a connection uses. The keys of all but the first one have a prefix in the
-/// cluster: the byte 0xff, the database's number in decimal, and a slash.
+/// The database that a connection uses. In the store, the keys of all databases except 0 have a
+/// prefix: the byte 0xff, the database number in decimal, and a slash.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Database(u8);
 
 impl Database {
-    /// The database of this number.
+    /// Returns the database with this number, or an error if it is out of range.
     pub fn new(number: i64) -> Result<Database, ArgError> {
         let number = u8::try_from(number).ok().filter(|number| *number < DATABASE_COUNT);
         number.map(Database).ok_or(ArgError::Other("DB index is out of range"))
     }
 
-    /// The database of a key of the cluster; `None` if no Redis client can name that key.
+    /// Returns the database of a store key, or `None` if no Redis client can access that key.
     pub fn from_key(key: &[u8]) -> Option<Database> {
         let is_valid_length = key.len() <= MAX_KEY_BYTES as usize;
         Database::split_key(key).filter(|_| is_valid_length).map(|(database, _)| database)
     }
 
-    /// The database of a key of the cluster, and the name that clients use for it there.
+    /// Splits a store key into its database and the name that clients use.
     pub fn split_key(key: &[u8]) -> Option<(Database, &[u8])> {
         let (number, name) = match key {
             [DATABASE_MARKER, ones @ b'1'..=b'9', b'/', name @ ..] => (ones - b'0', name),
@@ -98,7 +100,7 @@ impl Database {
         self.0
     }
 
-    /// What its keys begin with in the cluster.
+    /// Returns the prefix of this database's store keys.
     pub fn prefix(self) -> Vec<u8> {
         match self.0 {
             0 => Vec::new(),
@@ -106,8 +108,8 @@ impl Database {
         }
     }
 
-    /// The exclusive upper bound of its keys in the cluster. Only database 0 needs one, since it has no
-    /// prefix. For the others this is empty.
+    /// Returns the exclusive upper bound of this database's store keys. Only database 0 needs one,
+    /// since it has no prefix. For other databases the bound is empty.
     pub fn upper_bound(self) -> Vec<u8> {
         match self.0 {
             0 => vec![DATABASE_MARKER],
@@ -115,20 +117,20 @@ impl Database {
         }
     }
 
-    /// Strips this database's prefix from a key of the cluster, which gives the name that clients use.
+    /// Strips this database's prefix from a store key, leaving the name that clients use.
     pub fn strip_prefix(self, key: &[u8]) -> &[u8] {
         key.get(self.prefix().len()..).unwrap_or_default()
     }
 
-    /// Checks a client's name for a key, and adds this database's prefix, which gives the key in the cluster.
+    /// Validates a client's key name, and adds this database's prefix.
     pub fn store_key(self, name: &Bytes) -> Result<Bytes, ArgError> {
         let key = self.lookup_key(name);
         check_key(&key)?;
         Ok(key)
     }
 
-    /// Like [`Database::store_key`], but takes any name. For one that no key can have, the result is empty or too long
-    /// for the store, so it is always absent.
+    /// Like [`Database::store_key`], but accepts any name. For an invalid name, the result is empty
+    /// or too long for the store, so a lookup never finds it.
     pub fn lookup_key(self, name: &Bytes) -> Bytes {
         match (self.0, name.first()) {
             (_, None) => Bytes::new(),
@@ -148,7 +150,7 @@ pub(super) fn check_key(key: &[u8]) -> Result<(), ArgError> {
     }
 }
 
-/// The words of a request after the command's name.
+/// A cursor over the arguments after the command name.
 #[derive(Debug)]
 pub struct Args<'a> {
     remaining: &'a [Bytes],
@@ -161,8 +163,8 @@ impl<'a> Args<'a> {
         Args { remaining, database, validates_keys: true }
     }
 
-    /// The words for a command's handler. Their keys [may be impossible](Database::lookup_key), since the keyspace
-    /// checks a key when it creates it.
+    /// Creates the arguments for a command handler. Their keys [may be
+    /// invalid](Database::lookup_key), since the keyspace validates a key when it creates it.
     pub(super) const fn with_unchecked_keys(
         remaining: &'a [Bytes],
         database: Database,
@@ -178,12 +180,12 @@ impl<'a> Args<'a> {
         self.remaining.len()
     }
 
-    /// The database to which its keys belong.
+    /// Returns the database to which the keys belong.
     pub const fn database(&self) -> Database {
         self.database
     }
 
-    /// The words that are left.
+    /// Returns the arguments that have not been consumed.
     pub const fn remaining(&self) -> &'a [Bytes] {
         self.remaining
     }
@@ -195,7 +197,7 @@ impl<'a> Args<'a> {
         Ok(first.clone())
     }
 
-    /// The next word, which is a key.
+    /// Consumes the next argument, and converts it to a store key.
     pub fn next_key(&mut self) -> Result<Bytes, ArgError> {
         let name = self.remaining.split_off_first().ok_or(ArgError::Syntax)?;
         if self.validates_keys {
@@ -205,7 +207,7 @@ impl<'a> Args<'a> {
         }
     }
 
-    /// All words that are left, which are keys.
+    /// Consumes all remaining arguments, and converts them to store keys.
     pub fn remaining_keys(&mut self) -> Result<Vec<Bytes>, ArgError> {
         let mut keys = Vec::with_capacity(self.len());
         while !self.is_empty() {
@@ -214,12 +216,12 @@ impl<'a> Args<'a> {
         Ok(keys)
     }
 
-    /// The next word, which is a number.
+    /// Consumes the next argument, and parses it as an integer.
     pub fn next_integer(&mut self) -> Result<i64, ArgError> {
         parse_integer(&self.next()?).ok_or(ArgError::NotAnInteger)
     }
 
-    /// Takes the next word if it is this option, given in upper case.
+    /// Consumes the next argument if it equals `option`, ignoring case. Returns whether it did.
     pub fn consume_option(&mut self, option: &str) -> bool {
         let Some((first, rest)) = self.remaining.split_first() else { return false };
         let is_match = first.eq_ignore_ascii_case(option.as_bytes());
@@ -230,15 +232,15 @@ impl<'a> Args<'a> {
     }
 }
 
-/// The longest part of a word that is repeated in an error.
+/// The maximum number of bytes of an argument that an error message quotes.
 pub const MAX_QUOTED_BYTES: usize = 128;
 
-/// A word as errors repeat it.
+/// Truncates an argument and converts it to text, for use in an error message.
 pub fn quote_arg(arg: &[u8]) -> String {
     String::from_utf8_lossy(&arg[..arg.len().min(MAX_QUOTED_BYTES)]).into_owned()
 }
 
-/// Reads a number as Redis does: decimal, without a plus sign, leading zeros or spaces.
+/// Parses an integer as Redis does: decimal, without a plus sign, leading zeros or spaces.
 pub fn parse_integer(text: &[u8]) -> Option<i64> {
     const MAX_DIGITS: usize = i64::MAX.ilog10() as usize + 1;
     let digits = text.strip_prefix(b"-").unwrap_or(text);

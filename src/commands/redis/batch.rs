@@ -1,10 +1,12 @@
-//! What a gate sends to the nodes, and what they answer. docs/state-machine.md has the encodings.
+//! The Redis requests that a gate (the Redis proxy) sends to the nodes, and their responses. See
+//! docs/state-machine.md for the encodings.
 //!
-//! The gate gathers the *calls* of many clients, each a command or a transaction, into a [`Batch`]. The node's
-//! *answer* has a [`CallOutcome`] for each call that it has run, and then an [`ResponseTrailer`], if the gate wants
-//! one. A "key in the cluster" is a key with the prefix of its database.
+//! The gate collects the *calls* of many clients, each a command or a transaction, into a
+//! [`Batch`]. The node's response contains a [`CallOutcome`] for each call that it ran, followed by
+//! a [`ResponseTrailer`] if the gate requested one. A *store key* is a key that includes its
+//! database prefix.
 //!
-//! Decoders take the whole message as `source`, so that what they return can share its memory.
+//! Decoders take the whole message as `source`, so that their results can share its memory.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -19,46 +21,47 @@ use super::reply_codec::{read_bytes, read_list};
 use super::report::{BatchReport, REPORT, ReportRequest};
 use super::{Database, Reply};
 
-/// The highest accepted wall clock, in milliseconds. It is far below `i64::MAX`, so sums of times can't overflow.
+/// The maximum accepted wall-clock time, in milliseconds. It is far below `i64::MAX`, so sums of
+/// times can't overflow.
 pub(super) const MAX_WALL_CLOCK_MS: i64 = 1 << 52;
 
-/// The encoding of a length or a count takes so many bytes.
+/// The encoded size of a length or a count.
 const COUNT_BYTES: usize = size_of::<u32>();
 
-/// The kinds of calls.
+/// The tags for the kinds of call.
 const COMMAND: u8 = 0;
 const TRANSACTION: u8 = 1;
 const FIRST_ATTEMPT: u8 = 2;
 
-/// The bit in the kind of a call that encodes [`Call::is_tracked`].
+/// The bit in a call's tag that encodes [`Call::is_tracked`].
 const TRACKED: u8 = 0x80;
 
 /// The first byte of a [`WaitCondition`]. No reply begins with it.
 const WAIT: u8 = b'W';
 
-/// In an answer, the first byte of a line of `redis.log`; no reply begins with it either. After the calls
-/// of a batch, it encodes [`Batch::wants_log`].
+/// In a response, the first byte of a `redis.log` line; no reply starts with it either. After the
+/// calls of a batch, it encodes [`Batch::wants_log`].
 const LOG_LINE: u8 = b'L';
 
-/// A gate builds no trees for the collections in a longer answer.
+/// In a longer response, the gate leaves collections encoded.
 const MAX_EAGER_DECODE_BYTES: usize = 256 << 10;
 
-/// Reads a reply, which shares the memory of the whole answer.
+/// Decodes a reply, which shares the memory of the whole response.
 type ReplyDecoder = fn(&mut ByteReader<'_>, &Bytes) -> Result<Reply, DecodeError>;
 
-/// Why [`Batch::decode_with_limit`] has failed.
+/// The error returned by [`Batch::decode_with_limit`].
 #[derive(Debug)]
 pub enum BatchDecodeError {
     Malformed(DecodeError),
     OutOfMemory,
 }
 
-/// The memory that the lists of a batch may still take while it is decoded; `None` once one hasn't fit. An empty
-/// word takes eight times as much as its encoding.
+/// The memory that the vectors of a batch may still use while it is decoded; `None` once the limit
+/// has been exceeded. An empty argument takes eight times as much memory as its encoding.
 struct DecodeBudget(Cell<Option<usize>>);
 
 impl DecodeBudget {
-    /// Reads a list, unless it doesn't fit.
+    /// Reads a list, or fails if it would exceed the budget.
     fn read_list<'a, T>(
         &self,
         reader: &mut ByteReader<'a>,
@@ -76,34 +79,36 @@ impl DecodeBudget {
     }
 }
 
-/// Calls of any number of clients, which are executed in order. The node may stop after any of them, but
-/// executes at least one. Then it answers fewer outcomes, and the gate sends the rest again.
+/// Calls from any number of clients, executed in order. The node executes at least one call, but
+/// may stop after any of them. It then returns fewer outcomes, and the gate resends the remaining
+/// calls.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Batch {
-    /// The gate's wall clock, in milliseconds since 1970.
+    /// The gate's wall-clock time, in milliseconds since the Unix epoch.
     pub wall_clock_ms: i64,
     /// The seed for the random choices of commands, such as `SPOP`.
     pub seed: u64,
-    /// The scripts that `EVALSHA` finds. Nodes know no others.
+    /// The scripts available to `EVALSHA`. Nodes know no other scripts.
     pub scripts: Vec<Script>,
     pub calls: Vec<Call>,
-    /// Whether the answer should include the lines that scripts write with `redis.log`.
+    /// Whether the response should include the lines that scripts write with `redis.log`.
     pub wants_log: bool,
-    /// Whether the answer should include a [`BatchReport`].
+    /// Whether the response should include a [`BatchReport`].
     pub report: Option<ReportRequest>,
 }
 
-/// What follows the outcomes in an answer.
+/// The data that follows the outcomes in a response.
 #[derive(Debug, Default)]
 pub struct ResponseTrailer {
-    /// The lines of `redis.log`. Each is a level, a space and a text.
+    /// The `redis.log` lines. Each is a level, a space and a message.
     pub script_log: Vec<Bytes>,
     pub report: Option<BatchReport>,
 }
 
 #[derive(Clone, PartialEq, Debug)]
 pub struct Script {
-    /// What `EVALSHA` names: the SHA-1 of the text, in lower-case hexadecimal digits. Nodes don't check it.
+    /// The name that `EVALSHA` uses: the SHA-1 of the text in lower-case hex. Nodes don't verify
+    /// it.
     pub digest: Bytes,
     pub text: Bytes,
 }
@@ -112,63 +117,65 @@ pub struct Script {
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Call {
     pub database: Database,
-    /// If it is false, the call has exactly one command.
+    /// If false, the call has exactly one command.
     pub is_transaction: bool,
     /// Whether this is the first attempt of a blocking command, such as `BLPOP`. It must leave one element
     /// for each client that is already waiting, so that clients are served in order of arrival.
     pub is_first_attempt: bool,
-    /// Whether its client caches what it reads, so that the [`BatchReport`] must name those keys.
+    /// Whether the client uses `CLIENT TRACKING`, so that the [`BatchReport`] must list the keys
+    /// that the call reads.
     pub is_tracked: bool,
     /// If one of these keys has changed, no command runs, and the reply is [`Reply::NullArray`].
     pub watched: Vec<WatchedKey>,
-    /// The words of each command.
+    /// The name and arguments of each command.
     pub commands: Vec<Vec<Bytes>>,
 }
 
 /// The state of a key at the time of `WATCH`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct WatchedKey {
-    /// The key in the cluster.
+    /// The store key.
     pub key: Bytes,
-    /// The entry that wrote it last; 0 if it was absent.
+    /// The index of the entry that last wrote the key; 0 if the key was absent.
     pub mod_index: Index,
-    /// When it was to expire; 0 if it had no time to live.
+    /// The key's expiry time; 0 if it had no TTL.
     pub expires_at: LogTime,
 }
 
-/// What became of a call.
+/// The outcome of a call.
 #[derive(Clone, PartialEq, Debug)]
 pub enum CallOutcome {
     Reply(Reply),
-    /// The command found nothing. Its client waits, and the gate sends it again when a key is ready.
+    /// A blocking command found nothing. Its client waits, and the gate resends the command when a
+    /// key is ready.
     Wait(WaitCondition),
 }
 
-/// What a command waits for. If the time passes first, the reply is [`Reply::NullArray`].
+/// What a blocking command waits for. If it times out, the reply is [`Reply::NullArray`].
 #[derive(Clone, PartialEq, Debug)]
 pub struct WaitCondition {
     /// A list or sorted set is ready if it exists, a stream if it has changed.
     pub kind: MapKind,
-    /// The keys in the cluster.
+    /// The store keys.
     pub keys: Vec<Bytes>,
-    /// How long the client waits; `None` means without a limit.
+    /// How long the client waits; `None` means forever.
     pub timeout: Option<Duration>,
-    /// The command for the next attempt; empty if it is the same again. `XREAD` needs this to replace `$`
-    /// with the id that was the last one at its first attempt.
+    /// The command for the next attempt; empty if it is unchanged. `XREAD` uses this to replace `$`
+    /// with the stream's last id at the time of the first attempt.
     pub retry_command: Vec<Bytes>,
 }
 
 impl Call {
-    /// A single command.
+    /// Creates a call with a single command.
     pub fn single(database: Database, args: Vec<Bytes>) -> Call {
         Call { database, commands: vec![args], ..Call::default() }
     }
 
-    /// The length of its encoding.
+    /// Returns the length of the encoded call.
     pub fn encoded_len(&self) -> usize {
         /// The database, the kind, and the counts of watched keys and of commands.
         const HEADER_BYTES: usize = 2 + 2 * COUNT_BYTES;
-        /// The key's length, its index and its time.
+        /// The key's length prefix, modification index and expiry time.
         const WATCHED_BYTES: usize = COUNT_BYTES + 2 * size_of::<u64>();
         let watched = self.watched.iter().map(|watched| WATCHED_BYTES + watched.key.len());
         let commands = self.commands.iter().map(|args| COUNT_BYTES + args_encoded_len(args));
@@ -224,9 +231,10 @@ impl Call {
 }
 
 impl Batch {
-    /// The bytes that `ClientRequest::execute` and `ClientRequest::execute_read` take.
+    /// Encodes the batch as the payload of `ClientRequest::execute` or
+    /// `ClientRequest::execute_read`.
     pub fn encode(&self) -> Vec<u8> {
-        /// Enough for all but the scripts and the calls.
+        /// An upper bound for everything except the scripts and the calls.
         const FIXED_BYTES: usize = 32;
         let encoded_len =
             |script: &Script| 2 * COUNT_BYTES + script.digest.len() + script.text.len();
@@ -253,7 +261,8 @@ impl Batch {
         Batch::decode_with_budget(source, &DecodeBudget(Cell::new(Some(usize::MAX))))
     }
 
-    /// Decodes a batch if that takes at most `memory_bytes`. Also returns how many of them are left.
+    /// Decodes a batch using at most `memory_bytes` of memory. Also returns the unused part of that
+    /// limit.
     pub fn decode_with_limit(
         source: &Bytes,
         memory_bytes: usize,
@@ -289,7 +298,7 @@ impl CallOutcome {
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         match self {
             CallOutcome::Reply(reply) => {
-                // Growing in steps would take up to three times the memory.
+                // Growing the buffer incrementally would take up to three times the memory.
                 out.reserve(reply.encoded_len());
                 reply.write(out);
             }
@@ -305,12 +314,13 @@ impl CallOutcome {
         }
     }
 
-    /// Reads the answer to a batch: the outcomes of its first calls.
+    /// Decodes the response to a batch: the outcomes of a prefix of its calls.
     pub fn decode_all(response: &Bytes) -> Result<Vec<CallOutcome>, DecodeError> {
         CallOutcome::decode_response(response, Reply::read).map(|(outcomes, _)| outcomes)
     }
 
-    /// Reads all of an answer, for a gate: in a long answer, each collection is a [`Reply::Encoded`].
+    /// Decodes a response and its trailer for a gate. In a long response, each collection stays a
+    /// [`Reply::Encoded`].
     pub fn decode_for_forwarding(
         response: &Bytes,
     ) -> Result<(Vec<CallOutcome>, ResponseTrailer), DecodeError> {
@@ -365,7 +375,7 @@ impl CallOutcome {
     }
 }
 
-/// Appends a line of `redis.log` to an answer.
+/// Appends a `redis.log` line to a response.
 pub(super) fn put_log_line(line: &[u8], response: &mut Vec<u8>) {
     response.put_u8(LOG_LINE);
     response.put_long_bytes(line);
@@ -376,7 +386,7 @@ pub(super) fn put_list<T, O: BufMut>(items: &[T], out: &mut O, put_item: impl Fn
     items.iter().for_each(|item| put_item(item, out));
 }
 
-/// What these words take in an encoding, each with its length.
+/// Returns the encoded size of the arguments, including their length prefixes.
 pub(super) fn args_encoded_len(args: &[Bytes]) -> usize {
     args.iter().map(|arg| COUNT_BYTES + arg.len()).sum()
 }

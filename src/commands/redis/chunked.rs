@@ -1,7 +1,8 @@
-//! Encodes a long [listing](super::listing) part by part, while the gate reads it.
+//! Encodes a long [listing](super::listing) chunk by chunk, as the gate (the Redis proxy) reads it.
 //!
-//! It shares its collection or its strings with the store. They are copy-on-write, so later writes don't show. The
-//! parts together are the same bytes as an answer that is built whole.
+//! The reply shares its collection or strings with the store. They are copy-on-write, so later
+//! writes are not visible. Concatenated, the chunks are identical to a response that is built all
+//! at once.
 
 use std::{mem, vec};
 
@@ -11,40 +12,40 @@ use raft_state::kv::{Map, Value};
 use super::listing::{Listing, ReplyItem, ReplySize};
 use super::reply::ReplyShape;
 
-/// A part ends with the item that takes it to this length, or to this count.
+/// A chunk is complete once it reaches this length or this number of items. Items are never split.
 pub(super) const CHUNK_BYTES: usize = 256 << 10;
 const CHUNK_ITEMS: usize = 4096;
 
-/// The answer to a batch that changes nothing.
+/// The response to a read-only batch.
 #[derive(Debug)]
 pub enum BatchReadResponse {
     Complete(Vec<u8>),
     Chunked(ChunkedReply),
 }
 
-/// A reply that is measured, and not encoded yet.
+/// A reply that has been measured but not yet encoded.
 #[derive(Debug)]
 pub(super) struct LongReply {
     pub(super) shape: ReplyShape,
     pub(super) size: ReplySize,
     pub(super) source: ItemSource,
-    /// What the batch has reserved for this reply and those before it.
+    /// The memory that the batch has reserved for this reply and the replies before it.
     pub(super) owned_bytes: usize,
 }
 
-/// The items that are left of a reply.
+/// The remaining items of a reply.
 #[derive(Debug)]
 pub(super) enum ItemSource {
     Map(Value, Listing),
     Strings(vec::IntoIter<Option<Bytes>>),
-    /// Chunks of items that are encoded already.
+    /// Buffers of items that are already encoded.
     Encoded(vec::IntoIter<Vec<u8>>),
 }
 
-/// What is left of an answer whose last outcome is a long reply.
+/// The unsent part of a response whose last outcome is a long reply.
 #[derive(Debug)]
 pub struct ChunkedReply {
-    /// What precedes the first item. It is empty after the first part.
+    /// The bytes before the first item. Empty once the first chunk has been written.
     head: Vec<u8>,
     source: ItemSource,
     tail: Vec<u8>,
@@ -53,7 +54,7 @@ pub struct ChunkedReply {
 }
 
 impl ChunkedReply {
-    /// `head` is the answer up to the reply, and `tail` follows the reply.
+    /// `head` and `tail` are the bytes of the response before and after the reply.
     pub(super) fn new(mut head: Vec<u8>, reply: LongReply, tail: Vec<u8>) -> ChunkedReply {
         let LongReply { shape, size, source, owned_bytes } = reply;
         shape.write_header(size.count, &mut head);
@@ -61,11 +62,12 @@ impl ChunkedReply {
         ChunkedReply { head, source, tail, remaining_bytes, owned_bytes }
     }
 
-    /// Appends the next part, and returns the number of its items.
+    /// Appends the next chunk, and returns the number of items in it.
     pub fn write_next_chunk(&mut self, out: &mut BytesMut) -> usize {
         let start = out.len();
         let count = match &mut self.source {
-            // Head and tail are parts of their own: together with a long item they might not fit into a frame.
+            // The head and the tail are separate chunks: together with a long item they might not
+            // fit into a frame.
             _ if !self.head.is_empty() => {
                 out.put_slice(&mem::take(&mut self.head));
                 0
@@ -87,19 +89,20 @@ impl ChunkedReply {
         count
     }
 
-    /// The length of the parts that are still to come.
+    /// Returns the total length of the remaining chunks.
     #[must_use]
     pub const fn remaining_bytes(&self) -> usize {
         self.remaining_bytes
     }
 
-    /// About how much memory it takes, without what it shares with the store.
+    /// Returns the approximate memory usage, excluding data shared with the store.
     #[must_use]
     pub const fn owned_bytes(&self) -> usize {
         self.owned_bytes
     }
 
-    /// How much it shares with the store. That is the whole collection, however little of it the reply has.
+    /// Returns the number of bytes shared with the store. A collection counts in full, however
+    /// little of it the reply contains.
     pub fn shared_bytes(&self) -> usize {
         match &self.source {
             ItemSource::Map(value, _) => {
@@ -123,7 +126,8 @@ fn write_string(string: Option<Bytes>, out: &mut BytesMut) {
     ReplyItem::bulk_or_null(string.as_deref()).write(out);
 }
 
-/// Appends items until the part is full, and returns their number. It takes no item that it doesn't write.
+/// Appends items until the chunk is full, and returns their number. Consumes only the items that it
+/// writes.
 fn write_chunk<T>(
     mut items: impl Iterator<Item = T>,
     write: impl Fn(T, &mut BytesMut),

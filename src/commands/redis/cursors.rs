@@ -1,13 +1,14 @@
-//! The cursors of `SCAN`. A scan goes through the keys in order, so its cursor stands for the next key's name.
+//! `SCAN` cursors. A scan visits the keys in order, so its cursor identifies the name of the next
+//! key.
 //!
-//! - A *spelled* cursor is `1` and three digits for each byte of the name. It needs no state, so every node of
-//!   every version continues it. Gates and nodes exchange this form.
-//! - A *short* cursor is `1` and 13 digits of the name's hash. Clients and scripts get this form, since they
-//!   keep a cursor in a double, and Lua's `tostring` has only 14 digits.
+//! - A *full* cursor is `1` followed by three digits for each byte of the name. It is stateless, so
+//!   any node of any version can resume it. Gates (Redis proxies) and nodes exchange this form.
+//! - A *short* cursor is `1` followed by 13 digits of the name's hash. Clients and scripts get this
+//!   form, since they store a cursor in a double, and Lua's `tostring` keeps only 14 digits.
 //!
-//! A gate or node that hands out a short cursor remembers its name in [`CursorCache`]. That is only a cache: a gate
-//! passes an unknown cursor on, and the leader searches the keys for the hash. If that key is gone, the scan
-//! begins again, so it misses nothing.
+//! A gate or node that issues a short cursor stores the name in a [`CursorCache`]. On a cache miss,
+//! a gate forwards the cursor, and the leader searches the keys for the hash. If that key is gone,
+//! the scan restarts, so it misses nothing.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -18,17 +19,17 @@ use raft_model::Hash128;
 use super::Reply;
 use super::scan_progress::ScanProgress;
 
-/// How many names are remembered. Each has at most 4 KiB.
+/// The capacity of the cache. Each name has at most 4 KiB.
 const MAX_CURSORS: usize = 4096;
 
-/// The digits of the hash in a short cursor. This isn't a multiple of three, so the length of a cursor tells
-/// whether it is short or spelled.
+/// The number of hash digits in a short cursor. It isn't a multiple of three, so a cursor's length
+/// shows whether it is short or full.
 const HASH_DIGITS: usize = 13;
 
 /// Where a scan continues.
 #[derive(Debug)]
 pub(super) enum ScanCursor {
-    /// At this name. It is empty at the beginning.
+    /// At this name, which is empty at the start of a scan.
     Full(Vec<u8>),
     /// At the name with this [`hash_name`].
     Short(u64),
@@ -52,21 +53,23 @@ fn parse_decimal<T: std::str::FromStr>(digits: &[u8]) -> Option<T> {
     str::from_utf8(digits).ok()?.parse().ok()
 }
 
-/// The spelled cursor for a name.
+/// Encodes a name as a full cursor.
 pub(super) fn full_cursor(name: &[u8]) -> Bytes {
     let digits = |byte: &u8| [byte / 100, byte / 10 % 10, byte % 10].map(|digit| b'0' + digit);
     std::iter::once(b'1').chain(name.iter().flat_map(digits)).collect()
 }
 
-/// The number in the short cursor for a name. Gates and nodes of all versions must agree on it.
+/// Returns the hash used in a name's short cursor. Gates and nodes of all versions must agree on
+/// it.
 pub(super) fn hash_name(name: &[u8]) -> u64 {
     Hash128::new().bytes(name).finish() as u64 % 10_u64.pow(HASH_DIGITS as u32)
 }
 
-/// The names for the latest short cursors. Clones share them.
+/// Maps recently issued short cursors to key names. Clones share the cache.
 ///
-/// Names are remembered separately for each `user`, a number that the caller chooses. Otherwise a user could
-/// send the hash of a guessed name, and learn whether another user's scan has passed such a key.
+/// Names are cached separately for each `user`, an id that the caller chooses. Otherwise a user
+/// could send the hash of a guessed name, and learn whether another user's scan has visited such a
+/// key.
 #[derive(Clone, Debug, Default)]
 pub struct CursorCache(Arc<Mutex<CursorTable>>);
 
@@ -76,7 +79,7 @@ type CacheKey = (u64, u64);
 #[derive(Debug, Default)]
 struct CursorTable {
     entries: HashMap<CacheKey, CachedCursor>,
-    /// The same cursors in the order of eviction.
+    /// The keys of `entries`, in eviction order.
     by_priority: BTreeMap<RetentionPriority, CacheKey>,
     /// A counter that serves as the clock for `last_use`.
     use_counter: u64,
@@ -87,13 +90,14 @@ struct CachedCursor {
     name: Box<[u8]>,
     /// Only nodes use this.
     progress: ScanProgress,
-    /// How many scans have got this cursor and not continued yet. Scans of the same keys get the same ones.
+    /// The number of scans that received this cursor and haven't resumed yet. Scans of the same
+    /// keys get the same cursors.
     holders: u32,
     last_use: u64,
 }
 
-/// A cursor that nobody holds is needed only for a retry. It is evicted first, so a fast scan doesn't displace
-/// a slow one.
+/// The eviction order. A cursor that no scan holds is needed only for a retry. It is evicted first,
+/// so a fast scan doesn't displace a slow one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct RetentionPriority {
     is_held: bool,
@@ -107,7 +111,7 @@ impl CachedCursor {
 }
 
 impl CursorCache {
-    /// Remembers a name, and returns its short cursor.
+    /// Caches a name, and returns its short cursor.
     pub(super) fn issue(&self, user: u64, name: &[u8], progress: ScanProgress) -> Bytes {
         let hash = hash_name(name);
         let mut table = self.lock();
@@ -121,7 +125,8 @@ impl CursorCache {
         format!("1{hash:0HASH_DIGITS$}").into()
     }
 
-    /// Notes that a scan continues at the name with this hash, and returns what is cached of it.
+    /// Records that a scan resumes at the name with this hash, and returns the cached name and
+    /// progress.
     pub(super) fn resume(&self, user: u64, hash: u64) -> Option<(Vec<u8>, ScanProgress)> {
         let mut table = self.lock();
         let CachedCursor { name, progress, holders, .. } = table.remove((user, hash))?;
@@ -129,7 +134,7 @@ impl CursorCache {
         Some((name.into(), progress))
     }
 
-    /// Replaces a client's short cursor with the spelled one, if its name is known.
+    /// Replaces a client's short cursor with the full cursor, if its name is cached.
     pub fn expand(&self, user: u64, cursor: &mut Bytes) {
         if let Some(ScanCursor::Short(hash)) = ScanCursor::parse(cursor)
             && let Some((name, _)) = self.resume(user, hash)
@@ -138,7 +143,7 @@ impl CursorCache {
         }
     }
 
-    /// Replaces the spelled cursor in a reply to `SCAN` with the short one.
+    /// Replaces the full cursor in a `SCAN` reply with the short cursor.
     pub fn shorten(&self, user: u64, reply: &mut Reply) {
         if let Reply::Array(parts) = reply
             && let Some(Reply::Bulk(cursor)) = parts.first_mut()
@@ -161,7 +166,7 @@ impl CursorTable {
         Some(removed)
     }
 
-    /// The slot must be free.
+    /// Inserts a cursor, and evicts one if the cache is full. `key` must not be present.
     fn insert(&mut self, key: CacheKey, name: Box<[u8]>, progress: ScanProgress, holders: u32) {
         self.use_counter += 1;
         let entry = CachedCursor { name, progress, holders, last_use: self.use_counter };
@@ -185,7 +190,7 @@ mod tests {
     fn abandoned_scans_evict_a_held_cursor_but_a_long_scan_does_not() {
         let cursors = CursorCache::default();
         let is_cached = |name: &[u8]| cursors.lock().entries.contains_key(&(USER, hash_name(name)));
-        // The long scan passes this name, too.
+        // The long scan visits this name too.
         let slow_scan_key = 7_usize.to_be_bytes();
         cursors.issue(USER, &slow_scan_key, ScanProgress::default());
         for page in 0..2 * MAX_CURSORS {

@@ -1,11 +1,12 @@
 //! Exports a collection as a list of elements, and restores it from them. A typed scan reads
 //! elements, and `raft-ctl import` writes them.
 //!
-//! An element is a few words (byte strings), and doesn't depend on how its type is stored. A collection is
-//! restored by ordinary Redis commands, so no input can produce an invalid map.
+//! An element is a short list of byte strings, and is independent of how its type is stored. A
+//! collection is restored with ordinary Redis commands, so no input can produce an invalid map.
 //!
-//! An element of a list or set is one word, of a hash a field and its value, and of a sorted set a member
-//! and its score. Those of a stream come in this order, and -1 stands for an unknown number:
+//! A list or set element is one string, a hash element is a field and its value, and a sorted set
+//! element is a member and its score. Stream elements come in the following order, where -1 means
+//! an unknown number:
 //!
 //! - `group`, name, last delivered id, entries read
 //! - `pending`, group, id, consumer, time of the delivery, deliveries
@@ -31,7 +32,7 @@ const TEMPORARY_ID: &[u8] = b"18446744073709551615-7046029254386353131";
 /// The `min-idle-time` with which `XCLAIM` takes any entry.
 const NO_MIN_IDLE: &[u8] = b"0";
 
-/// Whether each element of this kind of collection is one word.
+/// Whether each element of this kind of collection is a single string.
 pub const fn has_scalar_elements(kind: MapKind) -> bool {
     matches!(kind, MapKind::List | MapKind::Set)
 }
@@ -44,7 +45,7 @@ pub(super) fn length(map: Map<'_>) -> usize {
     }
 }
 
-/// The elements of a collection, without the first `offset` ones.
+/// Iterates over the elements of a collection, skipping the first `offset`.
 pub(super) fn iter_from<'a>(map: Map<'a>, offset: usize) -> Box<dyn Iterator<Item = Element> + 'a> {
     let fields = map.range(offset..usize::MAX);
     let copy = Bytes::copy_from_slice;
@@ -62,7 +63,8 @@ pub(super) fn iter_from<'a>(map: Map<'a>, offset: usize) -> Box<dyn Iterator<Ite
     }
 }
 
-/// The elements that [`length`] counts: of a stream only the entries, and of other collections all.
+/// Iterates over the elements that [`length`] counts: only the entries of a stream, and all
+/// elements of other collections.
 pub(super) fn iter_data<'a>(map: Map<'a>) -> Box<dyn Iterator<Item = Element> + 'a> {
     match map.kind() {
         MapKind::Stream => Box::new(stream_entries(map)),
@@ -70,7 +72,8 @@ pub(super) fn iter_data<'a>(map: Map<'a>) -> Box<dyn Iterator<Item = Element> + 
     }
 }
 
-/// Checks the form of an element. The commands check what its words say.
+/// Validates the structure of an element. Its contents are validated by the commands that restore
+/// it.
 pub fn validate(kind: MapKind, element: &[Bytes]) -> Result<(), &'static str> {
     match kind {
         MapKind::List | MapKind::Set => require(element.len() == 1, "expected one value"),
@@ -103,7 +106,7 @@ fn validate_stream_element(element: &[Bytes]) -> Result<(), &'static str> {
     }
 }
 
-/// Whether a word is a time of the wall clock, or -1 for an unknown one.
+/// Whether `arg` is a wall-clock time, or -1 for an unknown time.
 fn is_timestamp(arg: &[u8]) -> bool {
     parse_integer(arg).is_some_and(|time| (-1..=MAX_WALL_CLOCK_MS).contains(&time))
 }
@@ -112,21 +115,23 @@ fn require(is_valid: bool, message: &'static str) -> Result<(), &'static str> {
     if is_valid { Ok(()) } else { Err(message) }
 }
 
-/// A collection that is restored.
+/// The collection to restore.
 #[derive(Debug)]
 pub struct RestoreTarget {
     pub database: Database,
-    /// Its key, as the clients of that database name it.
+    /// The key, without its database prefix.
     pub name: Bytes,
     pub kind: MapKind,
 }
 
 impl RestoreTarget {
-    /// The batches that add elements which have passed [`validate`]. Each is one transaction. A large collection
-    /// is restored in parts; `is_first` marks the first part, which replaces whatever the key holds.
+    /// Builds the batches that add `elements`, which must have passed [`validate`]. Each batch is
+    /// one transaction. A large collection is restored in parts; `is_first` marks the first part,
+    /// which replaces the key's current value.
     pub fn build_batches(&self, elements: &[Element], is_first: bool) -> Vec<Batch> {
         let mut builder = BatchBuilder { target: self, batches: Vec::new() };
-        // This begins the first batch. Only the commands for streams depend on the clock, and they set it again.
+        // This starts the first batch. Only stream commands depend on the clock, and they set it
+        // again.
         builder.set_clock(0);
         if is_first {
             builder.add_command("DEL", &[]);
@@ -155,10 +160,10 @@ impl RestoreTarget {
     }
 }
 
-/// The commands that restore a collection, as they are gathered.
+/// Collects the commands that restore a collection.
 struct BatchBuilder<'a> {
     target: &'a RestoreTarget,
-    /// Each has one transaction. Commands are added to the last one.
+    /// Each batch holds one transaction. Commands are added to the last batch.
     batches: Vec<Batch>,
 }
 
@@ -174,7 +179,7 @@ impl BatchBuilder<'_> {
         }
     }
 
-    /// Adds a command: its name, perhaps with a subcommand, then the key and these words.
+    /// Adds a command: its name, which may include a subcommand, then the key and `args`.
     fn add_command(&mut self, name: &'static str, args: &[&[u8]]) {
         let head = name.split(' ').map(Bytes::from).chain([self.target.name.clone()]);
         let command = head.chain(args.iter().map(|arg| Bytes::copy_from_slice(arg))).collect();
@@ -217,7 +222,7 @@ impl BatchBuilder<'_> {
                 self.with_temporary_entry(id, |builder| builder.add_command("XCLAIM", &claim));
             }
             [b"consumer", group, name, seen_at, active_at] => {
-                // The time is -1 if the consumer has never got an entry.
+                // The time is -1 if the consumer has never received an entry.
                 if parse_time(active_at) >= 0 {
                     self.set_clock(parse_time(active_at));
                     let claim = [group, name, NO_MIN_IDLE, TEMPORARY_ID, b"FORCE", b"JUSTID"];
@@ -226,7 +231,7 @@ impl BatchBuilder<'_> {
                         builder.add_command("XACK", &[group, TEMPORARY_ID]);
                     });
                 }
-                // A claim that gets nothing creates the consumer, and counts as seen.
+                // A claim that matches nothing still creates the consumer and sets its "time seen".
                 self.set_clock(parse_time(seen_at));
                 self.add_command("XCLAIM", &[group, name, NO_MIN_IDLE, b"0-0"]);
             }
@@ -237,7 +242,7 @@ impl BatchBuilder<'_> {
                     &[last_id, b"ENTRIESADDED", entries_added, b"MAXDELETEDID", max_deleted_id],
                 );
             }
-            // `check` admits no other element.
+            // `validate` rejects all other elements.
             _ => {}
         }
     }

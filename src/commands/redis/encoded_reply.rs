@@ -1,7 +1,8 @@
-//! Long replies on their way through a gate, or into a script.
+//! Lazy decoding of long replies that pass through a gate (the Redis proxy) or into a script.
 //!
-//! As a tree of [`Reply`], a short value takes ten times its length. So the gate leaves the collections of a long
-//! answer as the node has [encoded](super::reply_codec) them, and translates them straight into Redis' protocol.
+//! In a decoded [`Reply`] tree, a short value takes ten times its length in memory. So the gate
+//! leaves the collections of a long response in the node's [internal encoding](super::reply_codec),
+//! and transcodes them directly to RESP.
 
 use bytes::{Bytes, BytesMut};
 use raft_model::{ByteReader, DecodeError};
@@ -10,21 +11,23 @@ use super::reply::{ReplyShape, encode_bulk};
 use super::reply_codec::{BULK, MAX_DEPTH, shape_from_tag};
 use super::{Reply, RespVersion};
 
-/// By how much a string is longer in Redis' protocol, at most: its length is in digits there.
+/// The maximum number of bytes by which a string grows in RESP, where its length is written in
+/// decimal.
 const RESP_EXTRA_BYTES: usize = 8;
 
 const ALREADY_VALIDATED: &str = "the reply was checked when it was read";
 
-/// A collection as the node has encoded it. It is well-formed.
+/// A validated collection in the node's internal encoding.
 #[derive(Clone, PartialEq, Debug)]
 pub struct EncodedReply {
     pub(super) bytes: Bytes,
-    /// How many values it has at all levels.
+    /// The number of values, including nested ones.
     pub(super) value_count: usize,
 }
 
 impl Reply {
-    /// Like [`Reply::read`], but a collection is only checked, and becomes a [`Reply::Encoded`].
+    /// Like [`Reply::read`], but only validates a collection and returns it as a
+    /// [`Reply::Encoded`].
     pub(crate) fn read_lazily(
         reader: &mut ByteReader<'_>,
         source: &Bytes,
@@ -39,8 +42,8 @@ impl Reply {
         Ok(Reply::Encoded(Box::new(EncodedReply { bytes, value_count })))
     }
 
-    /// Turns an encoded array into a [`Reply::Array`], whose own collections stay encoded. Any other reply stays as
-    /// it is.
+    /// Decodes the top level of an encoded array into a [`Reply::Array`]; nested collections stay
+    /// encoded. Any other reply is returned unchanged.
     #[must_use]
     pub fn expand_array(self) -> Reply {
         let Reply::Encoded(encoded) = &self else { return self };
@@ -50,7 +53,7 @@ impl Reply {
 }
 
 impl EncodedReply {
-    /// Its items, if it is an array. Those that are collections stay encoded.
+    /// Returns the items, if this is an array. Nested collections stay encoded.
     pub(crate) fn array_items(&self) -> Option<impl Iterator<Item = Reply>> {
         let mut reader = ByteReader::new(&self.bytes);
         let Ok(Some((ReplyShape::Array, count))) = read_collection_header(&mut reader) else {
@@ -63,13 +66,13 @@ impl EncodedReply {
         )
     }
 
-    /// The whole tree.
+    /// Decodes the reply completely.
     pub fn decode(&self) -> Reply {
         Reply::read(&mut ByteReader::new(&self.bytes), &self.bytes).expect(ALREADY_VALIDATED)
     }
 
     pub(super) fn encode(&self, version: RespVersion, out: &mut BytesMut) {
-        // Growing in steps would copy long replies several times.
+        // Growing the buffer incrementally would copy long replies several times.
         out.reserve(self.bytes.len() + self.value_count * RESP_EXTRA_BYTES);
         transcode(&mut ByteReader::new(&self.bytes), &self.bytes, version, out)
             .expect(ALREADY_VALIDATED);
@@ -98,7 +101,7 @@ fn read_bulk<'a>(reader: &mut ByteReader<'a>) -> Result<Option<&'a [u8]>, Decode
     reader.long_bytes("bytes", u32::MAX).map(Some)
 }
 
-/// Checks the next reply, and returns how many values it has, itself included.
+/// Validates the next reply, and returns the number of values in it, including itself.
 fn count_values(
     reader: &mut ByteReader<'_>,
     source: &Bytes,
@@ -118,7 +121,7 @@ fn count_values(
     Ok(value_count)
 }
 
-/// Appends the next reply in Redis' protocol.
+/// Reads the next reply and appends it as RESP.
 fn transcode(
     reader: &mut ByteReader<'_>,
     source: &Bytes,

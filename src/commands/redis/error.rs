@@ -1,11 +1,11 @@
-//! The ways in which a command can end without its normal reply.
+//! The ways in which a command can finish without its normal reply.
 //!
 //! A *call* is a single command, a script or a transaction.
 //!
-//! | Variant | Can a script catch it? | The earlier changes of the call |
+//! | Variant | Can a script catch it? | The call's earlier writes |
 //! |---|---|---|
 //! | `CommandError::Redis` | yes | are kept, as in Redis |
-//! | `CommandError::Unsupported` | yes | are rolled back, unless a script catches it and then succeeds |
+//! | `CommandError::Unsupported` | yes | are rolled back, unless a script catches it and succeeds |
 //! | `CommandError::Abort` | no | are always rolled back |
 
 use super::chunked::LongReply;
@@ -13,10 +13,10 @@ use super::{ArgError, Reply, WaitCondition};
 
 pub const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
 
-/// The reply if the nodes have no memory for more data, in the words of Redis.
+/// The reply if the nodes have no memory for more data. The wording is that of Redis.
 pub const MEMORY_FULL: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 
-/// The reply if the leader's volume has no room for more data.
+/// The reply if the leader's volume has no space for more data.
 pub const VOLUME_FULL: &str =
     "OOM the leader's disk is too small for more data: delete keys, or enlarge the volume";
 
@@ -24,7 +24,7 @@ pub const VOLUME_FULL: &str =
 pub const NO_MEMORY: &str =
     "OOM the command needs more memory than the node has left (MaxMemory); nothing was done";
 
-/// The reply if the user may not do that, in the words of Redis.
+/// The reply if the user lacks a permission. The wording is that of Redis.
 pub const NOT_PERMITTED: &str =
     "NOPERM this user has no permissions to access one of the keys used as arguments";
 
@@ -34,10 +34,12 @@ pub const DENIAL_REASON: &str =
 
 pub(super) type Result<T = Reply> = std::result::Result<T, CommandError>;
 
-/// Why a command has returned early.
+/// Why a command returned early. `Blocked` and `ChunkedReply` are not failures, but propagate in
+/// the same way.
 #[derive(Debug)]
 pub(super) enum CommandError {
-    /// An error that Redis would also return, such as `WRONGTYPE`. Earlier changes of the call are kept.
+    /// An error that Redis would also return, such as `WRONGTYPE`. The call's earlier writes are
+    /// kept.
     Redis(Reply),
     /// Redis would accept this command, but the cluster doesn't support it: its key is too long, for
     /// example. A script can catch the error with `redis.pcall` and continue. If the error ends the
@@ -45,7 +47,8 @@ pub(super) enum CommandError {
     Unsupported(Reply),
     /// A blocking command, such as `BLPOP`, has found no element, so its client must wait.
     Blocked(Box<WaitCondition>),
-    /// A read outside transactions and scripts has succeeded, and its reply will be encoded in parts.
+    /// A read outside transactions and scripts has succeeded, and its reply will be encoded in
+    /// chunks.
     ChunkedReply(Box<LongReply>),
     /// The whole call is aborted and rolled back.
     Abort(AbortError),
@@ -62,8 +65,8 @@ pub enum AbortError {
     /// The batch has used up its budget of work, reply bytes or changes. The executor retries the call if
     /// it can give it a larger budget. Otherwise the text completes the error "the command ...".
     BudgetExhausted(&'static str),
-    /// The batch has used up the memory that the node has given it. As after `BudgetExhausted`, the call may get
-    /// another attempt. Otherwise its reply is [`NO_MEMORY`].
+    /// The batch has used up the memory that the node granted it. As with `BudgetExhausted`, the
+    /// call may be retried. Otherwise its reply is [`NO_MEMORY`].
     OutOfMemory,
     /// A read has found a key that has expired since the last entry. The read is retried after the next
     /// entry, which makes the expiry final on all nodes.
@@ -74,7 +77,7 @@ impl CommandError {
     pub(super) const WRONG_TYPE: CommandError =
         CommandError::Redis(Reply::Error(std::borrow::Cow::Borrowed(WRONG_TYPE)));
 
-    /// An error with the code `ERR`.
+    /// Creates an error with the generic code `ERR`.
     pub(super) fn generic(message: impl std::fmt::Display) -> CommandError {
         CommandError::Redis(Reply::error(message))
     }

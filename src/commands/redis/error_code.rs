@@ -1,25 +1,26 @@
-//! What the gate must know about an error. Redis' protocol has only its text, which is decoded here.
+//! Classifies error replies for the gate (the Redis proxy). A RESP error is only a string, which is
+//! parsed here.
 //!
-//! The kind of an error can't travel beside the text: a script can return any text, sessions store it, and
-//! clients act on its first word whoever has written it.
+//! The error kind can't be sent separately from the string: a script can return any string,
+//! sessions store it, and clients act on its first word no matter who produced it.
 
 use std::fmt::Display;
 
 use super::{NOT_PERMITTED, Reply};
 
-/// How the error of a script with wrong syntax begins, after its code. These are the words of Redis.
+/// The start of a script's syntax error message, after the code. The wording is that of Redis.
 pub const COMPILE_ERROR: &str = "Error compiling script";
 
 /// The first word of an error, which tells a client what to do.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ErrorCode {
-    /// Most errors.
+    /// The generic code `ERR`.
     Generic,
     /// The command wasn't executed. Clients send the command or its whole pipeline again.
     Loading,
     /// The command wasn't executed, and no client retries.
     NotReady,
-    /// The client must log in. Some do that, and then send their pipeline again.
+    /// The client must authenticate. Some clients do so and then resend their pipeline.
     NoAuth,
     /// The user lacks a permission.
     NoPermission,
@@ -52,21 +53,21 @@ impl ErrorCode {
         }
     }
 
-    /// An error with this code.
+    /// Creates an error reply with this code.
     pub fn reply(self, message: impl Display) -> Reply {
         Reply::Error(format!("{} {message}", self.as_str()).into())
     }
 }
 
 impl Reply {
-    /// `None` if this isn't an error, or has another code.
+    /// Returns the error code, or `None` if this isn't an error or its code is not recognised.
     #[inline]
     pub fn error_code(&self) -> Option<ErrorCode> {
         let (prefix, _) = self.split_error()?;
         ErrorCode::ALL.into_iter().find(|code| code.as_str() == prefix)
     }
 
-    /// The first word of an error, and the message after it.
+    /// Splits an error into its code and its message.
     #[inline]
     pub fn split_error(&self) -> Option<(&str, &str)> {
         if let Reply::Error(text) = self { text.split_once(' ') } else { None }
@@ -78,10 +79,11 @@ impl Reply {
         matches!(self, Reply::Error(text) if text == NOT_PERMITTED)
     }
 
-    /// Whether a script can never run, because its syntax or its first line is wrong.
+    /// Whether this error means that a script can never run, because its syntax or shebang line is
+    /// invalid.
     pub fn is_invalid_script_error(&self) -> bool {
         let Some((_, message)) = self.split_error() else { return false };
-        // Each error about a first line such as `#!lua` calls it a shebang.
+        // Every error about a first line such as `#!lua` contains the word "shebang".
         let is_source_error = message.starts_with(COMPILE_ERROR) || message.contains("shebang");
         is_source_error && self.error_code() == Some(ErrorCode::Generic)
     }

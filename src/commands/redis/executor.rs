@@ -1,18 +1,23 @@
-//! Runs a gate's *batch*: a list of *calls*, each of which is one client's command or transaction.
+//! Runs a *batch* from a gate (the Redis proxy): a list of *calls*, each of which is one client's
+//! command or transaction.
 //!
-//! - [`execute`] is for a batch that may write. The leader runs it on the executor thread, on a clone of its state.
-//!   The batch's *effects*, its elementary writes, become the next entry of the log.
-//! - [`read_chunked`] is for a batch that changes nothing. It runs on the event loop with a small budget of work. If
-//!   that isn't enough for its first call, it runs again on the executor thread with the full budget.
+//! - [`execute`] handles a batch that may write. The leader runs it on the executor thread, on a
+//!   clone of its state. The batch's *effects* (primitive writes) become the next log entry.
+//! - [`read_chunked`] handles a read-only batch. It runs on the event loop with a small work
+//!   budget. If that isn't enough for the first call, it runs again on the executor thread with the
+//!   full budget.
 //!
 //! The calls run in order, and each ends in one of three ways:
 //!
-//! 1. It has an outcome: a reply, perhaps an error, or the keys for which its client waits. Its effects are kept.
-//! 2. It is *halted*, for example by a limit. Its effects are rolled back, and its outcome is an error.
-//! 3. It is *deferred*, because the batch has done enough or has no budget or memory left for it. It leaves neither effects nor
-//!    an outcome, nor do the calls after it, and the gate sends them all again. The first call is never deferred.
+//! 1. It completes with a reply, which may be an error, or with the keys that its client must wait
+//!    for. Its effects are kept.
+//! 2. It is *aborted*, for example by a limit. Its effects are rolled back, and its outcome is an
+//!    error.
+//! 3. It is *deferred*, because the batch must yield or has run out of budget or memory. Neither it
+//!    nor the later calls leave effects or outcomes, and the gate resends them all. The first call
+//!    is never deferred.
 //!
-//! A reply that is encoded in [parts](super::chunked) ends its batch, and the later calls are deferred.
+//! A [chunked](super::chunked) reply ends its batch, and the later calls are deferred.
 
 mod reporter;
 
@@ -44,21 +49,23 @@ use super::{
     quote_arg,
 };
 
-/// What a batch may use on the executor thread, and so the most for one call. It is about a second of work.
+/// The budget of a batch on the executor thread, and thus the maximum for one call: about a second
+/// of work.
 const FULL_BUDGET: Budget =
     Budget { steps: 20_000_000, reply_bytes: 64 << 20, changes: MAX_CHANGES };
 
-/// What a read may use on the event loop: about a millisecond.
+/// The budget of a read on the event loop: about a millisecond of work.
 const EVENT_LOOP_BUDGET: Budget = Budget { steps: 20_000, reply_bytes: 2 << 20, changes: 0 };
 
-/// After so many steps, or bytes of answers and effects, a batch leaves its other calls to the next one.
+/// After this many steps, or this many bytes of replies and effects, a batch defers its remaining
+/// calls.
 const YIELD_AFTER_STEPS: usize = 40_000;
 const YIELD_AFTER_BYTES: usize = 1 << 20;
 
-/// What commands need to know in addition to the replicated state.
+/// The inputs that commands need in addition to the replicated state.
 #[derive(Clone, Debug)]
 pub struct ExecutionEnv {
-    /// The user's roles; `None` if permissions are off.
+    /// The user's roles; `None` if permissions are disabled.
     pub roles: Option<Vec<Arc<Role>>>,
     /// `MaxValueSize`.
     pub max_value_bytes: u64,
@@ -66,24 +73,25 @@ pub struct ExecutionEnv {
     pub max_script_time: Duration,
     /// How large the store may become.
     pub size_limits: StoreSizeLimits,
-    /// The bytes that `INFO` reports as `used_memory` and `maxmemory`. Only reads know them.
+    /// The bytes that `INFO` reports as `used_memory` and `maxmemory`. They are set only for reads.
     pub used_memory: u64,
     pub max_memory: Option<u64>,
-    /// How much memory the batch may take for its work and its answer.
+    /// The memory available for executing the batch and building its response.
     pub memory_bytes: usize,
-    /// How much it may take while a script runs, if that is more.
+    /// While a script runs, the memory limit is `max(memory_bytes, min_script_bytes)`.
     pub min_script_bytes: usize,
-    /// How many clients of all gates subscribe to each channel and pattern.
+    /// The number of subscribers of each channel and pattern, across all gates.
     pub subscriptions: Subscriptions,
-    /// How many clients wait for an element of each key, or were woken for one.
+    /// The number of clients that are blocked on each key, or have been woken for one of its
+    /// elements.
     pub blocked_clients: ClientCounts,
-    /// The node's cache for the cursors of `SCAN`.
+    /// The node's cache of `SCAN` cursors.
     pub cursors: super::CursorCache,
-    /// Reads a monotonic clock. Only the report of slow calls depends on it.
+    /// Reads a monotonic clock. It is used only to report slow calls.
     pub clock: fn() -> Duration,
-    /// An output: it is set when a call lacks a permission. The caller takes it, to report the denial.
+    /// Output: set when a call lacks a permission. The caller takes the flag to report the denial.
     pub permission_denied: Cell<bool>,
-    /// An output: it is set when a call gets the reply [`NO_MEMORY`].
+    /// Output: set when a call gets the reply [`NO_MEMORY`].
     pub ran_out_of_memory: Cell<bool>,
 }
 
@@ -108,18 +116,18 @@ impl Default for ExecutionEnv {
     }
 }
 
-/// A batch that is to become an entry.
+/// A batch that may write, with its sender.
 #[derive(Debug)]
 pub struct BatchRequest<'a> {
-    /// The session that remembers the answer, in case the gate repeats the batch.
+    /// The session that caches the response, in case the gate retries the batch.
     pub session: Option<SessionHeader<'a>>,
-    /// The user who has sent the batch, if permissions are on. Only the user counts, not the command in it.
+    /// The user who sent the batch, if permissions are enabled. The wrapped command is ignored.
     pub user: Option<UserCommand<'a>>,
     pub batch: &'a Batch,
 }
 
-/// Executes a request as the entry `id` with this log time. `state` becomes what every node has after
-/// that entry.
+/// Executes a request as the entry `id` with log time `time`. Afterwards `state` equals the state
+/// of every node that has applied that entry.
 pub fn execute(
     state: &mut State,
     (id, time): (LogId, LogTime),
@@ -146,7 +154,8 @@ pub fn execute(
             keyspace.notifications = NotificationFlags::from_store(&original_store);
             let mode = ExecutionMode::Write { original_store: &original_store, session_capacity };
             let (outcomes, _) = keyspace.run_batch(mode).expect("only reads are left unanswered");
-            // After so much work, the executor thread also ends its job, to let other writes in.
+            // After an expensive batch, the executor thread also finishes its job so that other writes
+            // can run.
             let should_yield = keyspace.should_yield(FULL_BUDGET, outcomes.len());
             keyspace.put_trailer(id.term, &mut trailer);
             copied_bytes = keyspace.memory.writes.copied_bytes();
@@ -154,30 +163,32 @@ pub fn execute(
         });
     execution.copied_bytes = copied_bytes;
     execution.ran_out_of_memory = environment.ran_out_of_memory.take();
-    // The appendix is added only now, so that no session remembers it.
+    // The trailer is added only now, so that the session doesn't cache it.
     if let Some(response) = &mut execution.response {
         extend_exact(response, &trailer);
     }
     execution
 }
 
-/// An ordinary `extend` would double the memory of a long answer.
+/// Appends without over-allocating. A plain `extend` would double the capacity of a long response.
 fn extend_exact(response: &mut Vec<u8>, trailer: &[u8]) {
     response.reserve_exact(trailer.len());
     response.extend_from_slice(trailer);
 }
 
-/// Why a read has no answer yet.
+/// Why a read can't be served yet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ReadDeferredError {
-    /// It has found a key that has expired since the last entry, and must wait for the next entry.
+    /// The read found a key that has expired since the last entry, and must wait for the next
+    /// entry.
     PendingExpiry,
-    /// It is too much work for the event loop, or has a script.
+    /// The read is too expensive for the event loop, or contains a script.
     NeedsExecutor,
 }
 
-/// Answers a read-only batch. The event loop passes no `scripts`, and gets a small budget. If the result is
-/// [`ReadDeferredError::NeedsExecutor`], the executor thread repeats the read with `scripts` and the full budget.
+/// Serves a read-only batch. The event loop passes no `scripts`, and gets a small budget. On
+/// [`ReadDeferredError::NeedsExecutor`], the executor thread retries the read with `scripts` and
+/// the full budget.
 pub fn read_chunked(
     state: &State,
     now: LogTime,
@@ -190,7 +201,7 @@ pub fn read_chunked(
     let live_view = state.live_view();
     let access = StoreAccess::Read(live_view.store);
     let mut keyspace = Keyspace::new(access, now, batch, environment, scripts, budget);
-    // A read may call a key absent only if it had expired by the last applied entry.
+    // A read may report a key as absent only if it had expired by the last applied entry.
     keyspace.expiry_cutoff = live_view.cutoff;
     keyspace.feature_level = state.feature_level();
     let (mut response, long_reply) = keyspace.run_batch(mode)?;
@@ -203,7 +214,7 @@ pub fn read_chunked(
     Ok(BatchReadResponse::Chunked(ChunkedReply::new(response, *reply, trailer)))
 }
 
-/// Like [`read_chunked`], but joins the parts. It is for tests and the simulator.
+/// Like [`read_chunked`], but concatenates the chunks. Used by tests and the simulator.
 pub fn read(
     state: &State,
     now: LogTime,
@@ -217,7 +228,7 @@ pub fn read(
     })
 }
 
-/// The result of a call that wasn't halted.
+/// The result of a call that wasn't aborted.
 enum CompletedCall {
     Outcome(CallOutcome),
     Chunked(Box<LongReply>),
@@ -229,7 +240,7 @@ enum ExecutionMode<'a> {
     Write {
         /// A clone of the store from before the batch, for rolling back a call.
         original_store: &'a Store,
-        /// The longest answer that the batch's session can remember for a retry.
+        /// The maximum length of a response that the batch's session can cache for a retry.
         session_capacity: usize,
     },
     /// A read on the executor thread, which has the full budget.
@@ -273,8 +284,8 @@ impl<'a> Keyspace<'a> {
         }
     }
 
-    /// Runs calls in order until the batch has done enough work, and returns their encoded outcomes. In a read, a
-    /// long reply may follow these. The gate sends the other calls again.
+    /// Runs calls in order until the batch must yield, and returns their encoded outcomes. In a
+    /// read, a long reply may follow the outcomes. The gate resends the remaining calls.
     fn run_batch(
         &mut self,
         mode: ExecutionMode<'_>,
@@ -287,9 +298,9 @@ impl<'a> Keyspace<'a> {
             let may_defer = position > 0;
             let savepoint = self.savepoint();
             let earlier_writes = self.memory.writes;
-            // A script of an earlier call may have enlarged the room.
+            // A script in an earlier call may have raised the memory limit.
             self.memory.limit = self.env.memory_bytes;
-            // The replies of the earlier calls are in the answer now, which is copied when it grows.
+            // The earlier replies are now in the response buffer, which is copied when it grows.
             self.memory.reserved.set(2 * response.len());
             let result = self.run_within_limits(call, savepoint);
             if let ExecutionMode::Write { original_store, .. } = mode
@@ -331,9 +342,9 @@ impl<'a> Keyspace<'a> {
             };
             let previous_len = response.len();
             outcome.encode(&mut response);
-            // A session remembers an answer whole or not at all. If this reply makes the answer too long, a
-            // retry after a fail-over would lose the replies to the earlier calls, too. So the call is rolled
-            // back and left to the next batch.
+            // A session caches a response completely or not at all. If this reply made the response
+            // too long, a retry after a failover would also lose the replies to the earlier calls.
+            // So the call is rolled back and deferred to the next batch.
             if let ExecutionMode::Write { original_store, session_capacity } = mode
                 && may_defer
                 && !can_cache_response(response.len(), self.effect_bytes(), session_capacity)
@@ -350,7 +361,8 @@ impl<'a> Keyspace<'a> {
         Ok((response, None))
     }
 
-    /// Runs a call whose effects begin at `savepoint`, and checks the limits that count only at its end.
+    /// Runs a call whose effects start at `savepoint`, then checks the limits that apply only to a
+    /// finished call.
     fn run_within_limits(
         &mut self,
         call: &Call,
@@ -368,7 +380,7 @@ impl<'a> Keyspace<'a> {
         Ok(completed)
     }
 
-    /// Appends the report and what the scripts have logged, if the gate wants them.
+    /// Appends the report and the script log, if the gate requested them.
     fn put_trailer(&mut self, term: Term, response: &mut Vec<u8>) {
         if self.batch.report.is_some() {
             self.reporter.report.expired_keys = self.store().expired_key_count;
@@ -376,39 +388,39 @@ impl<'a> Keyspace<'a> {
             self.reporter.report.encode(response);
         }
         let Some(scripts) = &mut self.scripts else { return };
-        // They are taken in any case, so that the next batch doesn't get them.
+        // Always take the lines, so that they don't leak into the next batch.
         let lines = scripts.take_log();
         if self.batch.wants_log {
             lines.iter().for_each(|line| put_log_line(line, response));
         }
     }
 
-    /// The bytes of the effects so far.
+    /// Returns the encoded size of the effects so far.
     fn effect_bytes(&self) -> usize {
         if let StoreAccess::Write(_, log, _) = &self.access { log.len() } else { 0 }
     }
 
-    /// Whether the batch should defer its other calls, so that other clients get their turn.
+    /// Whether the batch should defer its remaining calls, so that other clients can be served.
     fn should_yield(&self, initial_budget: Budget, response_bytes: usize) -> bool {
         initial_budget.steps - self.budget.get().steps > YIELD_AFTER_STEPS
             || response_bytes + self.effect_bytes() > YIELD_AFTER_BYTES
             || self.scripts.as_ref().is_some_and(|scripts| scripts.should_yield())
     }
 
-    /// The position in the effects to which [`Keyspace::rollback_to`] can go back.
+    /// Returns a position in the effect log for [`Keyspace::rollback_to`].
     fn savepoint(&mut self) -> usize {
         if let StoreAccess::Write(_, log, _) = &mut self.access { log.savepoint() } else { 0 }
     }
 
-    /// Rolls back the effects after `savepoint`: restores the store from `original_store` the batch, and replays the
-    /// effects of the earlier calls. A clone before each call would be simpler, but then every call would
+    /// Rolls back the effects after `savepoint`: restores `original_store`, and replays the effects
+    /// of the earlier calls. Cloning before each call would be simpler, but then every call would
     /// pay for copy-on-write, and rollbacks are rare.
     fn rollback_to(&mut self, original_store: &Store, savepoint: usize) {
         let StoreAccess::Write(store, log, index) = &mut self.access else { return };
         if log.len() > savepoint {
             store.clone_from(original_store);
             let mut replayed = 0;
-            // `cut` truncates the log, and returns the effects that remain.
+            // Truncate the effect log, and replay the effects that remain.
             for (key, effect) in log.rollback_to(savepoint) {
                 store.apply_effect(key, effect, *index);
                 replayed += 1;
@@ -422,7 +434,7 @@ impl<'a> Keyspace<'a> {
         }
     }
 
-    /// Resets what belongs to a single call.
+    /// Resets the per-call state.
     fn start_call(&mut self, call: &Call) {
         self.database = call.database;
         self.may_block = !call.is_transaction;
@@ -433,7 +445,7 @@ impl<'a> Keyspace<'a> {
             NotificationOverflow::new(self.effect_bytes() == 0 && !self.notifications.is_off());
         self.reporter.start_call(call);
         if self.feature_level >= PATCH_LEVEL {
-            // A few calls, chosen at random, use no patches; the constant says why.
+            // A few randomly chosen calls use no patches; see `CALLS_PER_UNPATCHED_CALL`.
             let logs_whole_values = self.random_below(CALLS_PER_UNPATCHED_CALL) == 0;
             self.patch_budget = if logs_whole_values { 0 } else { PATCH_BUDGET_BYTES };
         }
@@ -497,7 +509,8 @@ impl<'a> Keyspace<'a> {
         Ok(Reply::Array(replies))
     }
 
-    /// What `WATCH` compares of a key: the entry that wrote it, and when it expires. Both are 0 for an absent key.
+    /// Returns the state that `WATCH` compares: the key's modification index and expiry time. Both
+    /// are 0 for an absent key.
     pub(super) fn watched_state(&self, key: &[u8]) -> Result<(Index, LogTime)> {
         self.check_permission(AccessRight::Read, key)?;
         Ok(match self.peek(key)? {
@@ -522,7 +535,8 @@ impl<'a> Keyspace<'a> {
         }
         let key_effects_before = self.key_effect_count;
         let reserved_before = self.memory.reserved.get();
-        // These keep nothing of their words, so a full node can delete all that `KEYS` has listed.
+        // These commands don't retain their arguments, so a full node can delete everything that
+        // `KEYS` has listed.
         if !matches!(spec.name, "del" | "unlink") {
             self.reserve_args(args)?;
         }

@@ -1,4 +1,4 @@
-//! The expiry that a command asks for, and the time to live that follows from it.
+//! The expiry that a command requests, and the TTL derived from it.
 
 use std::time::Duration;
 
@@ -13,22 +13,22 @@ pub enum TimeUnit {
     Milliseconds,
 }
 
-/// What the times in a request or reply count from.
+/// The origin from which times in a request or reply are measured.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TimeBase {
     Now,
     UnixEpoch,
 }
 
-/// When a key is to expire.
+/// When a key should expire, as specified in a command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ExpiryArg {
     Never,
-    /// The key keeps its present expiry, as with `KEEPTTL`.
+    /// The key keeps its current expiry, as with `KEEPTTL`.
     Keep,
-    /// After this many milliseconds. Zero or less: at once.
+    /// After this many milliseconds. Zero or less means immediately.
     After(i64),
-    /// At this time of the wall clock, in milliseconds since 1970.
+    /// At this wall-clock time, in milliseconds since the Unix epoch.
     At(i64),
 }
 
@@ -36,18 +36,18 @@ pub enum ExpiryArg {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Ttl {
     Unlimited,
-    /// The key keeps its present time to live.
+    /// The key keeps its current TTL.
     Keep,
     Remaining(Duration),
-    /// The time has already passed, so the key is to be deleted.
+    /// The expiry time has already passed, so the key must be deleted.
     Expired,
 }
 
-/// A rough stand-in for the current time, in milliseconds since 1970. Only the check for overflow uses it.
+/// A rough stand-in for the current Unix time. Only the overflow check uses it.
 const APPROXIMATE_NOW_MS: i64 = 1 << 41;
 
 impl ExpiryArg {
-    /// Converts a command's argument. An error names the `command`.
+    /// Converts a command's numeric argument. `command` is used in the error message.
     pub fn from_number(
         number: i64,
         unit: TimeUnit,
@@ -71,7 +71,7 @@ impl ExpiryArg {
         })
     }
 
-    /// The time that is left. `wall_clock_ms` is the time of the wall clock, in milliseconds since 1970.
+    /// Returns the remaining TTL, given the current Unix time in milliseconds.
     pub fn to_ttl(self, wall_clock_ms: i64) -> Ttl {
         let milliseconds = match self {
             ExpiryArg::Never => return Ttl::Unlimited,
@@ -81,7 +81,7 @@ impl ExpiryArg {
         };
         match u64::try_from(milliseconds) {
             Ok(0) | Err(_) => Ttl::Expired,
-            // A longer time is silently cut to the cluster's maximum.
+            // A longer TTL is silently clamped to the cluster's maximum.
             Ok(remaining) => Ttl::Remaining(Duration::from_millis(remaining).min(MAX_TIME_TO_LIVE)),
         }
     }

@@ -1,4 +1,4 @@
-//! Patterns for keys, as `KEYS` and `SCAN` take them.
+//! Glob patterns, as used by `KEYS` and `SCAN`.
 
 /// Whether `text` matches `pattern`. `*` matches any bytes, `?` one byte, `[a-c]` one byte of a set, and
 /// `[^a]` one byte outside a set. A backslash escapes the next byte.
@@ -7,10 +7,11 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
     matches_with_budget(pattern, text, &mut unlimited) == Some(true)
 }
 
-/// Matches within a budget. Each byte of the pattern that is examined takes one from `comparisons`. Returns
-/// `None` if the budget runs out.
+/// Like `matches`, but deducts one from `comparisons` for each pattern byte examined. Returns
+/// `None` if that budget runs out.
 ///
-/// Most texts take about one for each of their bytes. The worst take the product of the two lengths.
+/// A typical match costs about `text.len()` comparisons, and the worst case
+/// `pattern.len() * text.len()`.
 pub(super) fn matches_with_budget(
     mut pattern: &[u8],
     mut text: &[u8],
@@ -85,7 +86,7 @@ fn match_set(set: &[u8], byte: u8) -> (bool, &[u8]) {
     }
 }
 
-/// The literal beginning of a pattern. Every text that matches begins with it.
+/// Returns the literal prefix of a pattern. Every matching text starts with it.
 pub fn literal_prefix(pattern: &[u8]) -> &[u8] {
     let is_special = |byte: &u8| matches!(byte, b'*' | b'?' | b'[' | b'\\');
     &pattern[..pattern.iter().position(is_special).unwrap_or(pattern.len())]
@@ -125,7 +126,7 @@ mod tests {
 
     #[test]
     fn many_stars_do_not_cause_exponential_backtracking() {
-        // Trying every place for each star would take longer than the universe exists.
+        // Trying every position for each star would never finish.
         let pattern = [&b"a*".repeat(60)[..], b"b"].concat();
         assert!(!matches(&pattern, &b"a".repeat(10_000)));
     }

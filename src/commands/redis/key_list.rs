@@ -1,7 +1,8 @@
-//! The names in a reply to `KEYS` or `SCAN`.
+//! Collects the key names for a `KEYS` or `SCAN` reply.
 //!
-//! People list the keys of a full node to make room, when it has the least memory for replies. So each name is
-//! [encoded](super::reply_codec) at once, and takes a few bytes more than its length.
+//! Operators list the keys of a full node in order to free space, just when it has the least memory
+//! for replies. So each name is [encoded](super::reply_codec) immediately, and takes only a few
+//! bytes more than its length.
 
 use super::chunked::{CHUNK_BYTES, ItemSource};
 use super::error::Result;
@@ -10,7 +11,8 @@ use super::listing::{ReplyItem, ReplySize};
 use super::reply::{COPIES_PER_VALUE, ReplyShape};
 use super::{EncodedReply, Reply};
 
-/// A chunk ends with the name that takes it to this length. One growing vector would take thrice the memory.
+/// A buffer is complete once it reaches this length. A single growing vector would take three times
+/// the memory.
 const BUFFER_BYTES: usize = 8 << 10;
 
 #[derive(Default)]
@@ -37,12 +39,13 @@ impl KeyList {
         Ok(())
     }
 
-    /// Whether a much longer list would leave no memory for [`KeyList::into_array`] and its way to the client.
+    /// Whether a much longer list would leave too little memory for [`KeyList::into_array`] and for
+    /// sending the result.
     pub(super) fn is_near_memory_limit(&self, keyspace: &Keyspace<'_>) -> bool {
         COPIES_PER_VALUE * self.size.encoded_len > keyspace.free_memory()
     }
 
-    /// Ends a command with these names, as [`Keyspace::listing_reply`] does.
+    /// Builds a command's reply from these names, like [`Keyspace::listing_reply`].
     pub(super) fn into_reply(self, keyspace: &Keyspace<'_>) -> Result {
         if keyspace.can_chunk_reply() && self.size.encoded_len > CHUNK_BYTES {
             let size = self.size;

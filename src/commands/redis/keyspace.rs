@@ -1,11 +1,13 @@
-//! The store as commands see it. It checks the user's rights, hides expired keys, records each change as an
-//! effect, and counts work, so that no command has to.
+//! The store as commands see it. It checks permissions, hides expired keys, records each write as
+//! an effect, and accounts for work, so that individual commands don't have to.
 //!
-//! The executor makes one `Keyspace` for each *batch* that a gate sends. A batch is a list of *calls*, and a call is
-//! one client's command or transaction. Every collection is a [`Map`] of ordered *fields*.
+//! The executor creates one `Keyspace` for each *batch* that a gate (the Redis proxy) sends. A
+//! batch is a list of *calls*, and a call is one client's command or transaction. Every collection
+//! is a [`Map`] of ordered *fields*.
 //!
-//! An *effect* is one elementary write, such as "set this field". A command's effects are applied to the store at
-//! once, and collected in an [`EffectLog`], which becomes the batch's entry in the Raft log.
+//! An *effect* is one primitive write, such as "set this field". A command's effects are applied to
+//! the store immediately, and collected in an [`EffectLog`], which becomes the batch's entry in the
+//! Raft log.
 //!
 //! Work is counted in two units, and a [`Budget`] limits both:
 //!
@@ -41,7 +43,8 @@ use super::notifications::{NotificationFlags, OMISSION_CHANNEL};
 use super::reserves::WriteFootprint;
 use super::{Batch, Database, Reply, WaitCondition, glob};
 
-/// The most changes of an entry. Every node applies them in one turn, in less than 0.1 s.
+/// The maximum number of changes per entry. Every node applies them in one event loop iteration, in
+/// less than 0.1 s.
 pub(super) const MAX_CHANGES: usize = 150_000;
 
 /// The cost of an ordinary effect, in changes.
@@ -53,37 +56,38 @@ const LOOKUP_STEPS: usize = 4;
 /// The cost of recording and applying an effect.
 pub(super) const EFFECT_STEPS: usize = 8;
 
-/// Copying or hashing so many bytes counts as a step.
+/// Copying or hashing this many bytes costs one step.
 const BYTES_PER_STEP: usize = 512;
 
-/// Overwriting or deleting so many bytes counts as a change, since every node hashes them.
+/// Overwriting or deleting this many bytes costs one change, since every node hashes them.
 const BYTES_PER_CHANGE: usize = 2048;
 
-/// Removing a range costs one more change for every so many fields, since every node frees their memory.
+/// Removing this many fields of a range costs one extra change, since every node frees their
+/// memory.
 const RANGE_FIELDS_PER_CHANGE: usize = 64;
 
-/// So many comparisons with a pattern count as a step.
+/// This many glob comparisons cost one step.
 const COMPARISONS_PER_STEP: usize = 32;
 
-/// Copying a map costs one change for every so many bytes.
+/// Copying this many bytes of a map costs one change.
 const COPY_BYTES_PER_CHANGE: u64 = 256;
 
 /// The highest cost of copying a map. The copy shares its tree with the original, and a later write to
 /// either one duplicates only one path of that tree.
 const MAX_COPY_CHANGES: u64 = 64;
 
-/// What each value in a reply costs in addition to its length.
+/// The cost of each value in a reply, in addition to its length.
 const REPLY_OVERHEAD_BYTES: usize = 8;
 
-/// By how much the name of a field may exceed `MaxValueSize`. A sorted set, for example, stores a member
-/// together with its score in the name.
+/// The number of bytes by which a field name may exceed `MaxValueSize`. A sorted set, for example,
+/// stores a member together with its score in the name.
 const FIELD_SLACK_BYTES: u64 = 64;
 
-/// A *patch* is an effect that has only the changed part of a string. It is used only if it saves at least
-/// so many bytes of the log.
+/// A *patch* is an effect that contains only the changed part of a string. It is used only if it
+/// saves at least this many bytes in the log.
 const MIN_BYTES_SAVED_BY_PATCH: usize = 256;
 
-/// One call in so many, chosen at random, logs whole values instead of patches.
+/// One call in this many, chosen at random, logs whole values instead of patches.
 ///
 /// A patch is short in the log, but every node copies and hashes the whole value to apply it. Snapshots are
 /// triggered by the size of the log, so a log with only patches would take very long to replay.
@@ -97,18 +101,18 @@ const TOO_MANY_STEPS: AbortError = AbortError::BudgetExhausted("takes too many s
 const TOO_MANY_BYTES: AbortError =
     AbortError::BudgetExhausted("writes more than an entry of the log can hold");
 
-/// What a batch may still use.
+/// The work and reply bytes that a batch may still use.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Budget {
     /// A step is about the work of visiting one element.
     pub(super) steps: usize,
-    /// The bytes of the values in replies, also of those that only a script sees.
+    /// The bytes of the values in replies, including replies that only a script sees.
     pub(super) reply_bytes: usize,
     /// A change is about the work of applying one small effect.
     pub(super) changes: usize,
 }
 
-/// The store on which a batch runs.
+/// A batch's read-only or mutable access to the store.
 pub(super) enum StoreAccess<'a> {
     Read(&'a Store),
     /// The store that the batch changes, the effects so far, and the index of the entry that will hold them.
@@ -119,11 +123,12 @@ pub(super) enum StoreAccess<'a> {
 pub(super) struct Keyspace<'a> {
     pub(super) access: StoreAccess<'a>,
     pub(super) env: &'a ExecutionEnv,
-    /// Commands that take or return a date, such as `EXPIREAT`, use the wall clock of this batch.
+    /// The running batch. Commands that take or return a timestamp, such as `EXPIREAT`, use its
+    /// wall clock.
     pub(super) batch: &'a Batch,
-    /// The runner of scripts. It is `None` on the event loop, and while a script is running.
+    /// The script runner. It is `None` on the event loop, and while a script is running.
     pub(super) scripts: Option<&'a mut dyn super::ScriptEngine>,
-    /// Log time, by which keys expire.
+    /// The current log time, which determines when keys expire.
     pub(super) now: LogTime,
     /// Keys that have expired by this time count as absent. For a write this is `now`, and for a read it is
     /// the log time of the last applied entry.
@@ -133,9 +138,10 @@ pub(super) struct Keyspace<'a> {
     /// The keyspace notifications that commands publish. For a read they are off.
     pub(super) notifications: NotificationFlags,
     pub(super) reporter: ReportBuilder,
-    /// How many effects have changed a key. Messages don't.
+    /// The number of effects that have modified a key. Published messages don't count.
     pub(super) key_effect_count: usize,
-    /// What is left for the whole batch. It is a cell, since reads count their work through `&self`.
+    /// The remaining budget of the whole batch. It is a cell, since reads charge their work through
+    /// `&self`.
     pub(super) budget: Cell<Budget>,
     pub(super) memory: MemoryBudget,
     /// The state of [`Keyspace::random_below`].
@@ -144,7 +150,7 @@ pub(super) struct Keyspace<'a> {
     // The executor resets the remaining fields at the beginning of each call.
     /// The client's database. `SELECT` changes it for the rest of a transaction or script.
     pub(super) database: Database,
-    /// Whether a command may wait: not in a transaction or script.
+    /// Whether a command may block. False in a transaction or script.
     pub(super) may_block: bool,
     /// Whether this is the first attempt of a blocking command; see [`Keyspace::has_unclaimed_element`].
     pub(super) is_first_attempt: bool,
@@ -157,9 +163,10 @@ pub(super) struct Keyspace<'a> {
     pub(super) omission: NotificationOverflow,
 }
 
-/// Work and replies.
+/// Work accounting and replies.
 impl Keyspace<'_> {
-    /// Counts work that isn't counted elsewhere. Every loop over elements calls this or [`Keyspace::bulk_reply`].
+    /// Charges work that isn't charged elsewhere. Every loop over elements calls this or
+    /// [`Keyspace::bulk_reply`].
     pub(super) fn charge_steps(&self, steps: usize) -> Result<()> {
         let budget = self.budget.get();
         let steps = budget.steps.checked_sub(steps).ok_or(TOO_MANY_STEPS)?;
@@ -167,25 +174,25 @@ impl Keyspace<'_> {
         Ok(())
     }
 
-    /// Counts the work of visiting an element, or of computing on so many bytes.
+    /// Charges the work of visiting an element, or of processing `len` bytes.
     pub(super) fn charge_visit(&self, len: usize) -> Result<()> {
         self.charge_steps(1 + len / BYTES_PER_STEP)
     }
 
-    /// A copy of stored bytes, which counts as work and as part of a reply.
+    /// Copies stored bytes, and charges them as work and as part of a reply.
     pub(super) fn copy_bytes(&self, bytes: &[u8]) -> Result<Bytes> {
         self.charge_value(bytes)?;
         self.reserve_value(bytes.len())?;
         Ok(Bytes::copy_from_slice(bytes))
     }
 
-    /// Counts stored bytes as work and as part of a reply.
+    /// Charges stored bytes as work and as part of a reply.
     pub(super) fn charge_value(&self, bytes: &[u8]) -> Result<()> {
         self.charge_visit(bytes.len())?;
         self.charge_reply_bytes(bytes.len() + REPLY_OVERHEAD_BYTES)
     }
 
-    /// Subtracts so many bytes from the budget for replies.
+    /// Deducts `len` bytes from the reply budget.
     pub(super) fn charge_reply_bytes(&self, len: usize) -> Result<()> {
         let budget = self.budget.get();
         let remaining = budget.reply_bytes.checked_sub(len);
@@ -215,7 +222,7 @@ impl Keyspace<'_> {
         Ok(is_match)
     }
 
-    /// A random number below `bound`, which isn't 0.
+    /// Returns a random number in `0..bound`. `bound` must not be 0.
     pub(super) fn random_below(&self, bound: usize) -> usize {
         let mut rng = self.rng.get();
         let number = rng.next_below(bound as u64) as usize;
@@ -233,12 +240,13 @@ impl Keyspace<'_> {
         map.element_count() as u64 > earlier_clients
     }
 
-    /// Blocks the client. A transaction or script can't block, so there the command returns `fallback`.
+    /// Blocks the client. A transaction or script can't block, so there the command returns
+    /// `fallback`.
     pub(super) fn block_client(&self, mut condition: WaitCondition, fallback: Reply) -> Result {
-        // An impossible key never gets an element.
+        // A key that the store can't hold will never get an element.
         condition.keys.retain(|key| check_key(key).is_ok());
-        // Popping an element needs the right to write. A client without it would be woken in vain, and
-        // delay the clients after it in the queue.
+        // Popping an element requires write permission. A client without it would be woken in vain,
+        // and delay the clients behind it in the queue.
         if condition.kind != MapKind::Stream {
             condition
                 .keys
@@ -249,9 +257,10 @@ impl Keyspace<'_> {
     }
 }
 
-/// Reads. They need the right to read, and take keys as [`Args::next_key`](super::Args::next_key) gives them.
+/// Reads. They require read permission, and take store keys as returned by
+/// [`Args::next_key`](super::Args::next_key).
 impl Keyspace<'_> {
-    /// The store itself, without checks.
+    /// Returns the underlying store, bypassing all checks.
     pub(super) fn store(&self) -> &Store {
         match &self.access {
             StoreAccess::Read(store) => store,
@@ -259,7 +268,8 @@ impl Keyspace<'_> {
         }
     }
 
-    /// Halts the call unless the user has this right to the key. Without roles, permissions are off.
+    /// Aborts the call unless the user has `right` on the key. If `roles` is `None`, permissions
+    /// are disabled.
     pub(super) fn check_permission(&self, right: AccessRight, key: &[u8]) -> Result<()> {
         let Some(roles) = &self.env.roles else { return Ok(()) };
         let is_permitted = roles.iter().any(|role| role.permits_key(right, key));
@@ -277,7 +287,7 @@ impl Keyspace<'_> {
         if is_permitted { Ok(()) } else { Err(AbortError::PermissionDenied.into()) }
     }
 
-    /// The store without the keys that have expired by `hidden_until`.
+    /// Returns a view of the store without the keys that have expired by `expiry_cutoff`.
     pub(super) fn live_view(&self) -> LiveView<'_> {
         LiveView { store: self.store(), cutoff: self.expiry_cutoff }
     }
@@ -286,8 +296,9 @@ impl Keyspace<'_> {
     pub(super) fn has_expired(&self, key: &[u8]) -> Result<bool> {
         match self.store().expiry(key) {
             Expiry::At(expires_at) if expires_at <= self.expiry_cutoff => Ok(true),
-            // Only a read gets here: the key has expired by this node's clock, but not yet by the log. If
-            // the read called it absent, a new leader with a slower clock could show it again.
+            // Only a read gets here: the key has expired by this node's clock, but not yet by log
+            // time. If the read reported it as absent, it could reappear under a new leader with a
+            // slower clock.
             Expiry::At(expires_at) if expires_at <= self.now => {
                 Err(AbortError::PendingExpiry.into())
             }
@@ -303,7 +314,7 @@ impl Keyspace<'_> {
         if has_pending { Err(AbortError::PendingExpiry.into()) } else { Ok(()) }
     }
 
-    /// The value of a key and the entry that wrote it last, whatever the user's rights are.
+    /// Returns a key's value and modification index, without checking permissions.
     pub(super) fn peek(&self, key: &[u8]) -> Result<Option<(TypedValue<'_>, Index)>> {
         self.charge_steps(LOOKUP_STEPS)?;
         let entry = self.store().get_typed(key);
@@ -337,7 +348,7 @@ impl Keyspace<'_> {
         }
     }
 
-    /// When an existing key expires; `None` if it has no time to live.
+    /// Returns the expiry time of an existing key, or `None` if it has no TTL.
     pub(super) fn expires_at(&self, key: &[u8]) -> Option<LogTime> {
         match self.store().expiry(key) {
             Expiry::At(time) => Some(time),
@@ -345,14 +356,14 @@ impl Keyspace<'_> {
         }
     }
 
-    /// How long an existing key still lives; `None` if it has no time to live.
+    /// Returns the remaining TTL of an existing key, or `None` if it has no TTL.
     pub(super) fn remaining_ttl(&self, key: &[u8]) -> Option<Duration> {
         self.expires_at(key)
             .map(|expires_at| Duration::from_nanos(expires_at.0.saturating_sub(self.now.0)))
     }
 }
 
-/// Changes. They need the right to write.
+/// Writes. They require write permission.
 impl Keyspace<'_> {
     /// Sets a key of any type to a string.
     pub(super) fn put(&mut self, key: &[u8], value: &[u8], ttl: Ttl) -> Result<()> {
@@ -375,7 +386,8 @@ impl Keyspace<'_> {
         self.set_ttl(key, ttl)
     }
 
-    /// Sets a string to `value`, but logs only the bytes in `changed` if that pays, as for `APPEND`.
+    /// Sets a string to `value`, but logs only the bytes in `changed` if that saves enough space,
+    /// as for `APPEND`.
     ///
     /// Nodes rebuild `value` from the old string: they pad it with zero bytes up to the end of `changed`,
     /// and overwrite that range. So `changed` must cover all other differences, and if the string grows, it
@@ -409,7 +421,7 @@ impl Keyspace<'_> {
         Ok(existed)
     }
 
-    /// Sets the time to live of an existing key.
+    /// Sets the TTL of an existing key.
     pub(super) fn set_ttl(&mut self, key: &[u8], ttl: Ttl) -> Result<()> {
         check_key(key)?;
         self.check_permission(AccessRight::Write, key)?;
@@ -475,7 +487,8 @@ impl Keyspace<'_> {
         self.record_effect(key, Effect::RemoveFields { first: &first, last: &last }, changes)
     }
 
-    /// Copies the value and the time to live of `from`, which must exist. It replaces whatever `to` holds.
+    /// Copies the value and TTL of `from`, which must exist. Any existing value of `to` is
+    /// replaced.
     pub(super) fn copy_key(&mut self, from: &[u8], to: &[u8]) -> Result<()> {
         check_key(to)?;
         let ttl = self.remaining_ttl(from).map_or(Ttl::Unlimited, Ttl::Remaining);
@@ -507,12 +520,12 @@ impl Keyspace<'_> {
         self.record_effect(&channel, Effect::Publish(message), ONE_CHANGE)
     }
 
-    /// Refuses a value that is longer than `MaxValueSize`.
+    /// Rejects a value that is longer than `MaxValueSize`.
     fn check_value_length(&self, value: &[u8]) -> Result<()> {
         self.check_length(value.len(), 0)
     }
 
-    /// Refuses a value that is more than `slack` bytes longer than `MaxValueSize`.
+    /// Rejects a length that exceeds `MaxValueSize + slack`.
     fn check_length(&self, bytes: usize, slack: u64) -> Result<()> {
         let max = self.env.max_value_bytes;
         if bytes as u64 <= max.saturating_add(slack) {
@@ -551,7 +564,7 @@ impl Keyspace<'_> {
         Ok(!has_expired)
     }
 
-    /// Subtracts so many changes from the budget.
+    /// Deducts `changes` from the budget.
     fn charge_changes(&self, changes: usize) -> std::result::Result<(), AbortError> {
         let budget = self.budget.get();
         let changes = budget
@@ -562,7 +575,7 @@ impl Keyspace<'_> {
         Ok(())
     }
 
-    /// Applies an effect to the store, and adds it to the entry. It counts as so many `changes`.
+    /// Applies an effect to the store, adds it to the entry, and charges `changes` for it.
     fn record_effect(&mut self, key: &[u8], effect: Effect<'_>, changes: usize) -> Result<()> {
         if !self.omission.admit_effect(key, effect) {
             return Ok(());

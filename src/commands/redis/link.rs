@@ -1,16 +1,20 @@
-//! What a gate and the leader tell each other about waiting clients, subscribers and caches.
-//! docs/wire-protocol.md has the encodings.
+//! The protocol between a gate (the Redis proxy) and the leader for blocked clients, pub/sub and
+//! client-side caching. See docs/wire-protocol.md for the encodings.
 //!
-//! A *link* is a gate's connection for this purpose. The gate sends an [`LinkUpdate`] when its clients subscribe
-//! or block. The leader sends a [`LinkNotification`] to deliver a published message or to wake a blocked client.
+//! A *link* is a gate's connection for this purpose. The gate sends a [`LinkUpdate`] when its
+//! clients subscribe or block. The leader sends a [`LinkNotification`] to deliver a published
+//! message or to wake a blocked client.
 //!
-//! The gate opens a link with [`LinkUpdate::Open`], repeats what an earlier leader knew with [`LinkUpdate::Restore`], and
-//! from then on sends [`LinkUpdate::Change`]. A client that blocks in `BLPOP` goes through these steps:
+//! The gate opens a link with [`LinkUpdate::Open`], replays what the previous leader knew with
+//! [`LinkUpdate::Restore`], and from then on sends [`LinkUpdate::Change`]. A client that blocks in
+//! `BLPOP` goes through these steps:
 //!
-//! 1. Its *attempt*, a run of the command, finds no element. The gate sends [`InterestChange::Wait`] with a [`WaitTicket`].
-//! 2. When a key gets an element, the leader sends [`LinkNotification::Wake`] for the oldest ticket that waits for the key.
-//! 3. The gate makes another attempt. Then it sends [`InterestChange::CancelWait`], or [`InterestChange::Wait`] with the same ticket if
-//!    the client must go on waiting.
+//! 1. The first *attempt* to run the command finds no element. The gate sends
+//!    [`InterestChange::Wait`] with a [`WaitTicket`].
+//! 2. When a key gets an element, the leader sends [`LinkNotification::Wake`] for the oldest ticket
+//!    that waits for the key.
+//! 3. The gate makes another attempt. Then it sends [`InterestChange::CancelWait`], or
+//!    [`InterestChange::Wait`] with the same ticket if the client must keep waiting.
 
 use bytes::{BufMut, Bytes};
 use raft_model::{ByteReader, DecodeError, Index, PutBytes};
@@ -20,22 +24,24 @@ use raft_state::machine::fields::reader_after_tag;
 use super::glob;
 use super::reply_codec::read_bytes;
 
-/// The first byte of an [`LinkUpdate`]. An update travels as the query of a scan, and this byte tells them apart.
+/// The first byte of a [`LinkUpdate`]. An update is sent as a scan query, and this byte
+/// distinguishes it from a real scan.
 const LINK: u8 = 13;
 
-/// The most that the changes of an update may [weigh](InterestChange::weight) together.
+/// The maximum total [weight](InterestChange::weight) of the changes in one update.
 pub const MAX_UPDATE_WEIGHT: usize = 512 << 10;
 
-/// What a name takes in the leader's memory beside its bytes.
+/// The leader's memory overhead per name.
 const NAME_OVERHEAD_BYTES: usize = 192;
 
-/// The most bytes of a pattern after its first star.
+/// The maximum length of a pattern after its first star.
 const MAX_TAIL_BYTES: usize = 256;
 
-/// The prefix that tells a shard channel (`SPUBLISH`) from an ordinary one in a log entry.
+/// The prefix that distinguishes a shard channel (`SPUBLISH`) from an ordinary one in a log entry.
 const SHARD_PREFIX: &[u8] = b"\xffshard/";
 
-/// An entry with a message on this channel has flushed a database. It is a shard channel, so no pattern matches it.
+/// A message on this channel marks an entry that flushed a database. It is a shard channel, so no
+/// pattern matches it.
 pub const FLUSH_CHANNEL: &[u8] = b"\xffshard/\xffflush";
 
 /// The first byte of each kind of [`InterestChange`].
@@ -63,9 +69,10 @@ pub enum TopicKind {
     Channel,
     Pattern,
     Shard,
-    /// The changes of the keys whose names begin with the topic's: for `CLIENT TRACKING ... BCAST`.
+    /// Changes to keys that start with the topic's name, for `CLIENT TRACKING ... BCAST`.
     KeyPrefix,
-    /// The changes of all keys, of which the gate passes on those that its clients have read. The name is empty.
+    /// Changes to all keys. The gate forwards only the keys that its clients have read. The name is
+    /// empty.
     ReadKeys,
 }
 
@@ -76,7 +83,8 @@ pub struct Topic {
     pub name: Bytes,
 }
 
-/// A client's place among those that wait: the entry of its first attempt, and its call's position there.
+/// A blocked client's position in the queue: the entry index of its first attempt, and its call's
+/// position in that batch.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct WaitTicket(pub Index, pub u32);
 
@@ -89,7 +97,7 @@ pub enum WakeCondition {
     SortedSet,
     /// A stream has changed.
     Stream,
-    /// A stream has changed, or is gone with its consumer groups.
+    /// A stream has changed, or was deleted along with its consumer groups.
     Group,
 }
 
@@ -98,24 +106,24 @@ pub enum WakeCondition {
 pub struct Waiter {
     pub ticket: WaitTicket,
     pub condition: WakeCondition,
-    /// The index of the entry in which its command has last run, and found nothing.
+    /// The index of the entry in which the client's command last ran and found nothing.
     pub attempt_index: Index,
-    /// The keys in the cluster.
+    /// The keys, including their database prefix.
     pub keys: Vec<Bytes>,
 }
 
-/// A change of a gate's subscribers or waiting clients.
+/// A change to a gate's subscriptions or blocked clients.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum InterestChange {
-    /// So many clients of the link subscribe to the topic now.
+    /// The link's current number of subscribers to the topic.
     Subscribers(Topic, u32),
-    /// A client waits, or waits again after a wake.
+    /// A client blocks, or blocks again after being woken.
     Wait(Waiter),
     /// The client with this ticket no longer waits.
     CancelWait(WaitTicket),
 }
 
-/// A gate's request. It sends the next one when this one is answered.
+/// A gate's request on a link. The gate sends the next update only after the response to this one.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum LinkUpdate {
     /// Makes the connection a link. The gate has received all messages up to this entry, and wants the later
@@ -124,17 +132,18 @@ pub enum LinkUpdate {
     /// Repeats the subscriptions and waiters that the gate had at the previous leader. The new leader holds
     /// back messages until the first [`LinkUpdate::Change`], since more subscriptions may follow.
     Restore(Vec<InterestChange>),
-    /// Reports new changes. The answer to the first such update, and to any that changes subscribers, is a
-    /// barrier: messages that were published before the update arrive before it, and later ones after it.
+    /// Reports new changes. The response to the first such update, and to any update that changes
+    /// subscribers, is a barrier: messages published before the update arrive before the response,
+    /// and later ones after it.
     Change(Vec<InterestChange>),
 }
 
-/// What the leader sends on a link.
+/// A message that the leader pushes on a link.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum LinkNotification {
     /// A channel, in the form that [`Topic::parse_logged_channel`] reads, and a message that was published to it.
     Message(Bytes, Bytes),
-    /// This client should try again. The leader has forgotten that it waits.
+    /// This client should try again. The leader has removed it from the waiters.
     Wake(WaitTicket),
     /// The leader no longer has some messages that the link may have missed.
     Gap,
@@ -148,9 +157,9 @@ pub enum LinkNotification {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ChangedKey {
-    /// The entry that has changed it.
+    /// The index of the entry that changed the key.
     pub index: Index,
-    /// Its name, without its database.
+    /// The key, without its database prefix.
     pub name: Bytes,
     pub cause: ChangeCause,
 }
@@ -162,12 +171,12 @@ pub enum ChangeCause {
     Expiry,
 }
 
-/// Why the leader has refused a subscription or a waiting client.
+/// Why the leader rejected a subscription or a blocked client.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LinkRejection {
     /// The user may not read the channel or key.
     PermissionDenied,
-    /// The leader has no room for it.
+    /// The leader has no capacity left.
     Full,
 }
 
@@ -180,8 +189,9 @@ impl TopicKind {
         TopicKind::ReadKeys,
     ];
 
-    /// The kinds of pub/sub, and those of `CLIENT TRACKING`.
+    /// The kinds used by pub/sub.
     pub const PUBSUB: [TopicKind; 3] = [TopicKind::Channel, TopicKind::Pattern, TopicKind::Shard];
+    /// The kinds used by `CLIENT TRACKING`.
     pub const TRACKING: [TopicKind; 2] = [TopicKind::KeyPrefix, TopicKind::ReadKeys];
 
     pub fn is_tracking(self) -> bool {
@@ -190,7 +200,7 @@ impl TopicKind {
 }
 
 impl Topic {
-    /// Checks a name that a client has sent.
+    /// Creates a topic, validating the name that a client has sent.
     pub fn new(kind: TopicKind, name: Bytes) -> Result<Topic, &'static str> {
         let topic = Topic { kind, name };
         match kind {
@@ -207,19 +217,19 @@ impl Topic {
         }
     }
 
-    /// The channel as an entry names it.
+    /// Returns the channel name as it is stored in a log entry.
     pub(super) fn to_logged_channel(&self) -> Vec<u8> {
         let prefix: &[u8] = if self.kind == TopicKind::Shard { SHARD_PREFIX } else { b"" };
         [prefix, &self.name[..]].concat()
     }
 
-    /// The kind and name of a channel that an entry names.
+    /// Splits a channel name from a log entry into its kind and name.
     pub fn parse_logged_channel(channel: &[u8]) -> (TopicKind, &[u8]) {
         let shard = channel.strip_prefix(SHARD_PREFIX);
         shard.map_or((TopicKind::Channel, channel), |name| (TopicKind::Shard, name))
     }
 
-    /// What all channels of a pattern begin with; `None` if this is a channel.
+    /// Returns the literal prefix of a pattern, or `None` if this topic is not a pattern.
     pub fn prefix(&self) -> Option<&[u8]> {
         (self.kind == TopicKind::Pattern).then(|| glob::literal_prefix(&self.name))
     }
@@ -231,7 +241,7 @@ impl Topic {
             .map_or(0, <[u8]>::len)
     }
 
-    /// About how many bytes it takes in the leader's memory.
+    /// Returns the topic's approximate size in the leader's memory.
     pub fn weight(&self) -> usize {
         name_weight(&self.name)
     }
@@ -269,7 +279,7 @@ impl WakeCondition {
         WakeCondition::Group,
     ];
 
-    /// What the command of this name waits for, if it waits for a key of this kind.
+    /// Returns the wake condition of a `command` that blocks on a key of the given kind.
     pub fn for_command(kind: MapKind, command: &[u8]) -> WakeCondition {
         match kind {
             MapKind::List => WakeCondition::List,
@@ -281,14 +291,14 @@ impl WakeCondition {
 }
 
 impl Waiter {
-    /// About how many bytes it takes in the leader's memory.
+    /// Returns the waiter's approximate size in the leader's memory.
     pub fn weight(&self) -> usize {
         NAME_OVERHEAD_BYTES + self.keys.iter().map(|key| name_weight(key)).sum::<usize>()
     }
 }
 
 impl InterestChange {
-    /// A measure of the memory and the work that it costs the leader.
+    /// Returns a measure of the memory and work that this change costs the leader.
     pub fn weight(&self) -> usize {
         match self {
             InterestChange::Subscribers(topic, _) => topic.weight(),
@@ -341,7 +351,7 @@ impl InterestChange {
 }
 
 impl LinkUpdate {
-    /// Whether the query of a scan is an update.
+    /// Whether a scan query is a link update.
     pub fn matches_tag(query: &[u8]) -> bool {
         query.first() == Some(&LINK)
     }
@@ -412,7 +422,7 @@ impl LinkNotification {
         }
     }
 
-    /// Reads the notices of one reply.
+    /// Decodes the notifications in one reply.
     pub fn decode_all(source: &Bytes) -> Result<Vec<LinkNotification>, DecodeError> {
         let reader = &mut ByteReader::new(source);
         let mut notifications = Vec::new();
@@ -474,7 +484,7 @@ fn read_name(reader: &mut ByteReader<'_>) -> Result<Bytes, DecodeError> {
     reader.long_bytes("name", MAX_KEY_BYTES).map(Bytes::copy_from_slice)
 }
 
-/// Reads a byte that is a position in `variants`.
+/// Reads a byte as an index into `variants`.
 fn read_variant<T: Copy>(
     reader: &mut ByteReader<'_>,
     field: &'static str,

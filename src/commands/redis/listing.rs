@@ -1,7 +1,8 @@
 //! Replies that list stored elements, such as those of `LRANGE` and `HGETALL`.
 //!
-//! A command only describes such a reply, as a [`Listing`]. Usually [`Keyspace::listing_reply`] builds it at once. If it is
-//! long, and goes straight to a client, it is only measured, and encoded later in [parts](super::chunked).
+//! A command only describes such a reply, as a [`Listing`]. Usually [`Keyspace::listing_reply`]
+//! builds it immediately. A long reply that goes directly to a client is only measured, and encoded
+//! later in [chunks](super::chunked).
 
 use std::ops::Range;
 use std::{iter, vec};
@@ -31,22 +32,24 @@ impl<'a> ReplyItem<'a> {
     }
 }
 
-/// Which fields of a map a reply has, and how it shows them.
+/// Describes which fields of a map a reply contains, and how they are presented.
 #[derive(Clone, Debug)]
 pub(super) struct Listing {
     pub(super) shape: ReplyShape,
     pub(super) ranks: RankSelection,
-    /// Makes an item of a field and its value: a pair if the shape has pairs, and else a single value.
+    /// Converts a field and its value to an item: a pair if the shape has pairs, and otherwise a
+    /// single value.
     pub(super) to_item: for<'a> fn(&'a [u8], &'a [u8]) -> ReplyItem<'a>,
 }
 
-/// The ranks of fields, in the order of the reply. The map has them all.
+/// The ranks (positions in the map) of the selected fields, in reply order. All ranks must exist in
+/// the map.
 #[derive(Clone, Debug)]
 pub(super) enum RankSelection {
     Ascending(Range<usize>),
     Descending(Range<usize>),
     Explicit(vec::IntoIter<usize>),
-    /// So many random ranks, which may repeat. `among` isn't empty.
+    /// `count` random ranks, which may repeat. `range` must not be empty.
     Random {
         range: Range<usize>,
         count: usize,
@@ -55,12 +58,13 @@ pub(super) enum RankSelection {
 }
 
 impl RankSelection {
-    /// Yields the fields with their values. Each takes its rank out of `self`, so a later call continues after it.
+    /// Yields the selected fields with their values. Ranks are consumed as they are yielded, so a
+    /// later call resumes where this one stopped.
     pub(super) fn take_fields<'a>(
         &mut self,
         map: Map<'a>,
     ) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
-        // Neighbours need no search from the root.
+        // Adjacent fields can be iterated without a search from the root.
         let mut contiguous = match self {
             RankSelection::Ascending(ranks) | RankSelection::Descending(ranks) => {
                 map.range(ranks.clone())
@@ -95,8 +99,8 @@ pub(super) struct ReplySize {
 }
 
 impl Keyspace<'_> {
-    /// Ends a command with a listing of `map`, which is the value of `key`. The command must return the result as
-    /// it is, since that may be a [`CommandError::ChunkedReply`].
+    /// Builds a command's reply from a listing of `map`, the value of `key`. The command must
+    /// return the result unchanged, since it may be a [`CommandError::ChunkedReply`].
     pub(super) fn listing_reply(&self, key: &[u8], map: Map<'_>, mut listing: Listing) -> Result {
         let shape = listing.shape;
         if self.can_chunk_reply()
@@ -109,7 +113,8 @@ impl Keyspace<'_> {
         self.build_reply(shape, listing.take_items(map))
     }
 
-    /// The same for the strings of these keys. A key of another type counts as absent.
+    /// Like `listing_reply`, for the string values of `keys`. A key of another type counts as
+    /// absent.
     pub(super) fn strings_reply(&self, keys: &[Bytes]) -> Result {
         let mut strings = Vec::with_capacity(keys.len());
         for key in keys {
@@ -136,7 +141,7 @@ impl Keyspace<'_> {
         self.build_reply(ReplyShape::Array, items)
     }
 
-    /// A stored string. Only a short one is copied.
+    /// Returns a stored string, sharing its memory. Only a short string is copied.
     fn share_string(&self, key: &[u8]) -> Result<Option<Bytes>> {
         let Some(stored) = self.store().key_version(key) else { return Ok(None) };
         if !stored.value.is_shareable() {
@@ -145,15 +150,16 @@ impl Keyspace<'_> {
         Ok(Some(stored.value.to_shared_bytes()))
     }
 
-    /// Whether nothing needs the whole reply, as a transaction, a script and the session of a write do. What the
-    /// event loop can answer is short anyway.
+    /// Whether the reply may be chunked. Transactions, scripts and the session of a write all need
+    /// the complete reply. Replies built on the event loop are short anyway.
     pub(super) const fn can_chunk_reply(&self) -> bool {
         let is_plain_command = self.may_block;
         let is_on_executor_thread = self.scripts.is_some();
         matches!(self.access, StoreAccess::Read(_)) && is_plain_command && is_on_executor_thread
     }
 
-    /// Measures items, and returns `None` if they fit into one part. They have the same limits as a built reply.
+    /// Measures the items, and returns `None` if they fit into one chunk. The same limits apply as
+    /// for a reply that is built immediately.
     fn measure_if_long<'a>(
         &self,
         items: impl Iterator<Item = ReplyItem<'a>>,
@@ -175,7 +181,7 @@ impl Keyspace<'_> {
         if size.encoded_len > CHUNK_BYTES {
             return Ok(Some(size));
         }
-        // Building the reply counts them again.
+        // Refund the items, since building the reply charges them again.
         self.budget.set(budget_before);
         Ok(None)
     }

@@ -1,4 +1,4 @@
-//! A store with its executor and without a cluster, for tests.
+//! A standalone store and executor without a cluster, for tests.
 
 use std::time::Duration;
 
@@ -15,15 +15,15 @@ use super::{
     ScriptEngine,
 };
 
-/// Does what a leader does, and commits each entry at once.
+/// Executes commands like a leader, but commits each entry immediately.
 pub struct LocalExecutor {
     pub machine: Machine,
     pub env: ExecutionEnv,
     pub scripts: Box<dyn ScriptEngine>,
     pub log_time: LogTime,
-    /// The wall clock of [`LocalExecutor::call`], in milliseconds since 1970.
+    /// The wall-clock time for [`LocalExecutor::call`], in milliseconds since the Unix epoch.
     pub wall_clock_ms: i64,
-    /// The channels and messages that the last entry of [`LocalExecutor::execute`] has published.
+    /// The channels and messages published by the last [`LocalExecutor::execute`].
     pub published: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
@@ -45,7 +45,7 @@ impl LocalExecutor {
         local
     }
 
-    /// Lets time pass: advances the log time and the wall clock.
+    /// Advances the log time and the wall clock.
     pub fn advance_time(&mut self, duration: Duration) {
         self.log_time = self.log_time + duration;
         self.wall_clock_ms += duration.as_millis() as i64;
@@ -55,7 +55,7 @@ impl LocalExecutor {
         LogId::new(Term(1), self.machine.applied().index.next())
     }
 
-    /// Applies an entry, and returns its id and the answer.
+    /// Applies an entry, and returns its id and the response.
     pub fn apply(&mut self, kind: EntryKind, payload: &[u8]) -> (LogId, Bytes) {
         let id = self.next_id();
         let mut entry = BytesMut::new();
@@ -66,8 +66,8 @@ impl LocalExecutor {
         (id, response.freeze())
     }
 
-    /// Executes a batch and applies its entry, which must give the state that the execution has left.
-    /// Returns the entry's id and the answer.
+    /// Executes a batch, applies its entry, and asserts that both produce the same state. Returns
+    /// the entry's id and the response.
     pub fn execute(&mut self, session: Option<SessionHeader<'_>>, batch: &Batch) -> (LogId, Bytes) {
         let mut state = self.machine.view();
         let id_and_time = (self.next_id(), self.log_time);
@@ -84,11 +84,13 @@ impl LocalExecutor {
                 self.published.push((channel.to_vec(), message.to_vec()));
             }
         }
-        // A batch that its session repeats or refuses isn't executed. Then the answer is that of applying the entry.
+        // A batch that its session rejects or detects as a duplicate isn't executed. The response
+        // then comes from applying the entry.
         (id, execution.response.map_or(response, Bytes::from))
     }
 
-    /// Answers a batch as a leader does: first as its event loop, and if that gives up, as its executor.
+    /// Serves a read-only batch like a leader: first as the event loop, and if that gives up, as
+    /// the executor thread.
     pub fn read(&mut self, batch: &Batch) -> Bytes {
         let mut is_on_executor = false;
         loop {
@@ -96,13 +98,13 @@ impl LocalExecutor {
             match super::read(&self.machine, self.log_time, batch, &self.env, scripts) {
                 Ok(response) => return response.into(),
                 Err(ReadDeferredError::NeedsExecutor) => is_on_executor = true,
-                // An entry with the present log time deletes the key.
+                // An entry with the current log time deletes the key.
                 Err(ReadDeferredError::PendingExpiry) => drop(self.apply(EntryKind::NOOP, &[])),
             }
         }
     }
 
-    /// Runs one command in database 0, as a read if it is one.
+    /// Runs one command in database 0. A read-only command takes the read path.
     pub fn run_command<W: AsRef<[u8]>>(&mut self, args: &[W]) -> CallOutcome {
         let args: Vec<Bytes> =
             args.iter().map(|arg| Bytes::copy_from_slice(arg.as_ref())).collect();
@@ -118,7 +120,7 @@ impl LocalExecutor {
         CallOutcome::decode_all(&response).expect("it was just encoded").remove(0)
     }
 
-    /// Like [`LocalExecutor::run_command`], but a command that would block gets the reply of its timeout.
+    /// Like [`LocalExecutor::run_command`], but a command that would block gets its timeout reply.
     pub fn call<W: AsRef<[u8]>>(&mut self, args: &[W]) -> Reply {
         match self.run_command(args) {
             CallOutcome::Reply(reply) => reply,

@@ -1,8 +1,11 @@
-//! What the commands of Redis do. The leader runs a [`Batch`] of them on the state at the end of its log,
-//! and the entry gets only their effects. Nothing here has a socket or a clock.
+//! The semantics of Redis commands, without I/O or clocks.
 //!
-//! A command is a function of a `Keyspace` and its words. Each module of `commands` has those of one type,
-//! and says how that type lies in the fields of a map.
+//! The leader runs a [`Batch`] of commands on the state at the end of its log, and only their
+//! *effects* (primitive writes) go into the log entry.
+//!
+//! A command handler is a function of a `Keyspace` and the command's arguments. Each module of
+//! `commands` implements one data type, and describes how that type is laid out in the fields of a
+//! map.
 
 mod args;
 mod batch;

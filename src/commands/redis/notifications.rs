@@ -1,4 +1,4 @@
-//! Keyspace notifications: which of them are on, and their messages.
+//! Keyspace notifications: which ones are enabled, and the messages that they publish.
 //!
 //! Only a command knows the name of its event, such as `lpush`. So the commands that the leader executes publish
 //! their notifications in their entries (`keyspace/notify.rs`). For all other changes, such as an expiry, the
@@ -10,29 +10,29 @@ use raft_state::kv::{Effect, Store, TypedValue};
 
 use super::Database;
 
-/// The key of the store that has the value of `notify-keyspace-events`. It is absent while they are off. It belongs
-/// to no database, so no Redis client can name it.
+/// The store key that holds the value of `notify-keyspace-events`. It is absent while notifications
+/// are disabled. It belongs to no database, so no Redis client can access it.
 pub const SETTING_KEY: &[u8] = b"\xffredis/notify-keyspace-events";
 
-/// What the channels of all notifications begin with.
+/// The common prefix of all notification channels.
 pub const CHANNEL_PREFIX: &[u8] = b"__key";
 
-/// The channel of the mark for [`OmittedEvents`] notifications. It is a shard channel, so no pattern matches it.
+/// The channel of the [`OmittedEvents`] marker. It is a shard channel, so no pattern matches it.
 pub const OMISSION_CHANNEL: &[u8] = b"\xffshard/\xffomitted";
 
-/// The letters of the setting. The first [`ALL_CLASSES_COUNT`] are in the order in which Redis shows them. `e` (evictions)
-/// and `d` (modules) are accepted, but never happen here.
+/// The flag letters of the setting. The first [`ALL_CLASSES_COUNT`] are in the order in which Redis
+/// prints them. `e` (evictions) and `d` (modules) are accepted, but those events never occur here.
 const FLAG_LETTERS: &[u8] = b"g$lshzxetdnKE";
 
-/// The letter `A` stands for so many of the [`FLAG_LETTERS`].
+/// The flag `A` ("all") is an alias for this many leading [`FLAG_LETTERS`].
 const ALL_CLASSES_COUNT: usize = 10;
 const ALL_CLASSES_MASK: u16 = (1 << ALL_CLASSES_COUNT) - 1;
 
-/// The letters for the two kinds of channels: one for each key, and one for each event.
+/// The flags for the two kinds of channel: one channel per key, and one per event.
 const KEYSPACE_FLAG: u8 = b'K';
 const KEYEVENT_FLAG: u8 = b'E';
 
-/// A group of events, with its letter.
+/// A class of events. The discriminant is its flag letter.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum EventClass {
@@ -47,7 +47,7 @@ pub enum EventClass {
     NewKey = b'n',
 }
 
-/// The notifications for which an entry had no room. They belong to the effects before the mark.
+/// The notifications that didn't fit into an entry. They belong to the effects before the marker.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum OmittedEvents {
     /// The event `del` for each deleted key, which the leader can derive.
@@ -64,7 +64,7 @@ impl OmittedEvents {
         }
     }
 
-    /// What an effect says, if it is the mark.
+    /// Decodes an effect, if it is an omission marker.
     pub fn from_marker(channel: &[u8], effect: Effect<'_>) -> Option<OmittedEvents> {
         let matches_marker = |omitted: &OmittedEvents| {
             channel == OMISSION_CHANNEL && effect == Effect::Publish(omitted.message())
@@ -84,7 +84,7 @@ pub struct NotificationFlags(u16);
 impl NotificationFlags {
     pub const OFF: NotificationFlags = NotificationFlags(0);
 
-    /// Reads the letters of the setting.
+    /// Parses the flag letters of the setting.
     pub fn parse(letters: &[u8]) -> Result<NotificationFlags, &'static str> {
         let mut bits = 0;
         for letter in letters {
@@ -98,7 +98,8 @@ impl NotificationFlags {
         Ok(NotificationFlags(bits))
     }
 
-    /// The setting that a value of [`SETTING_KEY`] means. Any program can write the key, so it may be invalid.
+    /// Parses a value of [`SETTING_KEY`]. Any program can write that key, so the value may be
+    /// invalid; it then disables notifications.
     pub fn from_value(value: &[u8]) -> NotificationFlags {
         if value.len() > FLAG_LETTERS.len() {
             return NotificationFlags::OFF;
@@ -106,7 +107,7 @@ impl NotificationFlags {
         NotificationFlags::parse(value).unwrap_or_default()
     }
 
-    /// The setting in a store.
+    /// Reads the setting from a store.
     pub fn from_store(store: &Store) -> NotificationFlags {
         match store.get_typed(SETTING_KEY) {
             Some((TypedValue::String(value), _)) => NotificationFlags::from_value(value),
@@ -122,7 +123,8 @@ impl NotificationFlags {
         flag_bit(letter).is_some_and(|bit| self.0 & bit != 0)
     }
 
-    /// The channels on which an event of this key of the store is published, each with its message.
+    /// Returns the channels and messages to publish for an event on `key`, which includes its
+    /// database prefix.
     pub fn messages<'a>(
         self,
         class: EventClass,

@@ -1,7 +1,8 @@
-//! Numbers as text, in the form that Redis gives them.
+//! Formats floating-point numbers as Redis does.
 
-/// The shortest digits that stand for this number. Whole numbers up to 2^62 have all of their digits;
-/// others that would have many zeros, or digits far from the point, have an exponent.
+/// Returns the shortest decimal representation of `number`. Integers up to 2^62 are written in
+/// full. Other numbers use an exponent if they would have many zeros, or digits far from the
+/// decimal point.
 pub fn format_double(number: f64) -> String {
     const MAX_PLAIN_INTEGER: f64 = (1_u64 << 62) as f64;
     if number.trunc() == number && number.abs() <= MAX_PLAIN_INTEGER {
@@ -18,11 +19,11 @@ pub fn format_double(number: f64) -> String {
     let last_digit_power = exponent - digit_count + 1;
     // The bounds are those of `fpconv_dtoa`, which Redis uses.
     match last_digit_power {
-        // A whole number with few zeros at its end.
+        // An integer with few trailing zeros.
         0.. if exponent < digit_count + 7 => number.to_string(),
-        // A few digits after the point.
+        // A few fractional digits.
         -6..0 => number.to_string(),
-        // More of them, in a number that is neither tiny nor large.
+        // Many fractional digits, in a number that is neither tiny nor large.
         ..0 if exponent.abs() < 4 => number.to_string(),
         _ if exponent < 0 => scientific,
         _ => scientific.replace('e', "e+"),
@@ -33,7 +34,8 @@ pub fn format_double(number: f64) -> String {
 mod tests {
     use super::*;
 
-    /// What Redis 8 writes, as in `fpconv_dtoa.c` and `double2ll` of its source.
+    /// The expected strings are those of Redis 8; see `fpconv_dtoa.c` and `double2ll` in its
+    /// source.
     #[test]
     fn doubles_are_formatted_as_in_redis() {
         let cases = [

@@ -6,13 +6,14 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-/// The entries whose key is a prefix of `name`, the longest first. Adds its lookups to `steps`.
+/// Iterates over the entries whose key is a prefix of `name`, longest first. Adds the number of
+/// lookups to `steps`.
 pub fn find_prefixes<'a, T>(
     name: &'a [u8],
     map: &'a BTreeMap<Bytes, T>,
     steps: &'a mut usize,
 ) -> impl Iterator<Item = (&'a Bytes, &'a T)> {
-    // All further prefixes are prefixes of this.
+    // All remaining matches are prefixes of `rest`.
     let mut rest = Some(name);
     iter::from_fn(move || {
         loop {

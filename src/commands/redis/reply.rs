@@ -1,4 +1,4 @@
-//! Replies, and their encodings in versions 2 and 3 of Redis' protocol.
+//! Redis replies, and their encodings in RESP2 and RESP3.
 
 use std::borrow::Cow;
 
@@ -7,57 +7,59 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::number::format_double;
 use super::{EncodedReply, ErrorCode};
 
-/// What the encoding adds to a value of up to 100 MB.
+/// The framing overhead of a value of up to 100 MB.
 const FRAMING_BYTES: usize = "$99999999\r\n\r\n".len();
 
-/// A node has the bytes of a value three times: in the reply, in its encoding, and in the frames. The reply is freed
-/// before the frames are made, but the allocator keeps its memory for a while.
+/// A node holds the bytes of a value three times: in the reply, in its encoding, and in the frames.
+/// The reply is freed before the frames are built, but the allocator keeps its memory for a while.
 pub(super) const COPIES_PER_VALUE: usize = 3;
 
-/// The version of the protocol that a connection uses.
+/// The RESP version that a connection uses.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum RespVersion {
-    /// What every client speaks, and a connection begins with.
+    /// Supported by every client, and the initial version of a connection.
     #[default]
     Resp2 = 2,
-    /// What a client has asked for with `HELLO 3`.
+    /// Requested with `HELLO 3`.
     Resp3 = 3,
 }
 
 #[derive(Clone, PartialEq, Debug)]
 pub enum Reply {
-    /// A short text, such as `OK`.
+    /// A simple string, such as `OK`.
     Status(Cow<'static, str>),
-    /// An error. Its first word is a code that clients compare.
+    /// An error. Its first word is a code that clients match on.
     Error(Cow<'static, str>),
     Integer(i64),
-    /// Bytes: a value or a key.
+    /// A bulk string, such as a value or a key.
     Bulk(Bytes),
-    /// Nothing: an absent key.
+    /// A null, for example for an absent key.
     Null,
-    /// Nothing where an array is expected: an `EXEC` that did nothing.
+    /// A null where an array is expected, for example from an aborted `EXEC`.
     NullArray,
     Array(Vec<Reply>),
-    /// Pairs, such as members with their scores. Version 3 has an array for each, version 2 one for all.
+    /// Pairs, such as members with their scores. RESP3 uses one array per pair, and RESP2 a single
+    /// flat array.
     Pairs(Vec<(Reply, Reply)>),
-    /// Lists with their names, such as the entries of each stream in `XREAD`. Version 3 has a map, and version 2
-    /// an array for each pair.
+    /// Named lists, such as the entries of each stream in `XREAD`. RESP3 uses a map, and RESP2 one
+    /// array per pair.
     Groups(Vec<(Reply, Reply)>),
-    /// Data that answers no request, such as a message for a subscriber. Version 2 has an array.
+    /// Out-of-band data, such as a message for a subscriber. RESP2 uses an array.
     Push(Vec<Reply>),
-    /// Pairs of a name and its value. Version 2 has one array with all of them.
+    /// Name-value pairs. RESP2 uses a single flat array.
     Map(Vec<(Reply, Reply)>),
-    /// Values without an order.
+    /// Unordered values.
     Set(Vec<Reply>),
-    /// Yes or no. Version 2 has 1 and 0.
+    /// RESP2 uses the integers 1 and 0.
     Boolean(bool),
-    /// Version 2 has its digits as bytes.
+    /// RESP2 uses a bulk string.
     Double(f64),
-    /// The digits of a whole number of any length. Version 2 has them as bytes.
+    /// The digits of an integer of any size. RESP2 uses a bulk string.
     BigNumber(String),
-    /// Text for people, and the three letters that name its format. Version 2 has only the text.
+    /// A verbatim string: a three-letter format name and human-readable text. RESP2 sends only the
+    /// text.
     Verbatim([u8; 3], Bytes),
-    /// A collection that a gate passes on without decoding it.
+    /// A collection that a gate forwards without decoding it.
     Encoded(Box<EncodedReply>),
 }
 
@@ -87,7 +89,7 @@ impl ReplyShape {
         )
     }
 
-    /// Appends what precedes so many items.
+    /// Appends the RESP header of a collection with `count` items.
     pub(super) fn encode_header(self, count: usize, version: RespVersion, out: &mut BytesMut) {
         let (kind, count) = match (self, version) {
             _ if self.has_array_per_pair(version) => (b'*', count),
@@ -100,7 +102,7 @@ impl ReplyShape {
         put_number_line(kind, count as i64, out);
     }
 
-    /// Appends what precedes each item.
+    /// Appends the RESP header of one item, if it needs one.
     pub(super) fn encode_item_header(self, version: RespVersion, out: &mut BytesMut) {
         if self.has_array_per_pair(version) {
             put_number_line(b'*', 2, out);
@@ -111,17 +113,17 @@ impl ReplyShape {
 impl Reply {
     pub const OK: Reply = Reply::Status(Cow::Borrowed("OK"));
 
-    /// The reply if a node's answer doesn't belong to the question.
+    /// The reply to use if a node's response doesn't match the request.
     pub const UNREADABLE: Reply = Reply::Error(Cow::Borrowed(
         "UNKNOWN the cluster's answer can't be read; the command may have been done",
     ));
 
-    /// An error with the code that Redis has for most errors.
+    /// Creates an error with the generic code `ERR`.
     pub fn error(text: impl std::fmt::Display) -> Reply {
         ErrorCode::Generic.reply(text)
     }
 
-    /// A count, a length or a position.
+    /// Creates an integer reply from a count, a length or a position.
     pub const fn count(count: usize) -> Reply {
         Reply::Integer(count as i64)
     }
@@ -130,7 +132,7 @@ impl Reply {
         Reply::Bulk(text.into())
     }
 
-    /// Text for people, without a format.
+    /// Creates a verbatim string with the format `txt`.
     pub fn verbatim(text: impl Into<Bytes>) -> Reply {
         Reply::Verbatim(*b"txt", text.into())
     }
@@ -139,7 +141,7 @@ impl Reply {
         Reply::Map(fields.into_iter().map(|(name, value)| (Reply::bulk(name), value)).collect())
     }
 
-    /// How many bytes of texts and values it has.
+    /// Returns the total length of the strings in this reply.
     pub fn payload_len(&self) -> usize {
         match self {
             Reply::Status(text) | Reply::Error(text) => text.len(),
@@ -160,13 +162,13 @@ impl Reply {
         }
     }
 
-    /// About how much memory it takes, together with what [`Reply::write`] makes of it.
+    /// Returns the approximate memory used by this reply and by the output of [`Reply::write`].
     pub(super) fn memory_bytes(&self) -> usize {
         // The values in the tree are no longer than their encodings.
         self.vector_bytes() + COPIES_PER_VALUE * self.encoded_len()
     }
 
-    /// The memory of the vectors in its tree.
+    /// Returns the memory used by this reply's vectors, including nested ones.
     fn vector_bytes(&self) -> usize {
         match self {
             Reply::Array(items) | Reply::Set(items) | Reply::Push(items) => {
@@ -182,6 +184,7 @@ impl Reply {
         }
     }
 
+    /// Appends the RESP encoding.
     pub fn encode(&self, version: RespVersion, out: &mut BytesMut) {
         match self {
             Reply::Status(text) => put_text_line(b'+', text, out),
@@ -192,7 +195,7 @@ impl Reply {
             Reply::NullArray if version == RespVersion::Resp2 => out.put_slice(b"*-1\r\n"),
             Reply::Null | Reply::NullArray => out.put_slice(b"_\r\n"),
             Reply::Array(items) | Reply::Set(items) | Reply::Push(items) => {
-                // Growing in steps would copy long values several times.
+                // Growing the buffer incrementally would copy long values several times.
                 out.reserve(self.payload_len() + (items.len() + 1) * FRAMING_BYTES);
                 let shape = match self {
                     Reply::Set(_) => ReplyShape::Set,
@@ -245,23 +248,24 @@ impl Reply {
     }
 }
 
-/// Appends the encoding of a key or value, which both versions have in common.
+/// Appends a bulk string, which is the same in RESP2 and RESP3.
 pub(super) fn encode_bulk(bytes: &[u8], out: &mut BytesMut) {
-    // Reserve room for the final CRLF, too. Appending it to a full buffer would double the buffer's size.
+    // Reserve space for the final CRLF too. Appending it to a full buffer would double the buffer's
+    // size.
     out.reserve(bytes.len() + FRAMING_BYTES);
     put_number_line(b'$', bytes.len() as i64, out);
     out.put_slice(bytes);
     out.put_slice(b"\r\n");
 }
 
-/// A line with a number: an integer, or the length of what follows.
+/// Appends a line with a number: an integer reply, or the length of what follows.
 fn put_number_line(kind: u8, number: i64, out: &mut BytesMut) {
     out.put_u8(kind);
     out.put_slice(itoa::Buffer::new().format(number).as_bytes());
     out.put_slice(b"\r\n");
 }
 
-/// A text on a line of its own. A line break in it would end the reply, so it becomes a space.
+/// Appends a line of text. A line break would end the reply, so it is replaced with a space.
 fn put_text_line(kind: u8, text: &str, out: &mut BytesMut) {
     out.put_u8(kind);
     out.extend(text.bytes().map(|byte| if matches!(byte, b'\r' | b'\n') { b' ' } else { byte }));

@@ -1,5 +1,5 @@
-//! Replies between the project's own programs. Unlike Redis' protocol, this encoding doesn't depend on the
-//! version that a client speaks, so a remembered reply serves any client.
+//! The internal encoding of replies, used between this project's own programs. Unlike RESP, it
+//! doesn't depend on the client's protocol version, so a cached reply can serve any client.
 
 use bytes::{BufMut, Bytes};
 use raft_model::{ByteReader, DecodeError, PutBytes};
@@ -8,10 +8,10 @@ use super::Reply;
 use super::listing::ReplyItem;
 use super::reply::ReplyShape;
 
-/// How deep replies can be nested: above what scripts may return.
+/// The maximum nesting depth of a reply. It exceeds the depth that scripts may return.
 pub(super) const MAX_DEPTH: usize = 128;
 
-/// The first byte of a string.
+/// The tag of a bulk string.
 pub(super) const BULK: u8 = b'$';
 
 /// Each reply begins with a tag. A length or a count takes four bytes, and a number eight.
@@ -46,7 +46,7 @@ impl Reply {
         }
     }
 
-    /// How many bytes [`Reply::write`] appends.
+    /// Returns the number of bytes that [`Reply::write`] appends.
     pub fn encoded_len(&self) -> usize {
         let body_len = match self {
             Reply::Status(_) | Reply::Error(_) | Reply::Bulk(_) | Reply::BigNumber(_) => {
@@ -68,14 +68,15 @@ impl Reply {
         TAG_BYTES + body_len
     }
 
-    /// Reads what [`Reply::write`] wrote. The reader is on `source`, whose memory the reply shares.
+    /// Decodes the output of [`Reply::write`]. `reader` must read from `source`, whose memory the
+    /// reply shares.
     pub fn read(reader: &mut ByteReader<'_>, source: &Bytes) -> Result<Reply, DecodeError> {
         read_nested(reader, source, 0)
     }
 }
 
 impl ReplyItem<'_> {
-    /// Appends the same as [`Reply::write`] does for its values.
+    /// Appends the item's values in the same encoding as [`Reply::write`].
     pub(super) fn write(self, out: &mut impl PutBytes) {
         match self {
             ReplyItem::Null => Reply::Null.write(out),
@@ -104,7 +105,7 @@ impl ReplyItem<'_> {
 }
 
 impl ReplyShape {
-    /// Appends what precedes so many items.
+    /// Appends the header of a collection with `count` items.
     pub(super) fn write_header(self, count: usize, out: &mut impl BufMut) {
         out.put_u8(match self {
             ReplyShape::Array => b'*',
@@ -118,7 +119,7 @@ impl ReplyShape {
     }
 }
 
-/// The collection that begins with this tag, if one does.
+/// Returns the collection shape for a tag, or `None` if the tag doesn't start a collection.
 pub(super) const fn shape_from_tag(tag: u8) -> Option<ReplyShape> {
     match tag {
         b'*' => Some(ReplyShape::Array),
@@ -154,7 +155,7 @@ fn put_pairs(shape: ReplyShape, pairs: &[(Reply, Reply)], out: &mut impl PutByte
     }
 }
 
-/// Bytes after their four-byte length, which share the memory of `source`.
+/// Reads bytes with a four-byte length prefix. The result shares the memory of `source`.
 pub(super) fn read_bytes(
     reader: &mut ByteReader<'_>,
     source: &Bytes,
@@ -162,7 +163,7 @@ pub(super) fn read_bytes(
     Ok(source.slice_ref(reader.long_bytes("bytes", u32::MAX)?))
 }
 
-/// A four-byte count, and as many items. Each has at least one byte.
+/// Reads a four-byte count and that many items. Each item must take at least one byte.
 pub(super) fn read_list<'a, T>(
     reader: &mut ByteReader<'a>,
     mut read_item: impl FnMut(&mut ByteReader<'a>) -> Result<T, DecodeError>,

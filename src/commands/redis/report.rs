@@ -1,7 +1,7 @@
-//! What a node tells a gate about a batch beside its replies: for `INFO`, `SLOWLOG` and `CLIENT TRACKING`.
-//! docs/state-machine.md has the encodings.
+//! The statistics that a node returns to a gate (the Redis proxy) along with a batch's replies, for
+//! `INFO`, `SLOWLOG` and `CLIENT TRACKING`. See docs/state-machine.md for the encodings.
 //!
-//! No session remembers a report. So a batch that was repeated after an election may get none.
+//! Sessions don't cache reports, so a batch that is retried after an election may not get one.
 
 use std::time::Duration;
 
@@ -11,30 +11,34 @@ use raft_model::{ByteReader, DecodeError, Term};
 use super::batch::{put_args, put_list, read_args};
 use super::reply_codec::read_list;
 
-/// The feature level from which all nodes make reports, and send keyspace notifications and changed keys.
+/// The feature level from which all nodes produce reports, and send keyspace notifications and
+/// changed keys.
 pub const REPORTS_LEVEL: u32 = 10;
 
 /// The first byte of a [`ReportRequest`] and of a [`BatchReport`]. No reply begins with it.
 pub(super) const REPORT: u8 = b'R';
 
-/// In the place of a number of microseconds: no call is slow.
+/// The sentinel that encodes an absent duration.
 const NO_DURATION: u32 = u32::MAX;
 
-/// Asks for the [`BatchReport`] of a batch.
+/// Requests a [`BatchReport`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ReportRequest {
-    /// Calls that take this long are reported. With `None`, the node doesn't read its clock.
+    /// Calls that take at least this long are reported. With `None`, the node doesn't read its
+    /// clock.
     pub slow_threshold: Option<Duration>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct BatchReport {
-    /// How often commands that only read have found their key, and how often they haven't.
+    /// The number of key lookups by read-only commands that found their key, and the number that
+    /// didn't.
     pub hits: u32,
     pub misses: u32,
-    /// How many keys have expired since the node has loaded its state.
+    /// The number of keys that have expired since the node loaded its state.
     pub expired_keys: u64,
-    /// The term of the node's last entry. Counts of expired keys can be compared only within one.
+    /// The term of the node's last entry. Values of `expired_keys` are comparable only within one
+    /// term.
     pub term: Term,
     /// The calls that are slow or [tracked](super::Call::is_tracked), in order.
     pub calls: Vec<CallReport>,
@@ -44,9 +48,10 @@ pub struct BatchReport {
 pub struct CallReport {
     /// The call's position in its batch.
     pub position: u32,
-    /// How long its execution took, if it was slow.
+    /// The execution time, if the call was slow.
     pub slow_duration: Option<Duration>,
-    /// The names of the keys that it has read. `None` if it isn't tracked, or if they are too many.
+    /// The names of the keys that the call read. `None` if the call isn't tracked, or if there are
+    /// too many.
     pub read_keys: Option<Vec<Bytes>>,
 }
 
@@ -98,7 +103,7 @@ impl BatchReport {
         Ok(BatchReport { hits, misses, expired_keys, term, calls })
     }
 
-    /// What it says about the call at this position.
+    /// Returns the report for the call at `position` in the batch.
     pub fn find_call(&self, position: usize) -> Option<&CallReport> {
         let index =
             self.calls.binary_search_by_key(&position, |call| call.position as usize).ok()?;

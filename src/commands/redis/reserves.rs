@@ -1,7 +1,7 @@
-//! Which calls may make a full store larger.
+//! Decides which calls may grow a full store.
 //!
-//! A *call* is a client's command, script or transaction. It is judged by its `WriteFootprint` after it has run, and
-//! rolled back if it has passed the limit for its kind:
+//! A *call* is a client's command, script or transaction. After it has run, it is classified by its
+//! `WriteFootprint`, and rolled back if the store exceeds the size limit for that kind of call:
 //!
 //! | Kind | What it does | Example |
 //! |---|---|---|
@@ -23,17 +23,19 @@ use super::{AbortError, MEMORY_FULL, Reply, VOLUME_FULL};
 pub const MAX_LOCK_BYTES: usize = 4 << 10;
 pub const MAX_LOCK_TTL: Duration = Duration::from_secs(3600);
 
-/// An existing string may grow to this length from the reserve for locks, whose holders often change a counter.
+/// An existing string may grow to this length using the reserve for locks, since lock holders often
+/// update a counter.
 pub const MAX_COUNTER_BYTES: usize = 128;
 
-/// How large each kind of call may make the store, as `Store::memory_usage` counts it. A call that doesn't grow it always runs.
+/// The maximum `Store::memory_usage` for each kind of call. A call that doesn't grow the store is
+/// always allowed.
 #[derive(Clone, Copy, Debug)]
 pub struct StoreSizeLimits {
     pub max_bytes: u64,
     pub max_bytes_for_records: u64,
     pub max_bytes_for_locks: u64,
     pub max_bytes_for_consumers: u64,
-    /// Whether the volume sets `max_bytes`, and not the memory.
+    /// Whether `max_bytes` is determined by disk space rather than by memory.
     pub is_disk_bound: bool,
 }
 
@@ -46,7 +48,7 @@ impl StoreSizeLimits {
         is_disk_bound: false,
     };
 
-    /// Refuses a call that has grown the store beyond the limit for its kind.
+    /// Rejects a call that has grown the store beyond the limit for its kind.
     pub(super) fn check_growth(
         &self,
         footprint: &WriteFootprint,
@@ -63,22 +65,23 @@ impl StoreSizeLimits {
     }
 }
 
-/// What a call has changed so far.
+/// A summary of a call's writes so far.
 #[derive(Debug, Default)]
 pub(super) struct WriteFootprint {
-    /// Whether it has written a list or stream, copied a collection, or grown a string that is no lock or counter.
+    /// Whether the call has written a list or stream, copied a collection, or grown a string that
+    /// is neither a lock nor a counter.
     pub(super) is_producer: bool,
-    /// Whether it has written a hash, a set or a sorted set.
+    /// Whether the call has written a hash, a set or a sorted set.
     writes_record: bool,
     removes_element: bool,
-    /// The name of its first command that has changed a key.
+    /// The name of the call's first command that modified a key.
     first_write_command: Option<&'static str>,
-    /// Whether one of its scripts has the flag `allow-oom`.
+    /// Whether one of the call's scripts has the `allow-oom` flag.
     pub(super) allows_oom: bool,
 }
 
 impl WriteFootprint {
-    /// Notes a string that is new, or longer than before.
+    /// Records a string that is new, or longer than before.
     pub(super) fn on_string_grown(
         &mut self,
         existed: bool,
@@ -97,8 +100,8 @@ impl WriteFootprint {
         }
     }
 
-    /// Notes a command that has changed a key. Others don't count, or a producer that deletes an absent key would
-    /// pass for a consumer.
+    /// Records a command that modified a key. Commands without effect don't count, or a producer
+    /// that deletes an absent key would be classified as a consumer.
     pub(super) fn on_write_command(&mut self, name: &'static str) {
         self.first_write_command.get_or_insert(name);
         self.removes_element |= removes_element(name);
@@ -112,7 +115,7 @@ impl WriteFootprint {
         !self.writes_record && !self.is_producer && added_bytes <= MAX_LOCK_BYTES as u64
     }
 
-    /// As in a script of Redis, the first write decides for the whole call.
+    /// As for scripts in Redis, the first write decides for the whole call.
     fn is_consumer(&self) -> bool {
         self.allows_oom || self.first_write_command.is_some_and(is_consumer_command)
     }

@@ -1,29 +1,31 @@
-//! Makes `SCAN` end.
+//! Ensures that `SCAN` terminates.
 //!
-//! A scan goes through the keys in order, so it would never end if keys were added ahead of it faster than it
-//! advances. It can't skip the keys that were created since its start: a key that `RENAME` or a transaction has
-//! replaced looks new, although it was never absent. Instead, its pages grow until it overtakes the writers.
+//! A scan visits the keys in order, so it would never finish if keys were added ahead of it faster
+//! than it advances. It can't skip the keys created since it started: a key that `RENAME` or a
+//! transaction has replaced looks new, although it was never absent. Instead, its pages grow until
+//! it overtakes the writers.
 //!
-//! Only the sizes of pages depend on the progress. So it needn't fit into the cursor: the leader
-//! [caches](super::cursors) it, and a new leader counts from where the scan continues.
+//! The progress only affects page sizes, so it needn't fit into the cursor: the leader
+//! [caches](super::cursors) it, and a new leader starts counting where the scan resumes.
 
-/// The most keys of an ordinary page. A script can `unpack` so many.
+/// The maximum number of keys in a normal page. A script can `unpack` this many.
 pub(super) const MAX_PAGE_KEYS: usize = 4096;
 
-/// How far a scan has got.
+/// How far a scan has advanced.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct ScanProgress {
-    /// A hash of the first key of its range. Scans of other databases or prefixes can have the same cursor.
+    /// A hash of the first key of the scanned range. Scans of other databases or prefixes can have
+    /// the same cursor.
     range_hash: u64,
-    /// How many keys were ahead of it at its start.
+    /// The number of keys that were ahead of the scan when it started.
     expected_keys: usize,
     visited_keys: usize,
-    /// Whether keys were added ahead of it since.
+    /// Whether keys have been added ahead of the scan since it started.
     has_range_grown: bool,
 }
 
 impl ScanProgress {
-    /// The progress before a page: the cached one if it belongs to this range, or else a new one.
+    /// Returns the cached progress if it belongs to this range, and otherwise starts counting anew.
     pub(super) fn resume(
         cached: Option<ScanProgress>,
         range_hash: u64,
@@ -46,8 +48,9 @@ impl ScanProgress {
         ScanProgress { visited_keys: self.visited_keys + key_count, ..self }
     }
 
-    /// The progress that stays if a `newer` scan gets the same cursor. This one may have been abandoned, so it stays
-    /// only if the later one would keep it from ending.
+    /// Chooses the progress to keep when a `newer` scan gets the same cursor. This scan may have
+    /// been abandoned, so its progress is kept only if replacing it would prevent the scan from
+    /// terminating.
     pub(super) const fn merge(self, newer: ScanProgress) -> ScanProgress {
         let is_needed = self.has_range_grown && self.remaining_keys() < newer.remaining_keys();
         if is_needed && self.range_hash == newer.range_hash { self } else { newer }
@@ -57,12 +60,13 @@ impl ScanProgress {
         self.expected_keys.saturating_sub(self.visited_keys)
     }
 
-    /// How many keys the next page visits, if the client has asked for `count`.
+    /// Returns how many keys the next page visits, if the client requested `count`.
     pub(super) fn page_size(self, count: usize, keys_ahead: usize) -> usize {
         match self.visited_keys.checked_sub(self.expected_keys) {
             None => count.min(MAX_PAGE_KEYS),
-            // Even a whole pass with full pages hasn't reached the end. Probably the client adds a key for each
-            // that it gets, so only a page with all of them will.
+            // Even an extra pass with full pages hasn't reached the end. The client probably adds a
+            // key for each one that it receives, so only a page with all remaining keys can finish
+            // the scan.
             Some(extra_keys) if extra_keys >= self.expected_keys.max(keys_ahead) => keys_ahead,
             Some(_) => MAX_PAGE_KEYS,
         }

@@ -1,4 +1,5 @@
-//! The options of `SET`. The gate reads them too, since it sends most forms as transactions of the store.
+//! Parses the options of `SET`. The gate (the Redis proxy) uses this too, since it sends most forms
+//! of `SET` as native store transactions.
 
 use bytes::Bytes;
 
@@ -7,7 +8,7 @@ use super::expiry::{ExpiryArg, TimeBase, TimeUnit};
 
 type ParseResult<T> = Result<T, ArgError>;
 
-/// `SET` and its older forms.
+/// A parsed `SET`, or one of its legacy variants.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SetCommand {
     pub key: Bytes,
@@ -17,18 +18,18 @@ pub struct SetCommand {
     pub reply_kind: SetReplyKind,
 }
 
-/// The reply that a form of `SET` gives.
+/// The kind of reply that a form of `SET` returns.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SetReplyKind {
     /// `OK`, or null if the condition didn't hold.
     Status,
     /// 1, or 0 if the condition didn't hold.
     Integer,
-    /// The value before, whether the condition held or not.
+    /// The previous value, whether the condition held or not.
     OldValue,
 }
 
-/// What must hold for a key to be changed.
+/// The condition under which the key is written.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum SetCondition {
     None,
@@ -36,7 +37,7 @@ pub enum SetCondition {
     Present,
     /// The key has this value.
     Equal(Bytes),
-    /// The key has another value, or none.
+    /// The key has a different value, or is absent.
     NotEqual(Bytes),
 }
 
@@ -49,7 +50,7 @@ impl SetCondition {
         }
     }
 
-    /// Whether it holds for a key with this value.
+    /// Whether the condition holds for a key with this value.
     pub fn is_met(&self, value: Option<&[u8]>) -> bool {
         match self {
             SetCondition::None => true,
@@ -61,7 +62,7 @@ impl SetCondition {
     }
 }
 
-/// Reads the words after `SET`. The options may come in any order:
+/// Parses the arguments of `SET`. The options may come in any order:
 ///
 /// ```text
 /// key value [NX | XX | IFEQ value | IFNE value] [GET] [EX time | PX time | EXAT time | PXAT time | KEEPTTL]
@@ -91,7 +92,7 @@ pub fn parse_set(args: &mut Args<'_>) -> ParseResult<SetCommand> {
     Ok(SetCommand { key, value, condition, expiry, reply_kind })
 }
 
-/// Takes `NX`, `XX`, `IFEQ` or `IFNE`, if the next word is one of them.
+/// Consumes `NX`, `XX`, `IFEQ` or `IFNE`, if the next argument is one of them.
 fn parse_condition(args: &mut Args<'_>) -> ParseResult<Option<SetCondition>> {
     let condition = if args.consume_option("NX") {
         SetCondition::Absent
@@ -107,7 +108,7 @@ fn parse_condition(args: &mut Args<'_>) -> ParseResult<Option<SetCondition>> {
     Ok(Some(condition))
 }
 
-/// The option that says when a key expires. Redis lets clients repeat it, and the last time counts.
+/// The expiry option of a command. Redis lets clients repeat it, and the last value wins.
 #[derive(Default)]
 pub(super) struct ExpiryOption {
     /// The option in upper case, such as `EX`; `None` until one was read.
@@ -117,15 +118,14 @@ pub(super) struct ExpiryOption {
 }
 
 impl ExpiryOption {
-    /// Consumes `EX`, `PX`, `EXAT` or `PXAT` with its time, or else `flag_option`. That is the command's option
-    /// without an argument: `KEEPTTL` for `SET`, and `PERSIST` for `GETEX`.
+    /// Consumes `EX`, `PX`, `EXAT` or `PXAT` with its time, or else `flag_option`, the command's
+    /// option without an argument: `KEEPTTL` for `SET`, and `PERSIST` for `GETEX`.
     pub(super) fn consume(
         &mut self,
         args: &mut Args<'_>,
         flag_option: &'static str,
     ) -> ParseResult<()> {
         let names = [flag_option, "EX", "PX", "EXAT", "PXAT"];
-        // `takes` consumes the word if it matches.
         let name =
             names.into_iter().find(|name| args.consume_option(name)).ok_or(ArgError::Syntax)?;
         if self.name.is_some_and(|previous| previous != name) {
@@ -138,7 +138,7 @@ impl ExpiryOption {
         Ok(())
     }
 
-    /// When the key expires, if there was an option.
+    /// Returns the requested expiry, or `None` if no option was given.
     pub(super) fn to_expiry(&self, command: &'static str) -> ParseResult<Option<ExpiryArg>> {
         let Some(name) = self.name else { return Ok(None) };
         let unit = match name {
@@ -154,7 +154,7 @@ impl ExpiryOption {
     }
 }
 
-/// Like [`ExpiryArg::from_number`], for the commands that refuse a time of zero or less.
+/// Like [`ExpiryArg::from_number`], for commands that reject a time of zero or less.
 pub fn positive_expiry(
     time: i64,
     unit: TimeUnit,

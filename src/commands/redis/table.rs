@@ -1,5 +1,6 @@
-//! The table of commands. The executor finds a command's handler in it, and the gate what it needs to check and
-//! route a request, and to answer `COMMAND`. The rows are in the modules of `commands`, next to their handlers.
+//! The command table. The executor looks up handlers in it. The gate (the Redis proxy) uses it to
+//! validate and route requests, and to serve `COMMAND`. The rows are defined in the modules of
+//! `commands`, next to their handlers.
 
 use std::sync::LazyLock;
 
@@ -10,52 +11,55 @@ use super::commands::COMMAND_TABLES;
 use super::error::Result;
 use super::keyspace::Keyspace;
 
-/// The version of Redis that is reported to clients and scripts. Clients choose their commands by it. It stays
-/// below 7.4, because that has added times to live for the fields of a hash, which aren't supported here.
+/// The Redis version reported to clients and scripts. Clients choose their commands by it. It stays
+/// below 7.4, which added TTLs for hash fields; those aren't supported here.
 pub const REDIS_VERSION: &str = "7.2.4";
 
-/// The same, with a byte for each part.
+/// The reported version as a number, with one byte per component.
 pub const REDIS_VERSION_NUMBER: u32 = 0x0007_0204;
 
-/// The handler of a command. It gets the words after the command's name.
+/// The handler of a command. It receives the arguments after the command name.
 pub(super) type CommandHandler = fn(&mut Keyspace<'_>, &mut Args<'_>) -> Result;
 
-/// A row of the table: one command.
+/// The description of one command.
 #[derive(Debug)]
 pub struct CommandSpec {
-    /// Its name, in lower case.
+    /// The command name, in lower case.
     pub name: &'static str,
-    /// How many words a request has, its name included. Negative: at least that many.
+    /// The number of arguments, including the name. A negative arity `-n` means at least `n`.
     pub arity: i8,
     pub mode: CommandMode,
     pub keys: KeySpec,
-    /// The syntax of its arguments.
+    /// The argument syntax.
     pub usage: &'static str,
     pub summary: &'static str,
-    /// `None` for a command of the gate itself.
+    /// `None` for a command that the gate handles itself.
     pub(super) handler: Option<CommandHandler>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CommandMode {
-    /// It changes nothing.
+    /// The command is read-only.
     Read,
-    /// It may change keys or publish, so it needs an entry of the log.
+    /// The command may modify keys or publish, so it needs a log entry.
     Write,
-    /// Like `Write`, and it may block its client.
+    /// Like `Write`, but the command may also block its client.
     Blocking,
 }
 
-/// Which words of a request are keys. The name is word 0.
+/// Which arguments of a command are keys. The command name is argument 0.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum KeySpec {
-    /// The first one, the last one (negative: counted from the end), and the distance between two.
+    /// The position of the first key, the position of the last key (counted from the end if
+    /// negative), and the step.
     Range(i8, i8, i8),
-    /// The word at this position is the number of keys, and the keys follow it.
+    /// The argument at this position is the number of keys, and the keys follow it.
     Counted(usize),
-    /// Word 1 is a key, word 2 the number of further keys, and these follow it, as in `ZUNIONSTORE`.
+    /// Argument 1 is a key, and argument 2 is the number of further keys that follow, as in
+    /// `ZUNIONSTORE`.
     DestinationAndCounted,
-    /// The first half of the words after the option `STREAMS`. The options begin at this word.
+    /// The first half of the arguments after the `STREAMS` option. The options start at this
+    /// position.
     Streams(usize),
 }
 
@@ -68,7 +72,8 @@ pub const ALL_KEYS: KeySpec = KeySpec::Range(1, -1, 1);
 /// [`CommandSpec::usage`] and [`CommandSpec::summary`].
 type CommandDocs = (&'static str, &'static str);
 
-/// The row of a command with [`CommandMode::Read`]. `write` and `wait` make those of the other modes.
+/// Creates the table row of a command with [`CommandMode::Read`]. `write` and `blocking` do so for
+/// the other modes.
 pub(super) const fn read(
     name: &'static str,
     arity: i8,
@@ -99,12 +104,12 @@ pub(super) const fn blocking(
     CommandSpec { mode: CommandMode::Blocking, ..read(name, arity, keys, handler, docs) }
 }
 
-/// The commands that nodes execute, each with the group that Redis has for it.
+/// Iterates over the commands that nodes execute, each with its Redis command group.
 pub fn all_commands() -> impl Iterator<Item = (&'static str, &'static CommandSpec)> {
     COMMAND_TABLES.iter().flat_map(|(group, specs)| specs.iter().map(|spec| (*group, spec)))
 }
 
-/// Finds a command that nodes execute by its name, in upper or lower case.
+/// Looks up a command that nodes execute by its case-insensitive name.
 pub fn find_command(name: &[u8]) -> Option<&'static CommandSpec> {
     static BY_NAME: LazyLock<[Vec<&CommandSpec>; BUCKET_COUNT]> = LazyLock::new(|| {
         let mut buckets = [const { Vec::new() }; BUCKET_COUNT];
@@ -127,7 +132,7 @@ fn bucket_index(name: &[u8]) -> usize {
 }
 
 impl CommandSpec {
-    /// A command that the gate carries out itself.
+    /// Describes a command that the gate handles itself.
     pub const fn gate_command(
         name: &'static str,
         arity: i8,
@@ -138,7 +143,7 @@ impl CommandSpec {
         CommandSpec { name, arity, mode: CommandMode::Read, keys, usage, summary, handler: None }
     }
 
-    /// Whether nodes execute it.
+    /// Whether the command is executed by nodes rather than by the gate.
     pub const fn runs_on_node(&self) -> bool {
         self.handler.is_some()
     }
@@ -147,12 +152,12 @@ impl CommandSpec {
         !matches!(self.mode, CommandMode::Read)
     }
 
-    /// Whether a request of this many words, the name included, can be complete.
+    /// Whether `arg_count`, which includes the command name, matches the arity.
     pub const fn accepts_arg_count(&self, arg_count: usize) -> bool {
         matches_arity(self.arity, arg_count)
     }
 
-    /// The keys among the words of a request, its name included.
+    /// Returns the keys among `args`, which start with the command name.
     pub fn extract_keys(&self, args: &[Bytes]) -> Vec<Bytes> {
         let counted_keys = |index: usize| {
             // A missing, malformed or negative count means no keys.
@@ -160,7 +165,7 @@ impl CommandSpec {
             args.iter().skip(index + 1).take(usize::try_from(count).unwrap_or(0))
         };
         match self.keys {
-            // This is `NO`: word 0 is the name, and never a key.
+            // This is `NO_KEYS`: argument 0 is the name, and never a key.
             KeySpec::Range(0, ..) => Vec::new(),
             KeySpec::Range(first, last, step) => {
                 let base = if last < 0 { args.len() as i64 } else { 0 };
@@ -182,7 +187,7 @@ impl CommandSpec {
     }
 }
 
-/// Whether a request of so many words can be complete, given [`CommandSpec::arity`].
+/// Whether `arg_count` satisfies `arity`; see [`CommandSpec::arity`].
 pub const fn matches_arity(arity: i8, arg_count: usize) -> bool {
     let required = arity.unsigned_abs() as usize;
     if arity < 0 { arg_count >= required } else { arg_count == required }

@@ -1,12 +1,12 @@
-//! A scan that tells the type and size of each key, and the [elements] of collections.
-//! docs/state-machine.md has the encodings.
+//! A scan that returns the type and size of each key, and the [elements] of collections. See
+//! docs/state-machine.md for the encodings.
 //!
-//! The answer is a series of *pages*, and a page is a list of *records*. A string is one record. A large collection
-//! takes many, so a page can end in the middle of one.
+//! The response is a series of *pages*, and a page is a list of *records*. A string is one record.
+//! A large collection spans many records, so a page can end in the middle of a collection.
 //!
-//! The node keeps no state between two pages other than a query: [`TypedScan::put_page`] writes one page, and returns
-//! the query for the rest. That query begins at the first unfinished key, and its [`ResumePosition`] says how many elements
-//! of that key were already sent.
+//! Between two pages, the node keeps only a query: [`TypedScan::put_page`] writes one page, and
+//! returns the query for the rest. That query starts at the first unfinished key, and its
+//! [`ResumePosition`] records how many elements of that key were already sent.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use raft_model::{ByteReader, DecodeError, Index, PutBytes};
@@ -18,7 +18,7 @@ use super::batch::{args_encoded_len, put_args, put_list, read_args};
 use super::elements::{self, Element};
 use super::reply_codec::{read_bytes, read_list};
 
-/// The first byte of the query, and that of each page of its answer.
+/// The first byte of the query, and the first byte of each response page.
 const TYPED_SCAN: u8 = 16;
 const TYPED_PAGE: u8 = 41;
 
@@ -30,8 +30,8 @@ const VALUE: u8 = 2;
 const CURSOR: u8 = 3;
 const COLLECTION: u8 = 4;
 
-/// A large collection is split into records of at most so many elements and bytes; a single element may be
-/// longer. The limits are fixed, so the split doesn't depend on the size of the pages.
+/// A large collection is split into records of at most this many elements and bytes; a single
+/// element may be longer. The limits are fixed, so the split doesn't depend on the page size.
 const MAX_RECORD_ELEMENTS: usize = 1000;
 const MAX_RECORD_BYTES: usize = 64 << 10;
 
@@ -39,16 +39,16 @@ const MAX_RECORD_BYTES: usize = 64 << 10;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ScanDetail {
     MetadataOnly = 0,
-    /// One record with the first ones. Of a stream these are only entries.
+    /// One record with the first elements. For a stream, these are only entries.
     Preview = 1,
-    /// All, in as many records as that takes.
+    /// All elements, in as many records as necessary.
     Full = 2,
 }
 
-/// The query. It can only be asked as a scan, since the answer may have many pages.
+/// The query. It must be sent as a scan request, since the response may have many pages.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TypedScan<'a> {
-    /// The keys. Its `limit` counts keys, not records.
+    /// The keys to scan. `limit` counts keys, not records.
     pub scan: Scan<'a>,
     pub detail: ScanDetail,
     /// Where to continue within a collection. The default, with an empty key, resumes nothing.
@@ -60,9 +60,9 @@ pub struct TypedScan<'a> {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ResumePosition {
     pub key: Vec<u8>,
-    /// The entry that had last written the key when that page was made.
+    /// The key's modification index when that page was built.
     pub mod_index: Index,
-    /// How many of its elements the earlier records had.
+    /// The number of elements in the earlier records.
     pub offset: u64,
 }
 
@@ -83,29 +83,29 @@ pub struct TypedRecord {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RecordContent {
-    /// The length of a string, if only keys were asked for.
+    /// The length of a string, if only keys were requested.
     Length(u32),
     Value(Bytes),
     CollectionChunk(CollectionChunk),
 }
 
-/// A collection, with some of its elements.
+/// A collection's metadata and some of its elements.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CollectionChunk {
     pub kind: MapKind,
-    /// What `HLEN`, `LLEN`, `SCARD`, `ZCARD` or `XLEN` answers.
+    /// The result of `HLEN`, `LLEN`, `SCARD`, `ZCARD` or `XLEN`.
     pub length: u64,
-    /// About how much memory it takes.
+    /// The approximate memory usage of the collection.
     pub bytes: u64,
-    /// How many elements come before these.
+    /// The number of elements before `elements`.
     pub offset: u64,
-    /// Whether another record of it follows.
+    /// Whether another record of this collection follows.
     pub has_more: bool,
     pub elements: Vec<Element>,
 }
 
 impl<'a> TypedScan<'a> {
-    /// Whether the query of a scan is a typed scan.
+    /// Whether a scan query is a typed scan.
     pub fn matches_tag(query: &[u8]) -> bool {
         query.first() == Some(&TYPED_SCAN)
     }
@@ -135,8 +135,8 @@ impl<'a> TypedScan<'a> {
         }
     }
 
-    /// Appends the first page of the answer. Records are added until the page has at least `max_bytes`.
-    /// Returns the encoded query for the other pages, if there are any.
+    /// Appends the first page of the response. Records are added until the page has at least
+    /// `max_bytes`. Returns the encoded query for the remaining pages, if there are any.
     pub fn put_page(
         mut self,
         state: &State,
@@ -154,7 +154,8 @@ impl<'a> TypedScan<'a> {
             // If the page ends here, the next one must begin with this key. The cursor of a backward scan is
             // an exclusive upper bound, so there it is the key that was visited before this one.
             let cursor = if scan.backward { previous_key } else { key };
-            // A key without an item has expired. Passing many of those would take too long for one page.
+            // A key without an item has expired. Skipping many such keys would take too long for
+            // one page.
             let item = match item {
                 Some(item) => item,
                 None if expired_keys == HIDDEN_SKIP_LIMIT => return self.end_page(cursor, out),
@@ -176,8 +177,9 @@ impl<'a> TypedScan<'a> {
         None
     }
 
-    /// Appends the remaining records of a key, and returns whether it has finished the key. It stops early if the
-    /// scan's limit is used up, or `out` has reached `target_len`. Then `resume` says where to continue.
+    /// Appends the remaining records of a key, and returns whether the key is finished. Stops early
+    /// if the scan's limit is used up or `out` has reached `target_len`; `resume` then holds the
+    /// position to continue from.
     fn put_key_records(
         &mut self,
         key: &[u8],
@@ -202,7 +204,8 @@ impl<'a> TypedScan<'a> {
         false
     }
 
-    /// Appends the end of a page that isn't the last. Returns the query for the others, if any are wanted.
+    /// Terminates a page that isn't the last. Returns the query for the remaining pages, unless the
+    /// limit is used up.
     fn end_page(self, cursor: &[u8], out: &mut BytesMut) -> Option<Vec<u8>> {
         out.put_u8(CURSOR);
         out.put_long_bytes(cursor);
@@ -253,7 +256,7 @@ impl<'a> TypedScan<'a> {
 
 /// The map of a key, if it holds a collection.
 fn find_collection<'a>(store: &'a Store, key: &[u8], item: Item<'_>) -> Option<Map<'a>> {
-    // A plain scan shows a collection as an empty value, so other keys need no second look-up.
+    // A plain scan returns a collection as an empty value, so other keys need no second lookup.
     if !item.value.is_empty() {
         return None;
     }
@@ -263,7 +266,7 @@ fn find_collection<'a>(store: &'a Store, key: &[u8], item: Item<'_>) -> Option<M
     }
 }
 
-/// The elements of a record, and whether more follow.
+/// Takes the elements for one record, and returns whether more follow.
 fn take_record(elements: impl Iterator<Item = Element>) -> (Vec<Element>, bool) {
     let mut record_elements = Vec::new();
     let mut bytes = 0;
@@ -327,7 +330,7 @@ impl TypedRecord {
         }
     }
 
-    /// Where its collection continues, if another record of it follows.
+    /// Returns where the collection continues, if another record of it follows.
     pub fn resume_position(&self) -> Option<ResumePosition> {
         let collection = self.collection().filter(|collection| collection.has_more)?;
         let offset = collection.offset.saturating_add(collection.elements.len() as u64);

@@ -1,4 +1,5 @@
-//! The leader's end of one gate's *link*: a request that is never completed, so that the leader can keep replying.
+//! The leader's end of the *link* to a gate (the `raft-gate` proxy). A link is a request that never
+//! completes, so that the leader can keep streaming replies to it.
 //!
 //! ```text
 //! gate                                   leader
@@ -8,13 +9,15 @@
 //!   |<-- notices, as replies to Open --------|   messages, changed keys, wake-ups, refusals
 //! ```
 //!
-//! Each *update* is a request of its own, and the gate awaits its answer before it sends the next. Messages
-//! aren't queued: a link is a cursor in the history of applied entries.
+//! Each *update* is a separate request, and the gate waits for its response before it sends the
+//! next. Messages aren't queued: a link is a cursor into the history of applied entries.
 //!
-//! When the leader wakes a client that is blocked on a list, it reserves one element for that client, so that
-//! the element wakes no other. This reservation is a *claim*, and [`waiters`](super::waiters) keeps it. The gate
-//! ends it with an update, after it has retried the client's command. If the claim expires instead, the gate is
-//! probably stuck. Its clients then get no claims until its next update, so they can't delay those of other gates.
+//! When the leader wakes a client that is blocked on a list, it reserves one element for that
+//! client, so that the same element wakes no other client. This reservation is a *claim*, and
+//! [`waiters`](super::waiters) tracks it. The gate releases the claim with an update after it has
+//! retried the client's command. If the claim expires instead, the gate is probably stuck. Its
+//! clients then get no claims until its next update, so that they can't delay the clients of other
+//! gates.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -35,15 +38,16 @@ use crate::history::AppliedBatch;
 pub(super) struct GateLink {
     /// The gate's connection.
     pub(super) client: ClientId,
-    /// The number of the request that has opened the link. All notices are replies to it.
+    /// The id of the request that opened the link. All notices are replies to this request.
     pub(super) open_request_id: u64,
     /// The gate's user; `None` if permissions aren't checked.
     pub(super) requester: Option<Arc<Requester>>,
-    /// What the gate's clients subscribe to.
+    /// The subscriptions of the gate's clients.
     pub(super) topics: SubscribedTopics,
-    /// The cursor: the messages up to this entry were sent.
+    /// The cursor: all messages up to this entry have been sent.
     delivered_through: Index,
-    /// Whether the gate is still repeating its subscriptions. The cursor waits, or it would skip their messages.
+    /// Whether the gate is still restoring its subscriptions. The cursor doesn't advance meanwhile,
+    /// since it would skip their messages.
     is_restoring: bool,
     pending_update: Option<PendingUpdate>,
     /// Whether the link is in the hub's queue.
@@ -52,7 +56,7 @@ pub(super) struct GateLink {
     is_unresponsive: bool,
 }
 
-/// An update that isn't answered yet.
+/// An update that hasn't been acknowledged yet.
 #[derive(Debug)]
 pub(super) struct PendingUpdate {
     pub(super) request_id: u64,
@@ -89,7 +93,7 @@ impl GateLink {
         }
     }
 
-    /// Notes that the hub has taken the link from its queue.
+    /// Records that the hub has removed the link from its queue.
     pub(super) const fn on_dequeued(&mut self) {
         self.is_scheduled = false;
     }
@@ -110,15 +114,16 @@ impl GateLink {
         self.pending_update.is_some()
     }
 
-    /// Keeps an update until it is due. `last_applied` is the newest entry at its arrival.
+    /// Stores an update until it is due. `last_applied` is the applied index when the update
+    /// arrived.
     pub(super) fn queue_update(
         &mut self,
         request_id: u64,
         changes: Vec<InterestChange>,
         last_applied: Index,
     ) {
-        // A subscription must take effect at its place among the messages. Waiters needn't queue
-        // behind those.
+        // A subscription change must take effect in order with the messages. Waiter changes don't
+        // have to wait for earlier messages.
         let changes_subscribers =
             changes.iter().any(|change| matches!(change, InterestChange::Subscribers(..)));
         let due_after =
@@ -149,7 +154,8 @@ impl GateLink {
         !self.is_restoring && self.delivered_through < last_applied
     }
 
-    /// Moves the cursor over a new batch if that comes next and has nothing for this gate. Returns whether it did.
+    /// Advances the cursor past `batch` if the batch is next in line and has nothing for this gate.
+    /// Returns whether the batch was skipped.
     pub(super) fn try_skip_batch(&mut self, batch: &AppliedBatch, has_messages: bool) -> bool {
         let may_get_messages = has_messages && !self.topics.is_empty();
         let may_get_notices =
@@ -161,7 +167,8 @@ impl GateLink {
         true
     }
 
-    /// Advances the cursor by at most one reply. Returns the cost, in the hub's steps.
+    /// Sends at most one reply, and advances the cursor. Returns the cost in steps, the hub's unit
+    /// of work.
     pub(super) fn send_messages(&mut self, context: &mut HubContext<'_>) -> usize {
         if self.topics.is_empty() {
             self.delivered_through = context.history.last_index();
@@ -169,7 +176,7 @@ impl GateLink {
         }
         let next_index = self.delivered_through.next();
         let Some(batch) = context.history.batch_containing(next_index) else {
-            // The history no longer has that entry.
+            // The entry has been evicted from the history.
             self.delivered_through = context.history.last_index();
             self.send_notice(&LinkNotification::Gap, context.clients);
             return 1;
@@ -177,14 +184,15 @@ impl GateLink {
         let EncodedNotices { notices, through, steps } =
             encode_batch(self, batch, self.delivered_through, context.notifications_after(batch));
         self.delivered_through = through;
-        // A gate whose clients have caches answers a write only when it has heard of its entry here.
+        // A gate with client-side caching only responds to a write once this link has reported the
+        // write's entry, so it also needs empty replies.
         if !notices.is_empty() || self.topics.has_key_tracking() {
             self.send_notices(notices, context.clients);
         }
         steps
     }
 
-    /// A reply without notices shows the gate that the leader is alive, and how far the link has got.
+    /// Sends a reply without notices, which shows that the leader is alive and reports the cursor.
     pub(super) fn send_heartbeat(&self, clients: &mut Clients) {
         self.send_notices(Vec::new(), clients);
     }
@@ -219,9 +227,9 @@ impl GateLink {
     pub(super) fn can_subscribe(&self, topic: &Topic) -> bool {
         let Some(requester) = &self.requester else { return true };
         match topic.prefix() {
-            // The right to each key is checked when it changes.
+            // Permission is checked for each key when the key changes.
             _ if topic.kind.is_tracking() => true,
-            // A pattern needs the right to all channels that it could match.
+            // A pattern needs read permission for all channels that it could match.
             Some(prefix) => {
                 requester.check_range(AccessRight::Read, &KeyRange::prefix(prefix)).is_ok()
             }

@@ -1,24 +1,24 @@
-//! The leader's side of Redis' blocking commands, pub/sub and client tracking.
+//! The leader's side of Redis blocking commands, pub/sub and client tracking.
 //!
-//! Each gate keeps one [link] to the leader, over which it reports its blocked clients
-//! ([`waiters`]) and its subscriptions ([`topics`]). The hub tells the gate when to wake a client,
-//! and passes on published messages and changed keys ([`notices`]).
+//! Each gate (the `raft-gate` proxy) keeps one [link] to the leader, over which it registers its
+//! blocked clients ([`waiters`]) and its subscriptions ([`topics`]). The hub notifies the gate when
+//! to wake a client, and forwards published messages and changed keys ([`notices`]).
 //!
-//! Nothing of this is in the log, and no message is queued. A link is a position in the
-//! [`ChangeHistory`], which every node has, so a gate continues at the next leader where it left the
-//! previous one.
+//! None of this state is in the log, and messages are never queued. A link is a position in the
+//! [`ChangeHistory`], which every node has, so after a leader change a gate resumes where it left
+//! off.
 //!
-//! The life of a link:
+//! The lifecycle of a link:
 //!
-//! 1. The gate *opens* it, and names the last entry whose messages it has.
+//! 1. The gate *opens* the link, and names the last entry whose messages it has received.
 //! 2. The gate *restores* the waiters and subscriptions that it had at the previous leader.
-//!    Messages wait meanwhile.
-//! 3. From its first ordinary update on, the link follows the history. Whenever it may have
-//!    something to do, it is *scheduled*, and [`NotificationHub::process_pending`] serves it.
-//! 4. It *ends* with its connection, with this node's leadership, or with a change of its user's
-//!    rights. Its waiters and subscriptions are then removed one by one.
+//!    Messages are held back meanwhile.
+//! 3. From its first regular update on, the link follows the history. Whenever it may have work, it
+//!    is *scheduled*, and [`NotificationHub::process_pending`] serves it.
+//! 4. The link is *closed* when its connection closes, this node loses leadership, or its user's
+//!    permissions change. Its waiters and subscriptions are then removed incrementally.
 //!
-//! The hub runs on the event loop. So its work is cut into small pieces, each of which returns its
+//! The hub runs on the event loop, so its work is split into small units, each of which returns its
 //! cost in *steps*.
 
 mod link;
@@ -50,20 +50,21 @@ use super::history::{AppliedBatch, ChangeHistory};
 
 const MAX_LINKS: usize = 1024;
 
-/// The most memory that the waiters of all links may take, as their `weight` estimates it.
+/// The memory limit for the waiters of all links, measured by their `weight` (estimated size in
+/// bytes).
 const MAX_WAITER_WEIGHT: usize = 64 << 20;
 
-/// The work of one turn, about 2 ms. A step is about one lookup. The last piece of work may exceed
-/// this.
+/// The work budget of one event loop iteration, about 2 ms. A step is about one lookup. The last
+/// unit of work may overshoot the budget.
 const STEPS_PER_ITERATION: usize = 8192;
 
-/// Carrying out a change takes a step for this much of its weight.
+/// Applying a change costs `weight / WEIGHT_PER_STEP` steps.
 const WEIGHT_PER_STEP: usize = 64;
 
-/// The work of removing one subscription.
+/// The cost of removing one subscription.
 const UNSUBSCRIBE_STEPS: usize = 4;
 
-/// Each link hears from the leader this often within an election timeout.
+/// How many heartbeats the leader sends on each link per election timeout.
 const HEARTBEATS_PER_ELECTION_TIMEOUT: u32 = 4;
 
 /// After this many election timeouts of silence, a gate looks for a new leader.
@@ -71,21 +72,21 @@ const MAX_SILENT_ELECTION_TIMEOUTS: u128 = 2;
 
 #[derive(Debug, Default)]
 pub(super) struct NotificationHub {
-    /// The open links, by the connection of their gate.
+    /// The open links, keyed by the gate's connection.
     links: BTreeMap<ClientId, GateLink>,
-    /// The links that may have something to do, in the order in which they are served. A link that
-    /// has ended may still be listed.
+    /// The links that may have work, in the order in which they are served. May still contain
+    /// closed links.
     scheduled: VecDeque<ClientId>,
-    /// The links that have ended, and whose waiters and subscriptions are still to be removed.
+    /// The closed links whose waiters and subscriptions have yet to be removed.
     closed_links: Vec<(ClientId, SubscribedTopics)>,
     waiters: WaiterRegistry,
     subscribers: SubscriptionTotals,
     next_heartbeat: Time,
-    /// What is left of [`STEPS_PER_ITERATION`].
+    /// The unspent part of [`STEPS_PER_ITERATION`].
     remaining_steps: usize,
 }
 
-/// What the hub uses of the node.
+/// The parts of the node that the hub uses.
 pub(super) struct HubContext<'a> {
     pub(super) now: Time,
     pub(super) clients: &'a mut Clients,
@@ -94,9 +95,10 @@ pub(super) struct HubContext<'a> {
     pub(super) election_timeout: Duration,
 }
 
-/// What the node calls.
+/// The entry points that the node calls.
 impl NotificationHub {
-    /// How many clients subscribe to each topic, and how many wait for an element of each key.
+    /// Returns the number of subscribers per topic, and the number of clients waiting for an
+    /// element per key.
     pub(super) fn client_counts(&self) -> (Subscriptions, ClientCounts) {
         (self.subscribers.counts.clone(), self.waiters.demand_by_key.clone())
     }
@@ -105,8 +107,8 @@ impl NotificationHub {
         self.links.is_empty() && self.closed_links.is_empty()
     }
 
-    /// Handles a gate's request. The caller has checked that this node leads. `requester` is the
-    /// gate's user, or `None` if permissions aren't checked.
+    /// Handles an update from a gate. The caller has checked that this node is the leader.
+    /// `requester` is the gate's user, or `None` if permissions aren't checked.
     pub(super) fn handle_update(
         &mut self,
         context: &mut HubContext<'_>,
@@ -117,7 +119,7 @@ impl NotificationHub {
         let completes_restore = matches!(update, LinkUpdate::Change(_));
         match (update, self.links.get_mut(&client)) {
             (LinkUpdate::Open(delivered_through), None) => {
-                // A gate that has no position yet names a future entry.
+                // A gate without a position yet sends a future index.
                 let delivered_through = delivered_through.min(context.history.last_index());
                 self.open_link(
                     context,
@@ -140,7 +142,7 @@ impl NotificationHub {
 
     fn open_link(&mut self, context: &mut HubContext<'_>, link: GateLink) {
         let is_full = self.links.len() + self.closed_links.len() >= MAX_LINKS;
-        // The clean-up of the client's earlier link would remove the waiters of the new one.
+        // Cleaning up the client's previous link would also remove the waiters of the new link.
         let is_cleaning_up = self.closed_links.iter().any(|(client, _)| *client == link.client);
         if is_full || is_cleaning_up {
             context.clients.reject(link.client, link.open_request_id, &RequestError::Busy);
@@ -150,7 +152,7 @@ impl NotificationHub {
         self.links.insert(link.client, link);
     }
 
-    /// Looks at the batch of entries that the history has just got.
+    /// Processes the batch of entries that was just added to the history.
     pub(super) fn on_applied(&mut self, context: &mut HubContext<'_>) {
         if self.links.is_empty() {
             return;
@@ -160,8 +162,8 @@ impl NotificationHub {
         let may_notify =
             !batch.notifications.is_off() || !context.notifications_after(batch).is_off();
         let has_messages = has_published || may_notify;
-        // A key can also vanish without an effect: when it expires, or another kind of client
-        // deletes it.
+        // A key can also disappear without a Redis command's effect: when it expires, or when a
+        // non-Redis client deletes it.
         if self.waiters.wakes_on_deletion() {
             for change in batch.changes_from(batch.first_index()) {
                 if change.kind != ChangeKind::ExpiryChanged {
@@ -174,12 +176,12 @@ impl NotificationHub {
                 link.schedule(&mut self.scheduled);
             }
         }
-        // This can't wait, since a short history may not keep the batch.
+        // Process the batch now, since a small history may evict it soon.
         self.process_pending(context);
     }
 
-    /// Tells the waiters which keys the Redis commands of a batch have changed. Returns whether any
-    /// of these commands has published a message.
+    /// Marks the keys that the batch's Redis commands changed, so that their waiters are checked.
+    /// Returns whether any of the commands published a message.
     fn process_effects(&mut self, batch: &AppliedBatch) -> bool {
         let mut has_messages = false;
         let mut previous_key: &[u8] = &[];
@@ -199,7 +201,8 @@ impl NotificationHub {
         has_messages
     }
 
-    /// Begins a turn of the event loop, and sends heartbeats if they are due.
+    /// Refills the budget at the start of an event loop iteration, and sends heartbeats if they are
+    /// due.
     pub(super) fn tick(&mut self, context: &mut HubContext<'_>) {
         self.remaining_steps = STEPS_PER_ITERATION;
         if context.now < self.next_heartbeat {
@@ -214,11 +217,12 @@ impl NotificationHub {
         }
     }
 
-    /// Does as much as this turn allows, and returns whether that was anything.
+    /// Processes pending work until this iteration's budget is used up. Returns whether any work
+    /// was done.
     pub(super) fn process_pending(&mut self, context: &mut HubContext<'_>) -> bool {
         let steps_before = self.remaining_steps;
         while self.remaining_steps > 0 && self.has_work(context.now) {
-            // One piece of each kind, so that none starves the others.
+            // Do one unit of each kind of work, so that no kind starves the others.
             let mut steps = self.serve_next_link(context);
             steps += self.clean_up_next();
             steps += self.wake_next(context);
@@ -234,21 +238,22 @@ impl NotificationHub {
             || self.waiters.expired_claim(now).is_some()
     }
 
-    /// When the hub needs its next turn.
+    /// Returns when the hub next needs to run.
     pub(super) fn deadline(&self, now: Time) -> Option<Time> {
         let work_deadline = self.has_work(now).then_some(now);
         let heartbeat_deadline = (!self.links.is_empty()).then_some(self.next_heartbeat);
         [work_deadline, heartbeat_deadline, self.waiters.deadline()].into_iter().flatten().min()
     }
 
-    /// Schedules the link of this client, if it has one: its connection may have room again.
+    /// Schedules the client's link, if any, because its connection may accept replies again.
     pub(super) fn resume(&mut self, client: ClientId) {
         if let Some(link) = self.links.get_mut(&client) {
             link.schedule(&mut self.scheduled);
         }
     }
 
-    /// Ends the links whose users have other rights now. Their gates then register everything again.
+    /// Closes the links whose users' permissions have changed. Their gates then register everything
+    /// again.
     pub(super) fn reauthorize_links(&mut self, clients: &mut Clients, state: &State) {
         let mut stale_links = Vec::new();
         for link in self.links.values() {
@@ -262,8 +267,8 @@ impl NotificationHub {
         }
     }
 
-    /// Ends all links, and leaves an empty hub. Returns the old one, so that the caller can free it
-    /// on another thread.
+    /// Closes all links and resets the hub. Returns the old hub, so that the caller can drop it on
+    /// another thread.
     pub(super) fn close_all_links(
         &mut self,
         clients: &mut Clients,
@@ -275,7 +280,7 @@ impl NotificationHub {
         mem::take(self)
     }
 
-    /// Ends the link of this client, if it has one.
+    /// Closes the client's link, if it has one.
     pub(super) fn close_link(
         &mut self,
         client: ClientId,
@@ -291,16 +296,17 @@ impl NotificationHub {
     }
 }
 
-/// The pieces of work. Each returns its steps: 0 or 1 if it has found nothing to do.
+/// The units of work. Each returns its cost in steps, which is 0 or 1 if there was nothing to do.
 impl NotificationHub {
-    /// Sends some messages to the next scheduled link, or carries out its update if that is due.
+    /// Sends some messages on the next scheduled link, or applies the link's pending update if that
+    /// is due.
     fn serve_next_link(&mut self, context: &mut HubContext<'_>) -> usize {
         let Some(client) = self.scheduled.pop_front() else { return 0 };
         let Some(link) = self.links.get_mut(&client) else { return 1 };
         link.on_dequeued();
         let is_lagging = link.is_lagging(context.history.last_index());
         if is_lagging && !link.is_update_due() {
-            // The link is resumed when its connection has room again.
+            // The link is resumed once its connection accepts replies again.
             if !context.clients.can_stream(client) {
                 return 1;
             }
@@ -317,7 +323,8 @@ impl NotificationHub {
         self.apply_update(context, client, update)
     }
 
-    /// Applies the changes of an update, tells the gate which of them are refused, and answers it.
+    /// Applies the changes in an update, notifies the gate of any rejected changes, and
+    /// acknowledges the update.
     fn apply_update(
         &mut self,
         context: &mut HubContext<'_>,
@@ -338,7 +345,7 @@ impl NotificationHub {
         steps
     }
 
-    /// Carries out one change of an update. The error is the notice that refuses it.
+    /// Applies one change from an update. On failure, returns the rejection notice for the gate.
     fn apply_change(
         &mut self,
         client: ClientId,
@@ -350,7 +357,7 @@ impl NotificationHub {
                 self.waiters.remove(WaiterId { link: client, ticket });
             }
             InterestChange::Wait(waiter) => {
-                // If the client waits again after a wake-up, this ends its claim.
+                // If a woken client waits again, this releases its claim on an element.
                 self.waiters.remove(WaiterId { link: client, ticket: waiter.ticket });
                 if !link.can_wait(&waiter) {
                     return Err(LinkNotification::WaitRejected(
@@ -381,7 +388,7 @@ impl NotificationHub {
         Ok(())
     }
 
-    /// Removes one waiter or subscription of a link that has ended.
+    /// Removes one waiter or subscription of a closed link.
     fn clean_up_next(&mut self) -> usize {
         let Some((client, topics)) = self.closed_links.last_mut() else { return 0 };
         if let Some(waiter) = self.waiters.first_for_link(*client) {
@@ -396,7 +403,7 @@ impl NotificationHub {
         UNSUBSCRIBE_STEPS
     }
 
-    /// Ends a claim that has expired, or wakes a waiter whose key is ready.
+    /// Releases an expired claim, or wakes a waiter whose key is ready.
     fn wake_next(&mut self, context: &mut HubContext<'_>) -> usize {
         if let Some(waiter) = self.waiters.expired_claim(context.now) {
             if let Some(link) = self.links.get_mut(&waiter.link) {
@@ -410,7 +417,7 @@ impl NotificationHub {
         if let Some(link) = link {
             link.send_notice(&LinkNotification::Wake(waiter.ticket), context.clients);
         }
-        // Reserve no element for a gate that probably won't fetch it.
+        // Don't reserve an element for a gate that probably won't fetch it.
         if !link.is_some_and(GateLink::can_hold_claims) {
             self.waiters.remove(waiter);
         }
@@ -419,7 +426,7 @@ impl NotificationHub {
 }
 
 impl HubContext<'_> {
-    /// The keyspace notifications that were on after a batch of the history.
+    /// Returns the keyspace notification setting that was in effect after `batch`.
     fn notifications_after(&self, batch: &AppliedBatch) -> NotificationFlags {
         match self.history.batch_containing(batch.last_index().next()) {
             Some(next) => next.notifications,
@@ -427,8 +434,8 @@ impl HubContext<'_> {
         }
     }
 
-    /// Answers an update. The answer has the milliseconds of silence after which the gate should
-    /// look for a new leader.
+    /// Acknowledges an update. The response holds the milliseconds of silence after which the gate
+    /// should look for a new leader.
     fn acknowledge(&mut self, client: ClientId, request_id: u64) {
         let silence_ms = MAX_SILENT_ELECTION_TIMEOUTS * self.election_timeout.as_millis();
         let silence_ms = u32::try_from(silence_ms).unwrap_or(u32::MAX);

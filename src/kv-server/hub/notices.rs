@@ -1,8 +1,8 @@
-//! What a link gets of one applied entry: published messages, keyspace notifications, and the keys that
-//! have changed.
+//! Derives the *notices* that a gate receives over its link for each applied entry: published
+//! messages, keyspace notifications, and changed keys for client-side caching.
 //!
-//! All of that follows from the entry and its record of changes, which are the same on every node. So the next
-//! leader sends exactly what a gate has missed.
+//! The notices depend only on the entry and its recorded changes, which are the same on every node.
+//! A new leader therefore sends exactly the notices that a gate has missed.
 
 use raft_commands::redis::Database;
 use raft_commands::redis::link::{ChangeCause, FLUSH_CHANNEL, LinkNotification};
@@ -16,17 +16,19 @@ use super::STEPS_PER_ITERATION;
 use super::link::GateLink;
 use crate::history::AppliedBatch;
 
-/// A reply takes the messages of a further entry only while it stays below this size.
+/// The notices of another entry are only added to a reply if it stays within this size.
 const TARGET_REPLY_BYTES: usize = 64 << 10;
 
-/// Sending this many bytes counts as a step, and so does walking over this many entries.
+/// Sending this many bytes costs one step of the hub's work budget.
 const BYTES_PER_STEP: usize = 256;
+/// Iterating over this many entries costs one step.
 const ENTRIES_PER_STEP: usize = 8;
 
-/// The notices of an entry are one reply, so they may be as long as an entry.
+/// The maximum size of one entry's notices. They are sent in a single reply, so they may be as
+/// large as an entry.
 const MAX_NOTICE_BYTES: usize = MAX_COMMAND_BYTES;
 
-/// If the changed keys of an entry take more, the gate's clients flush their caches instead.
+/// If the changed keys of an entry exceed this size, the gate's clients flush their caches instead.
 const MAX_CHANGED_KEY_BYTES: usize = 1 << 20;
 
 /// The content of one reply on a link.
@@ -34,12 +36,13 @@ pub(super) struct EncodedNotices {
     pub(super) notices: Vec<u8>,
     /// The last entry that the reply covers.
     pub(super) through: Index,
-    /// The cost of encoding and sending it.
+    /// The cost of encoding and sending the reply.
     pub(super) steps: usize,
 }
 
-/// Encodes the notices of the entries after `delivered_through`, as far as one reply and one turn allow. An entry
-/// is never split, so an index says exactly what a gate has got.
+/// Encodes the notices of the entries after `delivered_through`, up to the limits of one reply and
+/// one event loop iteration. An entry is never split, so an index identifies exactly what a gate
+/// has received.
 pub(super) fn encode_batch(
     link: &GateLink,
     batch: &AppliedBatch,
@@ -71,23 +74,24 @@ pub(super) fn encode_batch(
 /// The changed keys of an entry can't be listed, so caches must be flushed.
 struct FlushRequiredError;
 
-/// The messages of an entry are unknown or too long, so subscribers miss them.
+/// The messages of an entry are unknown or too large, so subscribers miss them.
 struct MessageGapError;
 
 /// Encodes the notices of consecutive entries for one link.
 struct NoticeWriter<'a> {
     link: &'a GateLink,
-    /// The setting that holds for the next entry.
+    /// The keyspace notification setting that applies to the next entry.
     notifications: NotificationFlags,
+    /// Whether entries must be checked for changes to that setting.
     tracks_setting: bool,
-    /// The notices of the entry that was written last.
+    /// The notices of the most recently encoded entry.
     encoded: Vec<u8>,
     /// The work so far.
     steps: usize,
 }
 
 impl NoticeWriter<'_> {
-    /// The settings are those before and after a batch of entries.
+    /// `before` and `after` are the keyspace notification settings before and after the batch.
     fn new(
         link: &GateLink,
         before: NotificationFlags,
@@ -103,7 +107,8 @@ impl NoticeWriter<'_> {
         }
     }
 
-    /// Notes if an entry has changed the setting. Entries that the link has got already need only this.
+    /// Updates the notification setting if an entry changed it. This is all that an already
+    /// delivered entry needs.
     fn track_setting<'c>(&mut self, changes: impl Iterator<Item = Change<'c>>) {
         if !self.tracks_setting {
             return;
@@ -145,7 +150,8 @@ impl NoticeWriter<'_> {
         changes: impl Iterator<Item = Change<'c>> + Clone,
     ) -> Result<(), MessageGapError> {
         let Some(executed) = redis_command else { return self.put_keyspace_events(changes) };
-        // The commands have published their own events. Only the expiries around them are missing.
+        // Redis commands publish their own keyspace events. Only the expirations before and after
+        // them are missing.
         self.put_keyspace_events(
             changes.clone().filter(|change| change.kind == ChangeKind::ExpiredBefore),
         )?;
@@ -163,7 +169,8 @@ impl NoticeWriter<'_> {
         self.put_keyspace_events(changes.filter(|change| change.kind == ChangeKind::ExpiredAfter))
     }
 
-    /// For how many of its first effects an entry has [omitted](OmittedEvents) the events of deletions.
+    /// Returns the number of leading effects whose deletion events the entry has
+    /// [omitted](OmittedEvents).
     fn count_effects_without_events(
         &mut self,
         executed: ExecutedCommand<'_>,
@@ -184,7 +191,7 @@ impl NoticeWriter<'_> {
         Ok(0)
     }
 
-    /// Adds the keyspace notifications of changes that no executed Redis command has made.
+    /// Adds the keyspace notifications for changes that weren't made by a Redis command.
     fn put_keyspace_events<'c>(
         &mut self,
         changes: impl Iterator<Item = Change<'c>>,
@@ -227,7 +234,8 @@ impl NoticeWriter<'_> {
         redis_command: Option<ExecutedCommand<'_>>,
         changes: impl Iterator<Item = Change<'c>>,
     ) -> Result<(), FlushRequiredError> {
-        // A user who loses the right to a key isn't told of its changes any more.
+        // A user who loses access to a key is no longer notified of its changes, so cached copies
+        // must be dropped.
         if entry.kind() == EntryKind::PERMISSIONS {
             return Err(FlushRequiredError);
         }
@@ -240,8 +248,8 @@ impl NoticeWriter<'_> {
                 self.put_changed_key(index, change.key, ChangeCause::Command, max_length)?;
             }
         }
-        // The record omits a key that Redis commands have created and deleted again. But a command between
-        // the two may have read it.
+        // The recorded changes omit a key that Redis commands created and then deleted. A command
+        // in between may have read that key, so use the effects instead.
         let mut previous_key: &[u8] = &[];
         for (key, effect) in redis_command.iter().flat_map(ExecutedCommand::effects) {
             match effect {
@@ -257,7 +265,8 @@ impl NoticeWriter<'_> {
         Ok(())
     }
 
-    /// Fails if the notices have become longer than `max_length`.
+    /// Adds `key` if the link tracks it and may read it. Fails if the notices then exceed
+    /// `max_length`.
     fn put_changed_key(
         &mut self,
         index: Index,
@@ -266,7 +275,7 @@ impl NoticeWriter<'_> {
         max_length: usize,
     ) -> Result<(), FlushRequiredError> {
         self.steps += 1;
-        // As in Redis, caches know only the names of keys, whatever their databases are.
+        // As in Redis, tracking uses only the key name, regardless of the database.
         if let Some((_, name)) = Database::split_key(key)
             && self.link.topics.tracks_key(name, &mut self.steps)
             && self.link.can_read_key(key)
@@ -277,7 +286,7 @@ impl NoticeWriter<'_> {
     }
 }
 
-/// The events that Redis has for the command with the same result, in their order.
+/// Returns the keyspace events, in order, that Redis emits for the equivalent command.
 fn keyspace_events(change: &Change<'_>) -> [Option<(EventClass, &'static str)>; 3] {
     let main_event = match change.kind {
         ChangeKind::Put | ChangeKind::Replaced if change.is_increment => {

@@ -1,23 +1,24 @@
-//! The subscriptions of all links together, and their limits.
+//! Totals and limits for the Redis subscriptions of all gate links.
 //!
-//! The *weight* of a topic is an estimate of its memory in bytes. It counts once for each link that
-//! has the topic.
+//! The *weight* of a topic (such as a channel or pattern) is an estimate of its memory usage in
+//! bytes. A topic counts once for each link that subscribes to it.
 
 use raft_commands::redis::Subscriptions;
 use raft_commands::redis::link::{Topic, TopicKind};
 
 const MAX_TOTAL_WEIGHT: usize = 64 << 20;
 
-/// Each `PUBLISH` is matched against all patterns. This lower limit keeps it from running out of steps.
+/// Patterns have a tighter limit, because each `PUBLISH` is matched against all of them and must
+/// not exhaust its step budget.
 pub(super) const MAX_PATTERN_WEIGHT: usize = 2 << 20;
 
-/// A byte after a pattern's first star may be compared with each byte of a channel, so it adds this
-/// much.
+/// The extra weight of each byte after a pattern's first `*`. Such a byte may be compared with
+/// every byte of a channel name.
 const TAIL_BYTE_WEIGHT: usize = 64;
 
 #[derive(Debug, Default)]
 pub(super) struct SubscriptionTotals {
-    /// The number of clients for each topic.
+    /// The number of subscribers per topic.
     pub(super) counts: Subscriptions,
     pub(super) weight: usize,
     pattern_weight: usize,
@@ -30,7 +31,8 @@ impl SubscriptionTotals {
         self.weight < MAX_TOTAL_WEIGHT && (!is_pattern || self.pattern_weight < MAX_PATTERN_WEIGHT)
     }
 
-    /// Records that a link had `old_count` subscribers of the topic, and has `new_count` now.
+    /// Records that a link's number of subscribers to `topic` has changed from `old_count` to
+    /// `new_count`.
     pub(super) fn update_count(&mut self, topic: &Topic, old_count: u32, new_count: u32) {
         self.counts.update(topic, old_count, new_count);
         if old_count == 0 && new_count > 0 {

@@ -1,4 +1,4 @@
-//! Runs the hub with two gates, `A` and `B`, on a leader without a cluster.
+//! Tests of the hub, with two simulated gates and a standalone leader.
 
 mod keyspace;
 
@@ -20,13 +20,13 @@ use super::*;
 const GATE_A: ClientId = ClientId(1);
 const GATE_B: ClientId = ClientId(2);
 
-/// Opens a link that wants no earlier messages.
+/// Opens a link that skips all earlier messages.
 const OPEN_FROM_NOW: LinkUpdate = LinkUpdate::Open(Index(u64::MAX));
 
-/// Stands for the answer to an update among the notices that a gate reads.
+/// Represents the acknowledgement of an update among the notices that a gate reads.
 const UPDATE_ACK: Option<LinkNotification> = None;
 
-/// A leader that commits each entry at once.
+/// A leader that commits each entry immediately.
 struct TestLeader {
     hub: NotificationHub,
     clients: Clients,
@@ -62,13 +62,14 @@ impl TestLeader {
         let mut leader = TestLeader::new();
         for client in [GATE_A, GATE_B] {
             leader.send_update(client, OPEN_FROM_NOW);
-            // The first change ends the restoring.
+            // The first change ends the restore phase.
             leader.send_changes(client, []);
         }
         leader
     }
 
-    /// Lets the hub do something, and then take turns until it is done.
+    /// Calls `action` on the hub, and then runs event loop iterations until the hub has no more
+    /// work.
     fn run_until_idle(&mut self, action: impl FnOnce(&mut NotificationHub, &mut HubContext<'_>)) {
         let context = &mut HubContext {
             now: self.now,
@@ -128,7 +129,8 @@ impl TestLeader {
         self.send_update(client, LinkUpdate::Change(changes.into_iter().collect()));
     }
 
-    /// What a gate reads until nothing more comes: notices, and [`UPDATE_ACK`].
+    /// Reads a gate's replies until no more arrive. Returns the notices, with an [`UPDATE_ACK`] for
+    /// each other reply.
     fn read_replies(&mut self, client: ClientId) -> Vec<Option<LinkNotification>> {
         let mut received = Vec::new();
         loop {
@@ -178,7 +180,8 @@ fn wait(
     InterestChange::Wait(Waiter { ticket: ticket(ticket_id), condition: kind, attempt_index, keys })
 }
 
-/// A client that is blocked on the key `list`. It also names an absent key, and `list` twice.
+/// Registers a client that is blocked on the key `list`. Its command also names an absent key, and
+/// names `list` twice.
 fn blpop(ticket_id: u32) -> InterestChange {
     wait(ticket_id, WakeCondition::List, Index(1), &["other", "list", "list"])
 }
@@ -241,7 +244,7 @@ fn claim_passes_to_next_waiter_on_release_timeout_or_link_close() {
     assert_eq!(leader.hub.waiters.demand_by_key.get(b"list"), 6);
     assert_eq!(leader.read_notices(GATE_A), [wake(1)]);
 
-    // The gate reports that its client has gone.
+    // The gate reports that its client is no longer waiting.
     leader.send_changes(GATE_A, [InterestChange::CancelWait(ticket(1))]);
     assert_eq!(leader.read_notices(GATE_A), [wake(2)]);
 
@@ -253,7 +256,7 @@ fn claim_passes_to_next_waiter_on_release_timeout_or_link_close() {
         (vec![wake(3)], vec![wake(4)])
     );
 
-    // The first gate responds again, and the one with the claim leaves.
+    // Gate A responds again, and gate B, which holds the claim, disconnects.
     leader.send_changes(GATE_A, []);
     leader.run_until_idle(|hub, context| {
         hub.close_link(GATE_B, context.clients, &RequestError::Stopping)
@@ -372,7 +375,7 @@ fn messages_for_a_slow_gate_wait_in_the_history() {
 #[test]
 fn patterns_over_the_limit_are_rejected_until_others_are_removed() {
     let mut leader = TestLeader::with_links();
-    // That is the weight of a pattern of 3904 bytes.
+    // The weight of a pattern of 3904 bytes.
     const PATTERN_WEIGHT: usize = 4096;
     let pattern = |i: usize| subscribe(TopicKind::Pattern, format!("{i:3904}"));
     let patterns_per_update = MAX_UPDATE_WEIGHT / PATTERN_WEIGHT;
@@ -422,7 +425,7 @@ fn waiters_bypass_the_message_backlog_but_subscriptions_stay_in_order() {
     leader.send_changes(GATE_A, [blpop(1)]);
     leader.send_changes(GATE_A, [subscribe(TopicKind::Channel, "d")]);
     flood(&mut leader);
-    // What comes between the messages, and after how many of them.
+    // Collect the replies that aren't messages, each with the number of messages that preceded it.
     let mut other_replies = Vec::new();
     let mut message_count = 0;
     for reply in leader.read_replies(GATE_A) {

@@ -1,4 +1,5 @@
-//! What the clients of one gate subscribe to. A *topic* is a channel, a shard channel, a pattern, or tracked keys.
+//! The subscriptions of one gate's Redis clients. A *topic* is a channel, a shard channel, a
+//! pattern, or a set of keys tracked for client-side caching.
 
 use std::collections::BTreeMap;
 
@@ -13,9 +14,9 @@ type NameCounts = BTreeMap<Bytes, u32>;
 pub(super) struct SubscribedTopics {
     /// The number of subscribers for each name, by kind.
     subscribers: [NameCounts; TopicKind::ALL.len()],
-    /// The text before the first wildcard of each pattern, and how many patterns have it. The link
-    /// gets all channels that begin with such a prefix, so the event loop never matches a pattern:
-    /// the gate does.
+    /// The number of patterns with each literal prefix (the text before the first wildcard). The
+    /// link receives all channels that start with such a prefix, so pattern matching happens in the
+    /// gate, never on the event loop.
     pattern_prefixes: NameCounts,
 }
 
@@ -24,12 +25,11 @@ impl SubscribedTopics {
         self.subscribers.iter().all(BTreeMap::is_empty)
     }
 
-    /// The number of subscribers of a topic.
     pub(super) fn subscriber_count(&self, topic: &Topic) -> u32 {
         self.subscribers[topic.kind as usize].get(&topic.name).copied().unwrap_or(0)
     }
 
-    /// Any topic that has subscribers.
+    /// Returns the first topic that has subscribers, if any.
     pub(super) fn first_topic(&self) -> Option<Topic> {
         TopicKind::ALL.into_iter().find_map(|kind| {
             let (name, _) = self.subscribers[kind as usize].first_key_value()?;
@@ -37,7 +37,7 @@ impl SubscribedTopics {
         })
     }
 
-    /// Sets the number of subscribers of a topic, and returns the previous one.
+    /// Sets the number of subscribers to a topic, and returns the previous number.
     pub(super) fn set_subscriber_count(&mut self, topic: &Topic, count: u32) -> u32 {
         let old_count =
             replace_count(&mut self.subscribers[topic.kind as usize], topic.name.clone(), count);
@@ -54,8 +54,8 @@ impl SubscribedTopics {
         old_count
     }
 
-    /// Whether the link gets the messages of a channel, as an entry of the log names it. Adds its
-    /// lookups to `steps`.
+    /// Whether the link receives the messages on `channel`, which is named as in a log entry. Adds
+    /// the number of lookups to `steps`.
     pub(super) fn matches_channel(&self, channel: &[u8], steps: &mut usize) -> bool {
         let (kind, name) = Topic::parse_logged_channel(channel);
         if self.subscribers[kind as usize].contains_key(name) {
@@ -66,7 +66,7 @@ impl SubscribedTopics {
             && find_prefixes(name, &self.pattern_prefixes, steps).next().is_some()
     }
 
-    /// Whether the link may get the messages of any channel with this prefix.
+    /// Whether the link may receive messages on any channel that starts with `prefix`.
     pub(super) fn may_match_prefix(&self, prefix: &'static [u8]) -> bool {
         let has_name_with_prefix = |names: &NameCounts| {
             let first = names.range(Bytes::from_static(prefix)..).next();
@@ -78,12 +78,13 @@ impl SubscribedTopics {
             || self.matches_channel(prefix, &mut 0)
     }
 
-    /// Whether the link gets the changes of any keys.
+    /// Whether the link tracks changes to any keys.
     pub(super) fn has_key_tracking(&self) -> bool {
         TopicKind::TRACKING.into_iter().any(|kind| !self.subscribers[kind as usize].is_empty())
     }
 
-    /// Whether it gets those of the keys with this name. Adds its lookups to `steps`.
+    /// Whether the link tracks changes to keys with this name. Adds the number of lookups to
+    /// `steps`.
     pub(super) fn tracks_key(&self, name: &[u8], steps: &mut usize) -> bool {
         let prefixes = &self.subscribers[TopicKind::KeyPrefix as usize];
         let tracks_all = !self.subscribers[TopicKind::ReadKeys as usize].is_empty();
@@ -91,7 +92,7 @@ impl SubscribedTopics {
     }
 }
 
-/// Sets the count of a name, and returns the previous one.
+/// Sets the count for `name`, and returns the previous count.
 fn replace_count(counts: &mut NameCounts, name: Bytes, count: u32) -> u32 {
     let old_count = if count == 0 { counts.remove(&name) } else { counts.insert(name, count) };
     old_count.unwrap_or(0)

@@ -1,11 +1,12 @@
-//! The *waiters*: clients of gates that are blocked on keys (`BLPOP`, `XREAD BLOCK` and the like).
-//! This file decides which of them to wake. The [hub](super) talks to the gates.
+//! The *waiters*: Redis clients that are blocked on keys (`BLPOP`, `XREAD BLOCK` and the like) at a
+//! gate, the `raft-gate` proxy. This module decides which of them to wake, and the [hub](super)
+//! notifies the gates.
 //!
-//! The leader hands no data to a waiter. It only wakes the client, whose gate then sends the command
-//! again. Each such run of the command is an *attempt*. A waiter's *ticket* is the place of its
-//! first attempt in the log, so tickets give the order of arrival, also across gates.
+//! The leader sends no data to a waiter. It only wakes the client, whose gate then retries the
+//! command. Each run of the command is an *attempt*. A waiter's *ticket* is the log position of its
+//! first attempt, so tickets give the order of arrival, even across gates.
 //!
-//! The life of a client that waits in `BLPOP`:
+//! The lifecycle of a client that blocks in `BLPOP`:
 //!
 //! 1. Its attempt finds no element, and its gate registers it: [`WaiterRegistry::insert`].
 //! 2. An entry changes one of its keys: [`WaiterRegistry::mark_changed`].
@@ -14,11 +15,11 @@
 //!    this element wakes nobody else.
 //! 4. Its gate reports back after the new attempt, or the claim expires: [`WaiterRegistry::remove`].
 //!
-//! Sorted sets work like lists. Reading a stream takes nothing away, so its readers get no claims: a
-//! stream wakes all clients that may not have seen its last change.
+//! Sorted sets work like lists. Reading a stream removes nothing, so stream readers get no claims:
+//! a stream wakes all clients that may not have seen its last change.
 //!
-//! Whom to wake depends only on the applied state, not on events. So a change between a client's
-//! attempt and its registration isn't missed.
+//! Wake-ups depend only on the applied state, not on events, so a change between a client's attempt
+//! and its registration isn't missed.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -30,7 +31,7 @@ use raft_model::{Index, Time};
 use raft_server::driver::ClientId;
 use raft_state::kv::{MapKind, State, TypedValue};
 
-/// How long an element is reserved for a woken client whose gate doesn't report.
+/// How long an element stays reserved for a woken client if its gate doesn't report back.
 pub(super) const CLAIM_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Identifies a waiter, and later its claim.
@@ -44,27 +45,28 @@ pub(super) struct WaiterId {
 
 #[derive(Debug, Default)]
 pub(super) struct WaiterRegistry {
-    /// The clients that aren't woken yet. Each has a place in the queue of each of its keys.
+    /// The clients that haven't been woken yet. Each has an entry in the queue of each of its keys.
     waiting: BTreeMap<WaiterId, Waiter>,
-    /// A key has a queue exactly while it has waiters or claims.
+    /// A key has a queue if and only if it has waiters or claims.
     queues: BTreeMap<Bytes, WaitQueue>,
-    /// The keys that [`WaiterRegistry::wake_next`] still has to look at. A key stays here until it has
-    /// nobody left to wake. Its queue may be gone by then.
+    /// The keys that [`WaiterRegistry::wake_next`] still has to check. A key stays here until it
+    /// has no waiter left to wake. Its queue may have been removed by then.
     changed_keys: VecDeque<Bytes>,
     /// The claims of woken clients. No id is both here and in `waiting`.
     claims: BTreeMap<WaiterId, ElementClaim>,
     /// The same claims, in the order in which they expire.
     claims_by_expiry: BTreeSet<(Time, WaiterId)>,
-    /// For each key, the number of its claims plus its waiters that want an element. The executor
-    /// reads this: a newly arrived `BLPOP` leaves that many elements to the earlier clients.
+    /// For each key, the number of claims plus the number of waiters that want an element. The
+    /// executor reads this, so that a new `BLPOP` leaves that many elements to the earlier clients.
     pub(super) demand_by_key: ClientCounts,
     /// How many clients wait in `XREADGROUP`.
     group_readers: usize,
-    /// An estimate of the memory of `waiting`, in bytes.
+    /// The estimated memory usage of `waiting`, in bytes.
     weight: usize,
 }
 
-/// An element that is reserved for a woken client. It is no particular one: claims are only counted.
+/// The reservation of one element for a woken client. No specific element is reserved: claims are
+/// only counted.
 #[derive(Debug)]
 struct ElementClaim {
     key: Bytes,
@@ -81,24 +83,24 @@ struct WaitQueue {
     is_marked_changed: bool,
 }
 
-/// A waiter's place in a queue. The derived order compares the fields from top to bottom. So the
-/// waiters of each kind are adjacent, and the first of them is the next to be woken.
+/// A waiter's entry in a queue. The derived `Ord` compares the fields from top to bottom, so
+/// waiters of the same kind are adjacent, and the first of them is the next to be woken.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct QueueEntry {
     /// The kind of waiter. Clients may wait on one key for different types of value.
     kind: WakeCondition,
-    /// For a reader of a stream, the entry of its last attempt: the reader that has seen least comes
-    /// first. For all others it is 0, so that their tickets decide.
+    /// For a stream reader, the log index of its last attempt, so that the reader that is furthest
+    /// behind comes first. Zero for all other waiters, so that they are ordered by ticket.
     attempt_index: Index,
     ticket: WaitTicket,
     link: ClientId,
 }
 
-/// What one call of [`WaiterRegistry::wake_next`] has done.
+/// The result of [`WaiterRegistry::wake_next`].
 pub(super) struct WakeOutcome {
-    /// The client whose gate must be told.
+    /// The woken client, whose gate must be notified.
     pub(super) woken: Option<WaiterId>,
-    /// The work, in the hub's steps of about one lookup.
+    /// The cost in steps. A step is about one lookup.
     pub(super) steps: usize,
 }
 
@@ -114,7 +116,7 @@ impl QueueEntry {
     }
 }
 
-/// Whether such a waiter removes an element when it is served, and so needs a claim.
+/// Whether this kind of waiter removes an element when it is served, and so needs a claim.
 const fn consumes_element(kind: WakeCondition) -> bool {
     matches!(kind, WakeCondition::List | WakeCondition::SortedSet)
 }
@@ -125,8 +127,8 @@ impl WaiterRegistry {
         self.queues.is_empty()
     }
 
-    /// Whether the deletion of a key can wake a client. It wakes only those in `XREADGROUP`, which
-    /// get an error once their stream is gone.
+    /// Whether deleting a key can wake any client. A deletion only wakes clients in `XREADGROUP`,
+    /// which get an error once their stream is gone.
     pub(super) const fn wakes_on_deletion(&self) -> bool {
         self.group_readers > 0
     }
@@ -135,7 +137,7 @@ impl WaiterRegistry {
         self.weight
     }
 
-    /// Whether [`WaiterRegistry::wake_next`] has a key to look at.
+    /// Whether [`WaiterRegistry::wake_next`] has a key to check.
     pub(super) fn has_work(&self) -> bool {
         !self.changed_keys.is_empty()
     }
@@ -145,15 +147,16 @@ impl WaiterRegistry {
         self.claims_by_expiry.first().map(|(expires_at, _)| *expires_at)
     }
 
-    /// The client of a claim that has expired.
+    /// Returns the holder of an expired claim, if there is one.
     pub(super) fn expired_claim(&self, now: Time) -> Option<WaiterId> {
         let (expires_at, id) = self.claims_by_expiry.first()?;
         (*expires_at <= now).then_some(*id)
     }
 
-    /// Any client of this link that waits or has a claim.
+    /// Returns a client of `link` that is waiting or holds a claim, if there is one.
     pub(super) fn first_for_link(&self, link: ClientId) -> Option<WaiterId> {
-        // Ids are sorted by link, so the first one from here on is of this link, if it has any.
+        // Ids are sorted by link, so if this link has any id, it is the first one at or after this
+        // bound.
         let lower_bound = WaiterId { link, ticket: WaitTicket::default() };
         let first_waiter = self.waiting.range(lower_bound..).next().map(|(id, _)| *id);
         let first_claimant = self.claims.range(lower_bound..).next().map(|(id, _)| *id);
@@ -162,7 +165,7 @@ impl WaiterRegistry {
 
     /// Adds a waiter. Its id must not be in use.
     pub(super) fn insert(&mut self, link: ClientId, mut waiter: Waiter) {
-        // A command may name a key twice, but its client counts only once for it.
+        // A command may name a key twice, but the client counts only once per key.
         waiter.keys.sort_unstable();
         waiter.keys.dedup();
         for key in &waiter.keys {
@@ -171,7 +174,7 @@ impl WaiterRegistry {
             }
             let queue = self.queues.entry(key.clone()).or_default();
             queue.entries.insert(QueueEntry::new(link, &waiter));
-            // The key may have got an element since the client's attempt.
+            // The key may have gained an element since the client's attempt.
             self.mark_changed(key);
         }
         self.group_readers += usize::from(waiter.condition == WakeCondition::Group);
@@ -179,8 +182,8 @@ impl WaiterRegistry {
         self.waiting.insert(WaiterId { link, ticket: waiter.ticket }, waiter);
     }
 
-    /// Forgets a client, whether it still waits or has a claim. Returns the work in steps: one,
-    /// and one for each key that it waited on.
+    /// Removes a client, whether it is still waiting or holds a claim. Returns the cost in steps:
+    /// 1 + the number of keys that it was waiting on.
     pub(super) fn remove(&mut self, id: WaiterId) -> usize {
         self.release_claim(id);
         let Some(waiter) = self.waiting.remove(&id) else { return 1 };
@@ -203,11 +206,11 @@ impl WaiterRegistry {
         self.claims_by_expiry.remove(&(expires_at, id));
         self.decrement_demand(&key);
         self.update_queue(&key, |queue| queue.claimed_elements -= 1);
-        // If the client hasn't taken its element, the next one gets it.
+        // If the client didn't take its element, the next waiter gets it.
         self.mark_changed(&key);
     }
 
-    /// Notes that a key may have changed, so that [`WaiterRegistry::wake_next`] looks at it.
+    /// Records that a key may have changed, so that [`WaiterRegistry::wake_next`] checks it.
     pub(super) fn mark_changed(&mut self, key: &[u8]) {
         if let Some(queue) = self.queues.get_mut(key)
             && !queue.is_marked_changed
@@ -217,7 +220,7 @@ impl WaiterRegistry {
         }
     }
 
-    /// Looks at the next key that has changed, and wakes at most one of its waiters.
+    /// Checks the next changed key, and wakes at most one of its waiters.
     pub(super) fn wake_next(&mut self, state: &State, now: Time) -> WakeOutcome {
         let Some(key) = self.changed_keys.pop_front() else { return WakeOutcome::NONE };
         let ready = self.queues.get(&key).and_then(|queue| queue.first_ready(state, &key));
@@ -231,35 +234,33 @@ impl WaiterRegistry {
         } else {
             self.remove(id)
         };
-        // The key may be ready for further waiters, so it stays marked and is looked at next.
+        // The key may be ready for more waiters, so it stays marked and is checked again next.
         self.changed_keys.push_front(key);
         WakeOutcome { woken: Some(id), steps }
     }
 
     /// Removes a waiter from the queues of all its keys, and reserves an element of `key` for it.
-    /// Returns the work in steps.
+    /// Returns the cost in steps.
     fn convert_to_claim(&mut self, id: WaiterId, key: &Bytes, expires_at: Time) -> usize {
-        // Count the claim before the removal, which would drop a queue that it leaves empty.
+        // Count the claim first, because `remove` drops a queue that becomes empty.
         self.update_queue(key, |queue| queue.claimed_elements += 1);
         let steps = self.remove(id);
-        // Record the claim after the removal, which would end it.
+        // Insert the claim only now, because `remove` would have released it.
         self.claims.insert(id, ElementClaim { key: key.clone(), expires_at });
         self.claims_by_expiry.insert((expires_at, id));
         self.increment_demand(key);
         steps
     }
 
-    /// Adds one to the `earlier_clients` of a key.
     fn increment_demand(&mut self, key: &[u8]) {
         self.demand_by_key.update(key, 0, 1);
     }
 
-    /// Subtracts one from the `earlier_clients` of a key.
     fn decrement_demand(&mut self, key: &[u8]) {
         self.demand_by_key.update(key, 1, 0);
     }
 
-    /// Changes the queue of a key, and drops it if it has become empty.
+    /// Applies `update` to the queue of `key`, and drops the queue if it becomes empty.
     fn update_queue(&mut self, key: &[u8], update: impl FnOnce(&mut WaitQueue)) {
         let Some(queue) = self.queues.get_mut(key) else { return };
         update(queue);
@@ -269,17 +270,18 @@ impl WaiterRegistry {
     }
 }
 
-/// The value of a key, and the entry that wrote it last. `None` if the key is absent, or has expired
-/// and only waits for its deletion.
+/// Returns the value of a key, and the index of its last write. Returns `None` if the key is
+/// absent, or has expired and is awaiting deletion.
 fn unexpired_value<'a>(state: &'a State, key: &[u8]) -> Option<(TypedValue<'a>, Index)> {
     let live_view = state.live_view();
     live_view.store.get_typed(key).filter(|_| !live_view.is_hidden(key))
 }
 
 impl WaitQueue {
-    /// The first waiter for which a new attempt is worthwhile. `key` is that of this queue.
+    /// Returns the first waiter whose command is worth retrying. `key` is the key of this queue.
     fn first_ready(&self, state: &State, key: &[u8]) -> Option<QueueEntry> {
-        // If the key is no stream any more, clients in `XREADGROUP` must wake up to get their error.
+        // If the key no longer holds a stream, clients in `XREADGROUP` must wake up to get their
+        // error.
         let orphaned_group_reader = || self.first_of_kind(WakeCondition::Group);
         // The store keeps lists, sets, hashes and streams all as maps.
         let Some((TypedValue::Map(collection), written_at)) = unexpired_value(state, key) else {
@@ -289,8 +291,8 @@ impl WaitQueue {
         let first_if_element_is_free = |kind| {
             self.first_of_kind(kind).filter(|_| collection.element_count() > self.claimed_elements)
         };
-        // Equal indexes count, too: one entry has the commands of many clients, and a later one of
-        // them may have written the key.
+        // Equal indexes count too: one entry holds the commands of many clients, and a later
+        // command in that entry may have written the key.
         let first_if_written_since_attempt =
             |kind| self.first_of_kind(kind).filter(|entry| entry.attempt_index <= written_at);
         match collection.kind() {
@@ -306,7 +308,6 @@ impl WaitQueue {
         }
     }
 
-    /// The first waiter of this kind.
     fn first_of_kind(&self, kind: WakeCondition) -> Option<QueueEntry> {
         let lower_bound = QueueEntry {
             kind,

@@ -1,8 +1,8 @@
-//! `NodeNames`, `UserNames` and `ClientNames`: the rules that say which name in a certificate is
-//! which node or user.
+//! `NodeNames`, `UserNames` and `ClientNames`: the rules that map names in certificates to nodes
+//! and users.
 //!
-//! A rule is either a pattern, such as `DNS:db{node}.example.com`, or a whole name with its
-//! *holder*, such as `3=DNS:backup.example.com` or `alice=CN:Alice Lee`.
+//! A rule is either a pattern, such as `DNS:db{node}.example.com`, or an exact name with its
+//! *subject* (the node or user), such as `3=DNS:backup.example.com` or `alice=CN:Alice Lee`.
 
 use std::net::IpAddr;
 
@@ -13,26 +13,26 @@ use super::diagnostics::sanitize;
 use super::tls::TlsConfig;
 use super::values::parse_node_id;
 
-/// The kinds of names, as OpenSSL writes them. All but the last are subject alternative names.
+/// The name types, in OpenSSL's notation. All but the last are subject alternative names.
 const NAME_KINDS: [&str; 5] = ["DNS", "URI", "email", "IP", "CN"];
 
 const NODE_PLACEHOLDER: &str = "{node}";
 const HOST_PLACEHOLDER: &str = "{host}";
 const USER_PLACEHOLDER: &str = "{user}";
 
-/// Which name in a certificate is which node or user. The default has no rules: then the names that
-/// `raft-ctl tls` writes count.
+/// Rules that map names in certificates to nodes and users. The default has no rules, in which case
+/// the names that `raft-ctl tls` issues are accepted.
 ///
-/// A name is written with its kind, as `DNS:db-1.example.com`.
+/// A name is prefixed with its type, as in `DNS:db-1.example.com`.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct CertificateNames {
     node_rules: Vec<NameRule<NodeId>>,
     user_rules: Vec<NameRule<String>>,
-    /// The nodes of raft.ini, for which `{node}` and `{host}` stand. Empty without that file.
+    /// The nodes in raft.ini, which `{node}` and `{host}` expand to. Empty if there is no raft.ini.
     pub(super) hosts: Vec<(NodeId, String)>,
 }
 
-/// A name with its holder, or a name with a placeholder.
+/// An exact name with its subject, or a pattern with a placeholder.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct NameRule<T> {
     /// The node or user; `None` for a pattern.
@@ -41,12 +41,12 @@ struct NameRule<T> {
 }
 
 impl CertificateNames {
-    /// Replaces the rules for nodes with `text`, which is written as `NodeNames` in raft.ini. If no
-    /// raft.ini has listed the nodes, `{node}` stands for any number.
+    /// Replaces the node rules with `text`, which has the syntax of `NodeNames` in raft.ini.
+    /// Without a node list from raft.ini, `{node}` matches any node id.
     ///
     /// # Errors
     ///
-    /// Says what is allowed.
+    /// Returns a description of the allowed syntax.
     pub fn with_nodes(mut self, text: &str) -> Result<CertificateNames, String> {
         self.set_node_rules(text)?;
         if self.hosts.is_empty() && text.contains(HOST_PLACEHOLDER) {
@@ -57,11 +57,11 @@ impl CertificateNames {
         Ok(self)
     }
 
-    /// The names of a program's raft.ini, if it has one, and of its option `--node-names`.
+    /// Combines the rules from a program's raft.ini, if any, with its `--node-names` flag.
     ///
     /// # Errors
     ///
-    /// Says what is wrong with the option.
+    /// Fails if the flag's value is invalid.
     #[doc(hidden)]
     pub fn from_config_and_flag(
         settings: Option<&TlsConfig>,
@@ -100,18 +100,18 @@ impl CertificateNames {
         format_rules(&self.user_rules)
     }
 
-    /// Whether there are rules. Then no other name counts.
+    /// Whether any rules are set. If so, only names that match a rule are accepted.
     #[must_use]
     pub const fn has_rules(&self) -> bool {
         !self.node_rules.is_empty() || !self.user_rules.is_empty()
     }
 
-    /// Whether a Common Name alone is the user's name.
+    /// Whether a rule accepts any Common Name as a user name.
     pub(super) fn trusts_any_common_name(&self) -> bool {
         self.user_rules.iter().any(|rule| rule.name.strip_prefix("CN:") == Some(USER_PLACEHOLDER))
     }
 
-    /// The names that make a certificate one of this node.
+    /// Returns the certificate names that identify this node.
     #[doc(hidden)]
     #[must_use]
     pub fn names_for_node(&self, id: NodeId) -> Vec<String> {
@@ -130,8 +130,8 @@ impl CertificateNames {
         self.node_rules.iter().filter_map(expand_rule).collect()
     }
 
-    /// What `{host}` stands for; `None` if patterns don't apply to this node, since raft.ini
-    /// doesn't list it.
+    /// Returns the expansion of `{host}`, or `None` if patterns don't apply because raft.ini
+    /// doesn't list the node.
     fn host_for_patterns(&self, id: NodeId) -> Option<&str> {
         if self.hosts.is_empty() {
             // Without a list, patterns apply to any node, and none has `{host}`.
@@ -141,13 +141,14 @@ impl CertificateNames {
         Some(host)
     }
 
-    /// The nodes of a certificate with these names, each with the name that says so.
+    /// Returns the nodes that a certificate with these names identifies, each with the matching
+    /// name.
     #[doc(hidden)]
     #[must_use]
     pub fn match_nodes(&self, names: &[String]) -> Vec<(NodeId, String)> {
         let names: Vec<String> = names.iter().map(|name| normalize(name)).collect();
-        // First collect every node that might be meant. Then keep those for which a rule gives
-        // exactly such a name.
+        // Collect all candidate nodes, then keep those for which a rule expands to exactly one of
+        // the names.
         let mut candidates: Vec<NodeId> = self.hosts.iter().map(|(id, _)| *id).collect();
         for rule in &self.node_rules {
             candidates.extend(rule.subject);
@@ -169,8 +170,8 @@ impl CertificateNames {
         matched
     }
 
-    /// The user of a certificate with these names, and the name that says so. The first rule that fits
-    /// decides.
+    /// Returns the user that a certificate with these names identifies, and the matching name. The
+    /// first matching rule wins.
     #[doc(hidden)]
     #[must_use]
     pub fn match_user(&self, names: &[String]) -> Option<(String, String)> {
@@ -187,7 +188,8 @@ impl CertificateNames {
 }
 
 impl<T> NameRule<T> {
-    /// The text that `name` has in the place of `placeholder`, if the rest of it fits the pattern.
+    /// Returns the part of `name` that corresponds to `placeholder`, if the rest matches the
+    /// pattern.
     fn capture<'a>(&self, placeholder: &str, name: &'a str) -> Option<&'a str> {
         let (prefix, suffix) = self.name.split_once(placeholder)?;
         name.strip_prefix(prefix)?.strip_suffix(suffix)
@@ -203,8 +205,7 @@ impl NameRule<String> {
     }
 }
 
-/// Writes a name so that equal ones have the same text: a domain in lower case, and an address in
-/// its usual form.
+/// Normalizes a name for comparison: domains become lower case, and IP addresses canonical.
 fn normalize(name: &str) -> String {
     let normalized = match name.split_once(':') {
         Some(("DNS", host)) => Some(format!("DNS:{}", host.to_ascii_lowercase())),
@@ -218,7 +219,7 @@ fn normalize(name: &str) -> String {
     normalized.unwrap_or_else(|| name.to_owned())
 }
 
-/// How the rules for nodes and those for users differ.
+/// The parts of the syntax that differ between node rules and user rules.
 struct RuleSyntax<T> {
     placeholders: &'static [&'static str],
     parse_subject: fn(&str) -> Option<T>,
@@ -227,7 +228,7 @@ struct RuleSyntax<T> {
 }
 
 impl<T> RuleSyntax<T> {
-    /// Parses rules with commas between them.
+    /// Parses comma-separated rules.
     fn parse_rules(&self, text: &str) -> Result<Vec<NameRule<T>>, String> {
         let mut rules = Vec::new();
         for text in text.split(',').map(str::trim) {
@@ -238,7 +239,7 @@ impl<T> RuleSyntax<T> {
         Ok(rules)
     }
 
-    /// Parses `[holder=]kind:value`.
+    /// Parses `[subject=]kind:value`.
     fn parse_rule(&self, text: &str) -> Result<NameRule<T>, String> {
         let (head, value) = text.split_once(':').ok_or_else(|| self.usage())?;
         let (subject, kind) = match head.split_once('=') {
@@ -252,7 +253,7 @@ impl<T> RuleSyntax<T> {
         let kind = kind.ok_or_else(|| self.usage())?;
         let value = value.trim();
 
-        // A pattern has exactly one placeholder, and a whole name has none.
+        // A pattern has exactly one placeholder, and an exact name has none.
         let expected_placeholders = if subject.is_some() { 0 } else { 1 };
         let placeholders: usize =
             self.placeholders.iter().map(|candidate| value.matches(candidate).count()).sum();
@@ -266,7 +267,7 @@ impl<T> RuleSyntax<T> {
         Ok(NameRule { subject, name: normalize(&format!("{kind}:{value}")) })
     }
 
-    /// What a rule must look like.
+    /// Describes the rule syntax, for error messages.
     fn usage(&self) -> String {
         let placeholders = self.placeholders.join(" or ");
         let example = self.example_subject;
@@ -278,7 +279,7 @@ impl<T> RuleSyntax<T> {
     }
 }
 
-/// The rules as raft.ini has them; `None` if there are none.
+/// Formats the rules in raft.ini syntax. Returns `None` if there are none.
 fn format_rules<T: ToString>(rules: &[NameRule<T>]) -> Option<String> {
     if rules.is_empty() {
         return None;

@@ -1,9 +1,9 @@
-//! Errors and warnings about a configuration, each with its place.
+//! Configuration errors and warnings, each with its source location.
 
 use std::fmt;
 use std::io;
 
-/// Whether a node can still start.
+/// The severity of a diagnostic, which decides whether a node can still start.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Severity {
     /// The configuration can't be used.
@@ -21,28 +21,28 @@ impl fmt::Display for Severity {
     }
 }
 
-/// What a finding is about.
+/// The source location that a diagnostic refers to.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Location {
     /// The file as a whole.
     File {
-        /// Its name, as it was given.
+        /// The file name, as the caller passed it.
         file: String,
     },
-    /// A place in the file.
+    /// A position in the file.
     Line {
-        /// Its name, as it was given.
+        /// The file name, as the caller passed it.
         file: String,
-        /// The line, from 1.
+        /// The 1-based line number.
         line: u32,
-        /// The column in characters, from 1.
+        /// The 1-based column, in characters.
         column: u32,
-        /// The line itself, without its end.
+        /// The text of the line, without the line ending.
         text: String,
     },
     /// An environment variable.
     Environment {
-        /// Its name.
+        /// The variable's name.
         name: String,
     },
     /// A command line flag.
@@ -67,8 +67,8 @@ impl fmt::Display for Location {
 
 /// One error or warning.
 ///
-/// Its text names the place, the key, the value and what is allowed. If the cause is in the file,
-/// the text shows the line too:
+/// Its `Display` output has the location, the key, the value and the allowed values. If the cause
+/// is in the file, it also quotes the line:
 ///
 /// ```text
 /// raft.ini:31:8: error: Port = 99999: must be 1..65535
@@ -78,9 +78,10 @@ impl fmt::Display for Location {
 pub struct Diagnostic {
     /// Whether it prevents the node from starting.
     pub severity: Severity,
-    /// Where the cause is.
+    /// The location of the cause.
+    #[doc(alias = "location")]
     pub place: Location,
-    /// What was found and what is allowed, in one line.
+    /// A one-line description of the problem and the allowed values.
     pub message: String,
 }
 
@@ -94,10 +95,10 @@ impl fmt::Display for Diagnostic {
     }
 }
 
-/// Why a configuration can't be used: all errors, together with the warnings.
+/// The error for an invalid configuration: all errors, together with the warnings.
 ///
-/// Its text lists the findings in the order of the file, then those about the environment and the
-/// flags, and ends with the number of errors.
+/// Its `Display` output lists the diagnostics in file order, then those for the environment and the
+/// flags, and ends with the error count.
 #[derive(Debug)]
 pub struct Diagnostics {
     diagnostics: Vec<Diagnostic>,
@@ -105,19 +106,19 @@ pub struct Diagnostics {
 }
 
 impl Diagnostics {
-    /// The findings, sorted by place.
+    /// Returns the diagnostics, sorted by location.
     #[must_use]
     pub fn as_slice(&self) -> &[Diagnostic] {
         &self.diagnostics
     }
 
-    /// How many of the findings are errors.
+    /// Returns the number of errors.
     #[must_use]
     pub fn error_count(&self) -> usize {
         self.diagnostics.iter().filter(|diagnostic| diagnostic.severity == Severity::Error).count()
     }
 
-    /// The findings as text, without the final line with the number of errors.
+    /// Formats the diagnostics without the final error count.
     #[must_use]
     pub fn format_list(&self) -> String {
         let mut lines: Vec<String> =
@@ -140,7 +141,7 @@ impl Diagnostics {
     }
 }
 
-/// The most findings that are shown: a file with more of them isn't a raft.ini.
+/// The maximum number of diagnostics to display. A file with more isn't a raft.ini.
 const MAX_DISPLAYED: usize = 100;
 
 impl fmt::Display for Diagnostics {
@@ -157,7 +158,7 @@ impl std::error::Error for Diagnostics {
     }
 }
 
-/// Sorts by place. Findings about the same place keep their order.
+/// Sorts by location. The sort is stable.
 pub(super) fn sort_by_location(diagnostics: &mut [Diagnostic]) {
     let rank = |location: &Location| match location {
         Location::File { .. } => (0, 0, 0),
@@ -168,11 +169,11 @@ pub(super) fn sort_by_location(diagnostics: &mut [Diagnostic]) {
     diagnostics.sort_by_key(|diagnostic| rank(&diagnostic.place));
 }
 
-/// The most characters that a message shows of a text from outside.
+/// The maximum length of untrusted text in a message.
 const MAX_TEXT_CHARS: usize = 200;
 
-/// Makes text from outside safe to print: it escapes control characters, which could send commands
-/// to the terminal, and cuts long texts.
+/// Makes untrusted text safe to print: escapes control characters, which could send commands to the
+/// terminal, and truncates long text.
 pub(super) fn sanitize(text: &str) -> String {
     let mut sanitized = String::new();
     for (count, character) in text.chars().enumerate() {

@@ -1,14 +1,15 @@
-//! How much disk space the settings need. docs/limits.md derives it.
+//! Estimates the disk space that a configuration requires. docs/limits.md derives the formula.
 
 use super::settings::{AUTO_LOG_RATIO, Config, StorageClass};
 
-/// While the log is short, segments are no longer than this.
+/// The maximum segment size while the log is short.
 const SHORT_LOG_SEGMENT_BYTES: u64 = 32 << 20;
 
-/// Segments of up to twice that length come only with so much data that its factor covers them.
+/// Segments grow up to this size only when there is so much data that the formula's "N times the
+/// data" term covers them.
 const COVERED_SEGMENT_BYTES: u64 = 2 * SHORT_LOG_SEGMENT_BYTES;
 
-/// Says what each node needs; `None` with `InMemoryStorage`.
+/// Describes the disk space that each node requires. Returns `None` with `InMemoryStorage`.
 pub fn describe_disk_requirement(config: &Config) -> Option<String> {
     if config.cluster.storage_class == StorageClass::Memory {
         return None;

@@ -1,4 +1,4 @@
-//! Writes the effective configuration as a raft.ini.
+//! Renders the effective configuration (file, overrides and defaults combined) as a raft.ini.
 
 use super::diagnostics::sanitize;
 use super::disk_space::describe_disk_requirement;

@@ -1,4 +1,5 @@
-//! `[Gate]`: the settings of `raft-gate`, and the table of their keys.
+//! The `[Gate]` section: the settings of the Redis/etcd proxy `raft-gate`, and their key
+//! definitions.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -11,49 +12,51 @@ use super::schema::{HOUR, millis, with_defaults};
 use super::settings::Address;
 use super::values::parse_listen;
 
-/// `[Gate]`: settings of `raft-gate`, which serves Redis and etcd clients from a cluster. The default has the
-/// default of each key.
+/// `[Gate]`: settings of `raft-gate`, the proxy that serves Redis and etcd clients from a cluster.
+/// `Default` gives each key its default value.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct GateConfig {
-    /// Where it listens for Redis clients, if anywhere.
+    /// The listen address for Redis clients, if enabled.
     pub redis: Option<SocketAddr>,
-    /// The Unix socket at which it also listens for them, if it has one.
+    /// An additional Unix socket for Redis clients.
     pub redis_socket: Option<PathBuf>,
-    /// Where it listens for clients of Redis Sentinel, if they have a port of their own.
+    /// The listen address for Redis Sentinel clients, if they have a dedicated port.
     pub sentinel: Option<SocketAddr>,
-    /// The address of that port that other gates list, if it can't be derived.
+    /// The address that other gates advertise for this gate's Sentinel port, if it can't be
+    /// derived.
     pub sentinel_announce: Option<Address>,
-    /// The file with the password of that port, if it has one.
+    /// The password file for the Sentinel port.
     pub sentinel_password_file: Option<PathBuf>,
-    /// Whether it also answers `SENTINEL` where it serves Redis clients.
+    /// Whether the Redis port also accepts `SENTINEL` commands.
     pub sentinel_on_redis_port: bool,
-    /// The names of the masters that it lists for clients of Redis Sentinel.
+    /// The master names that are reported to Sentinel clients.
     pub sentinel_names: Vec<String>,
-    /// Where it sends these clients, if not to the address at which they have reached it.
+    /// The Redis address that is advertised to Sentinel clients. Defaults to the address at which
+    /// they reached the gate.
     pub sentinel_address: Option<Address>,
-    /// Where it listens for clients of etcd, if anywhere.
+    /// The listen address for etcd clients, if enabled.
     pub etcd: Option<SocketAddr>,
-    /// The URLs of all gates, as these clients are told; empty if they aren't known.
+    /// The URLs of all gates, as advertised to etcd clients. Empty if unknown.
     pub etcd_urls: Vec<String>,
-    /// The certificate that it shows its clients. With one, they must use TLS.
+    /// The gate's server certificate. If it is set, clients must use TLS.
     pub certificate: Option<PathBuf>,
-    /// The private key of that certificate, if it hasn't the same name with the ending `.key`; see
-    /// [`GateConfig::certificate_files`].
+    /// The certificate's private key. Defaults to the certificate path with the extension `.key`;
+    /// see [`GateConfig::certificate_files`].
     pub key: Option<PathBuf>,
-    /// The CAs whose certificates name the users of etcd clients.
+    /// The CAs whose client certificates authenticate etcd clients.
     pub client_ca: Option<PathBuf>,
-    /// Which name in these certificates is which user. Without rules, the Common Name is the user.
+    /// Maps names in client certificates to users. Without rules, the Common Name is the user.
     pub client_names: CertificateNames,
-    /// How long a command may take.
+    /// The command timeout.
     pub timeout: Duration,
-    /// The most clients that may be connected at a time.
+    /// The maximum number of connected clients.
     pub max_clients: u64,
-    /// The most comparisons, and the most operations of a branch, in a transaction of etcd.
+    /// The maximum number of comparisons, and of operations per branch, in an etcd transaction.
     pub max_txn_ops: u64,
     /// Whether clients may use the commands that delete all keys.
     pub allow_flush: bool,
-    /// Whether only clients are served that have logged in as a user of the cluster.
+    /// Whether clients must log in as a cluster user.
     pub require_login: bool,
 }
 
@@ -224,12 +227,12 @@ pub(super) const GATE_KEYS: &[KeySpec<GateConfig>] = &[
 ];
 
 impl GateConfig {
-    /// Sets a key to a value that is written as in raft.ini, for programs that take the same
-    /// settings as options.
+    /// Sets a key to a value in raft.ini syntax, for programs that accept the same settings as
+    /// command line options.
     ///
     /// # Errors
     ///
-    /// Returns what is allowed. Nothing was changed.
+    /// If the value is invalid, returns a description of the allowed values and changes nothing.
     ///
     /// # Panics
     ///
@@ -240,7 +243,7 @@ impl GateConfig {
         spec.expect("the program names a key of [Gate]").store(self, value.trim())
     }
 
-    /// The certificate that clients are shown, and its private key, if there is one.
+    /// Returns the paths of the server certificate and its private key, if a certificate is set.
     #[must_use]
     pub fn certificate_files(&self) -> Option<(PathBuf, PathBuf)> {
         let certificate = self.certificate.clone()?;
@@ -276,7 +279,8 @@ impl Default for GateConfig {
     }
 }
 
-/// Parses an address to listen at. A name would have to be looked up, and may have several addresses.
+/// Parses a listen address. Host names are rejected, since they would have to be resolved and may
+/// have several addresses.
 fn parse_listener(text: &str) -> Result<Option<SocketAddr>, String> {
     if text.eq_ignore_ascii_case("off") {
         return Ok(None);

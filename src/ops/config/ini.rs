@@ -1,31 +1,32 @@
-//! Reads the format of Python's `configparser`: sections, keys and values, each with its place.
+//! A parser for the INI dialect of Python's `configparser`. It records the position of each
+//! section, key and value.
 //!
-//! A file is read as `ConfigParser().read(path, encoding="utf-8-sig")` reads it: whole-line
-//! comments begin with `#` or `;`, `=` or `:` separates key and value, keys are compared in lower
-//! case, sections as written, and `%%` is a percent sign. Three features of that reader are
-//! mistakes here, since they would change values silently: `[DEFAULT]`, values over several lines
-//! and `%(name)s`.
+//! A file is parsed as by `ConfigParser().read(path, encoding="utf-8-sig")`: whole-line comments
+//! start with `#` or `;`, `=` or `:` separates key and value, keys are case-insensitive, section
+//! names are case-sensitive, and `%%` is a percent sign. Three `configparser` features are errors
+//! here, since they would change values silently: `[DEFAULT]`, multi-line values and `%(name)s`
+//! interpolation.
 //!
-//! Reading doesn't stop at a mistake: each one is recorded, and the rest of the file is read.
+//! The parser records each error and continues with the rest of the file.
 
 use std::collections::HashMap;
 
 use super::diagnostics::sanitize;
 
-/// A place in the file; both numbers count from 1, the column in characters.
+/// A 1-based position in the file. The column counts characters.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Position {
     pub(super) line: u32,
     pub(super) column: u32,
 }
 
-/// A line `key = value`.
+/// A `key = value` line.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Entry {
     /// The key as it is written.
     pub(super) key: String,
     pub(super) key_position: Position,
-    /// The value without surrounding white space, `%%` folded to `%`; `None` after a mistake.
+    /// The trimmed value, with `%%` unescaped to `%`. `None` if it has a syntax error.
     pub(super) value: Option<String>,
     pub(super) value_position: Position,
 }
@@ -41,22 +42,22 @@ pub(super) struct Section {
 /// Whether the entries of a section are used.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum SectionState {
-    /// The first section of its name.
+    /// The first section with this name.
     Valid,
     /// An earlier section has the same name. The keys are checked but not used.
     Duplicate,
-    /// The header is a mistake, and the keys are ignored.
+    /// The header is invalid, so the keys are ignored.
     Invalid,
 }
 
-/// A mistake in the format of the file.
+/// A syntax error in the file.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct SyntaxError {
     pub(super) position: Position,
     pub(super) message: String,
 }
 
-/// A file as it was read.
+/// A parsed INI file.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Document {
     pub(super) sections: Vec<Section>,
@@ -65,12 +66,12 @@ pub(super) struct Document {
     pub(super) lines: Vec<String>,
 }
 
-/// The text without the mark that some editors on Windows write at the beginning of UTF-8.
+/// Strips the UTF-8 byte order mark that some Windows editors write.
 pub fn strip_bom(text: &[u8]) -> &[u8] {
     text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text)
 }
 
-/// Reads a whole file. Any bytes give a document.
+/// Parses a whole file. It never fails: syntax errors are recorded in the document.
 pub(super) fn parse(bytes: &[u8]) -> Document {
     let mut parser = Parser::default();
     for (line_number, line) in (1..).zip(split_lines(strip_bom(bytes))) {
@@ -83,7 +84,7 @@ pub(super) fn parse(bytes: &[u8]) -> Document {
     parser.document
 }
 
-/// The key in lower case, as keys are compared.
+/// Converts a key to lower case, the form in which keys are compared.
 pub(super) fn normalize_key(key: &str) -> String {
     key.to_lowercase()
 }
@@ -93,7 +94,7 @@ struct Parser {
     document: Document,
     /// The line of each section's first header, by name.
     header_lines: HashMap<String, u32>,
-    /// The line of each key of the section being read, by folded name.
+    /// The line of each key in the current section, by normalized name.
     key_lines: HashMap<String, u32>,
     /// The indentation of the last header or key. After a key, a line that is indented further
     /// continues its value.
@@ -123,7 +124,7 @@ impl Parser {
             let message = "an indented line continues the value above it, which isn't supported; \
                            remove the indentation";
             self.report_error(line_number, column, message.to_owned());
-            // It is probably only indented, so it is still checked.
+            // The indentation is probably accidental, so the line is still checked.
             if text.starts_with('[') {
                 self.parse_header(line_number, indent, text);
             } else if text.contains(['=', ':']) {
@@ -189,7 +190,8 @@ impl Parser {
     fn parse_entry(&mut self, line_number: u32, indent: usize, text: &str) {
         let column = column_after(indent);
         if self.document.sections.is_empty() {
-            // This is reported once, since in a file of another format it is true of each line.
+            // Report this only once, since it would apply to every line of a file in another
+            // format.
             if !self.reported_missing_section {
                 self.reported_missing_section = true;
                 let message = "this is before the first section, such as [Cluster]";
@@ -262,7 +264,8 @@ fn split_lines(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     })
 }
 
-/// White space as Python's `str.strip` knows it: four separators more than Unicode's.
+/// Whitespace as defined by Python's `str.strip`: Unicode whitespace plus four separator
+/// characters.
 fn is_space(character: char) -> bool {
     character.is_whitespace() || ('\u{1c}'..='\u{1f}').contains(&character)
 }
@@ -271,7 +274,7 @@ fn column_after(characters: usize) -> u32 {
     u32::try_from(characters).unwrap_or(u32::MAX).saturating_add(1)
 }
 
-/// Undoes the doubling of percent signs.
+/// Replaces `%%` with `%`, and rejects any other use of `%`.
 fn unescape_percent(value: &str) -> Result<String, &'static str> {
     let mut unescaped = String::with_capacity(value.len());
     let mut characters = value.chars();

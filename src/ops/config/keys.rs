@@ -1,4 +1,4 @@
-//! The kinds of keys: how their values are parsed, shown and described.
+//! The definition of a configuration key: how its value is parsed, formatted and described.
 
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -10,57 +10,58 @@ use super::values;
 
 const PAGE_BYTES: u64 = 4096;
 
-/// One key of a section whose values are stored in a `T`.
+/// The definition of one key in a section whose values are stored in a `T`.
 pub(super) struct KeySpec<T> {
     pub(super) name: &'static str,
     /// The default, as it would be written in the file.
     pub(super) default: KeyDefault,
     pub(super) kind: ValueKind<T>,
-    /// What the key means, in Markdown.
+    /// The key's documentation, in Markdown.
     pub(super) doc: &'static str,
 }
 
-/// What applies if a key isn't given.
+/// The behaviour when a key isn't set.
 #[derive(Clone, Copy)]
 pub(super) enum KeyDefault {
-    /// This text, as if it were in the file.
+    /// A default value, which is parsed as if it were in the file.
     Text(&'static str),
-    /// No value; the text says what that means.
+    /// No value. The text explains the effect on the reference page.
     Absent(&'static str),
-    /// A mistake: the key must be given.
+    /// The key must be set.
     Required,
 }
 
-/// How a value in the file becomes a field of a `T`.
+/// The type of a value, with an accessor for the field of `T` that stores it.
 pub(super) enum ValueKind<T> {
     Bool(fn(&mut T) -> &mut bool),
     Count(fn(&mut T) -> &mut u64, RangeInclusive<u64>),
     Duration(fn(&mut T) -> &mut Duration, RangeInclusive<Duration>),
-    /// Bytes.
+    /// A size in bytes.
     Size(fn(&mut T) -> &mut u64, RangeInclusive<u64>),
-    /// Bytes that fill whole pages.
+    /// A size in bytes that is a multiple of the page size.
     PageAlignedSize(fn(&mut T) -> &mut u64, RangeInclusive<u64>),
     Directory(fn(&mut T) -> &mut PathBuf),
     File(fn(&mut T) -> &mut Option<PathBuf>),
-    /// One of several words; functions get its position.
+    /// One of a fixed list of choices. `store` and `format` use the index into that list.
     Choice {
         choices: &'static [&'static str],
         store: fn(&mut T, usize),
         format: fn(&T) -> usize,
     },
+    /// A value with a custom parser.
     Text {
-        /// What is allowed, as the reference shows it.
+        /// Describes the allowed values on the reference page.
         allowed: &'static str,
-        /// Stores the value, or returns what is allowed.
+        /// Parses and stores the value, or returns an error that describes the allowed values.
         store: fn(&mut T, &str) -> Result<(), String>,
-        /// The value as text; `None` if the key isn't given.
+        /// Formats the value. Returns `None` if the key isn't set.
         format: fn(&T) -> Option<String>,
     },
 }
 
 impl<T: Clone> KeySpec<T> {
-    /// Parses `text` and stores the value. On an error, it returns what is allowed and changes
-    /// nothing.
+    /// Parses `text` and stores the value. If it is invalid, returns a description of the allowed
+    /// values and leaves `target` unchanged.
     pub(super) fn store(&self, target: &mut T, text: &str) -> Result<(), String> {
         match &self.kind {
             ValueKind::Bool(field) => {
@@ -91,9 +92,9 @@ impl<T: Clone> KeySpec<T> {
         Ok(())
     }
 
-    /// The value as it would be written in the file, if there is one.
+    /// Formats the value in raft.ini syntax. Returns `None` if there is no value.
     pub(super) fn format(&self, source: &T) -> Option<String> {
-        // The field functions need a mutable borrow, even for reading.
+        // The field accessors need a mutable borrow, even for reading.
         let mut copy = source.clone();
         Some(match &self.kind {
             ValueKind::Bool(field) => values::format_bool(*field(&mut copy)),
@@ -136,7 +137,7 @@ impl<T: Clone> KeySpec<T> {
     }
 }
 
-/// Writes what is allowed.
+/// Describes the allowed values.
 impl<T> fmt::Display for ValueKind<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -26,17 +26,17 @@ use super::unknown_names;
 use super::validate;
 use super::{effective, values};
 
-/// The longest file that is read. A longer one can't be a configuration.
+/// The maximum file size. A larger file can't be a raft.ini.
 const MAX_FILE_BYTES: u64 = 256 << 10;
 
-/// Where programs look for the configuration if none is named.
+/// The paths that are searched if no configuration file is specified.
 pub const DEFAULT_PATHS: [&str; 2] = ["raft.ini", "/etc/raft/raft.ini"];
 
-/// Stands for the file if the environment and the flags are the whole configuration.
+/// The path to pass if the environment and the flags are the whole configuration.
 pub const NO_FILE: &str = "/dev/null";
 
-/// The first of the [`DEFAULT_PATHS`] that exists. If none does and `RAFT_NODES` lists the nodes, no
-/// file is needed, and this is `/dev/null`.
+/// Returns the first of the [`DEFAULT_PATHS`] that exists. If none does and `RAFT_NODES` lists the
+/// nodes, no file is needed, and this returns `/dev/null`.
 #[must_use]
 pub fn find_default_file() -> Option<PathBuf> {
     let existing = DEFAULT_PATHS.iter().map(PathBuf::from).find(|path| path.exists());
@@ -49,9 +49,9 @@ pub fn find_default_file() -> Option<PathBuf> {
 pub struct LoadedConfig {
     /// The configuration.
     pub config: Config,
-    /// Warnings, in the order of the file. They don't prevent a node from starting.
+    /// Warnings, in file order. They don't prevent a node from starting.
     pub warnings: Vec<Diagnostic>,
-    /// Paths and names that were probably not meant as they are written.
+    /// Paths and names that were probably not meant literally.
     pub(super) suspicious_values: Vec<SuspiciousValue>,
     #[doc(hidden)]
     pub auto_join: bool,
@@ -77,19 +77,19 @@ pub struct LoadedConfig {
 }
 
 impl LoadedConfig {
-    /// The most memory that a node may take, in bytes, if the configuration gives it.
+    /// The node's memory limit in bytes, if configured.
     #[must_use]
     pub const fn max_memory(&self) -> Option<u64> {
         self.max_memory
     }
 
-    /// How long Lua may compute for the scripts of one Redis command or transaction.
+    /// The CPU time limit for the Lua scripts of one Redis command or transaction.
     #[must_use]
     pub const fn max_script_time(&self) -> Duration {
         self.max_script_time
     }
 
-    /// The settings of encrypted connections.
+    /// The TLS settings.
     #[must_use]
     pub const fn tls(&self) -> &TlsConfig {
         &self.tls
@@ -101,27 +101,26 @@ impl LoadedConfig {
         &self.gate
     }
 
-    /// The address at which a node answers HTTP, if it does.
+    /// The address at which a node serves HTTP, if any.
     #[must_use]
     pub fn http(&self, node: NodeId) -> Option<&Address> {
         self.http.get(&node)
     }
 
-    /// The priority of a node as a leader.
+    /// A node's leadership priority.
     #[must_use]
     pub fn priority(&self, node: NodeId) -> u16 {
         self.priorities.get(&node).copied().unwrap_or(0)
     }
 
-    /// Whether the file, the environment or a flag gives this key, so that its value is no default.
+    /// Whether the file, the environment or a flag sets this key explicitly.
     #[must_use]
     pub fn is_set(&self, section: &str, key: &str) -> bool {
         self.origins.keys().any(|(key_section, name)| key_section == section && *name == key)
     }
 
-    /// The effective configuration as a raft.ini: every key with its value. A comment above each
-    /// value that isn't a default says where the value comes from. Reading the text gives the same
-    /// configuration.
+    /// Renders the effective configuration as a raft.ini with every key and its value. A comment
+    /// above each explicit value gives its origin. Parsing the text yields the same configuration.
     #[must_use]
     pub fn effective(&self) -> String {
         effective::render(self)
@@ -133,7 +132,7 @@ impl LoadedConfig {
 ///
 /// # Errors
 ///
-/// Returns all mistakes at once.
+/// Returns all errors at once.
 pub fn load<K: AsRef<OsStr>, V: AsRef<OsStr>>(
     path: &Path,
     overrides: &Overrides,
@@ -155,11 +154,11 @@ pub fn load<K: AsRef<OsStr>, V: AsRef<OsStr>>(
     parse(&file, &bytes, overrides, environment)
 }
 
-/// Like [`load`], for a file that is already in memory. Messages call it `file`.
+/// Like [`load`], for a file that is already in memory. `file` is its name in diagnostics.
 ///
 /// # Errors
 ///
-/// Returns all mistakes at once.
+/// Returns all errors at once.
 pub fn parse<K: AsRef<OsStr>, V: AsRef<OsStr>>(
     file: &str,
     bytes: &[u8],
@@ -200,7 +199,7 @@ pub fn parse<K: AsRef<OsStr>, V: AsRef<OsStr>>(
 
 struct Loader<'a> {
     document: &'a Document,
-    /// The indexes of the sections with each name in the document.
+    /// Maps each section name to its indexes in the document.
     sections: &'a HashMap<&'a str, Vec<usize>>,
     environment: EnvOverrides,
     flags: FlagOverrides,
@@ -209,7 +208,7 @@ struct Loader<'a> {
     suspicious_values: Vec<SuspiciousValue>,
     http: BTreeMap<NodeId, Address>,
     priorities: BTreeMap<NodeId, u16>,
-    /// The number of nodes that are listed, including those with mistakes.
+    /// The number of listed nodes, including invalid ones.
     listed_count: usize,
 }
 
@@ -278,8 +277,8 @@ impl Loader<'_> {
         })
     }
 
-    /// Stores the values that the file, the environment and the flags have for the keys of a
-    /// section. Each of the three overrides those before it.
+    /// Loads the keys of one section from the file, the environment and the flags, in increasing
+    /// order of precedence.
     fn load_section<T: Clone>(&mut self, name: &str, keys: &[KeySpec<T>], target: &mut T) {
         self.apply_file(name, keys, target);
         self.apply_overrides(name, keys, target);
@@ -345,7 +344,7 @@ impl Loader<'_> {
                     suspicious_values::hint_suffix(text, &origin)
                 ))
             }),
-            // The reader of the file has reported this.
+            // The parser has already reported a syntax error.
             None if matches!(origin, Origin::File(_)) => Err(None),
             None => Err(Some(format!("{}: the value isn't UTF-8", key.name))),
         };
@@ -363,8 +362,8 @@ impl Loader<'_> {
         }
     }
 
-    /// Remembers a path or name that was probably not meant as it is written. A value that
-    /// overrides one takes its place.
+    /// Records a path or name that was probably not meant literally. An override replaces any
+    /// earlier record for the same key.
     fn record_suspicious_value<T>(
         &mut self,
         section: &str,

@@ -48,5 +48,5 @@ pub use values::{parse_duration, parse_size};
 #[cfg(test)]
 mod tests;
 
-/// The name of a cluster whose raft.ini gives none.
+/// The cluster name if raft.ini doesn't set one.
 pub const DEFAULT_NAME: &str = "raft";

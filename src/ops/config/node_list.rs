@@ -21,7 +21,7 @@ pub(super) struct ListedNode {
 /// The parsed list.
 pub(super) struct NodeList {
     pub(super) nodes: Vec<ListedNode>,
-    /// The number of entries, including those with mistakes.
+    /// The number of entries, including invalid ones.
     pub(super) listed_count: usize,
 }
 
@@ -29,8 +29,8 @@ pub(super) fn origin() -> Origin {
     Origin::Environment(NODES_VARIABLE.to_owned())
 }
 
-/// Parses `LABEL=HOST:PORT,...`, and reports its mistakes. A node's position is its number. An
-/// empty entry skips a number, so that removing a node doesn't renumber the following ones.
+/// Parses `LABEL=HOST:PORT,...` and reports any errors. A node's position is its id. An empty entry
+/// skips an id, so that removing a node doesn't renumber the following ones.
 pub(super) fn parse(list: &OsStr, report: &mut DiagnosticReport<'_>) -> NodeList {
     let list = list.to_string_lossy();
     let numbered = (1..).zip(list.split(',').map(str::trim));
@@ -62,7 +62,7 @@ fn parse_entry(
     let label = values::parse_label(label.trim());
     let label = label.map_err(|reason| format!("wrong label: {reason}"))?;
     let address = address.trim().parse().map_err(|reason| format!("the address {reason}"))?;
-    // Such labels would share their environment variables.
+    // Labels that differ only in case or punctuation would share their environment variables.
     let has_same_label = |other: &&ListedNode| to_env_case(&other.label) == to_env_case(&label);
     if let Some(other) = previous_nodes.iter().find(has_same_label) {
         return Err(format!(

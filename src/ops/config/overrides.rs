@@ -12,9 +12,9 @@ use super::service_links::{self, ServiceLink};
 /// Flags override the environment, which overrides the file, which overrides the defaults.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Overrides {
-    /// The values of `--set`, each `Section.Key=Value`. The last one for a key counts.
+    /// The values of `--set`, each `Section.Key=Value`. The last value for a key wins.
     pub set: Vec<String>,
-    /// The node to start, by number or label. The three flags below are about this node.
+    /// The node to start, by id or label. The three flags below apply to this node.
     pub node: Option<String>,
     /// The value of `--host`: the node's `Host`.
     pub host: Option<String>,
@@ -27,11 +27,10 @@ pub struct Overrides {
 /// The variable that lists the nodes.
 pub const NODES_VARIABLE: &str = "RAFT_NODES";
 
-/// In `--set`, this section stands for that of the node to start.
+/// In `--set`, this section name refers to the node being started.
 const LOCAL_NODE_SECTION: &str = "Node";
 
-/// Prefixes of variables that may name keys. Other variables that begin with `RAFT_` are flags of
-/// programs.
+/// Prefixes of variables that may override keys. Other `RAFT_` variables set command line flags.
 const KEY_PREFIXES: &[&str] = &[
     "RAFT_CLUSTER_",
     "RAFT_STORAGE_",
@@ -42,14 +41,14 @@ const KEY_PREFIXES: &[&str] = &[
     "RAFT_TLS_",
 ];
 
-/// Flags of programs that look like keys, such as `--client-id`.
+/// Variables that look like keys but set command line flags, such as `--client-id`.
 const FLAG_VARIABLES: &[&str] = &["RAFT_CLIENT_ID", "RAFT_NODE_NAMES"];
 
 /// A value that overrides the file.
 #[derive(Clone, Debug)]
 pub(super) struct OverrideValue {
     pub(super) origin: Origin,
-    /// `None` where the text isn't UTF-8.
+    /// `None` if the value isn't UTF-8.
     pub(super) value: Option<String>,
 }
 
@@ -58,14 +57,14 @@ pub(super) fn variable_name(section: &str, key: &str) -> String {
     format!("RAFT_{}_{}", to_env_case(section), to_env_case(key))
 }
 
-/// A name as it appears in a variable: in capitals, with `_` for anything but letters and digits.
+/// Converts a name for use in a variable: upper case, with `_` for anything but letters and digits.
 pub(super) fn to_env_case(name: &str) -> String {
     name.chars()
         .map(|c| if c.is_ascii_alphanumeric() { c.to_ascii_uppercase() } else { '_' })
         .collect()
 }
 
-/// The variables that may name keys. It remembers which of them no key has used.
+/// The environment variables that may override keys. Tracks which of them are still unused.
 #[derive(Default)]
 pub(super) struct EnvOverrides {
     variables: BTreeMap<String, OsString>,
@@ -106,12 +105,12 @@ impl EnvOverrides {
         Some(OverrideValue { origin: Origin::Environment(name), value })
     }
 
-    /// The variables that no key has used.
+    /// The variables that matched no key.
     pub(super) fn unused(&self) -> impl Iterator<Item = &str> {
         self.unused.iter().map(String::as_str)
     }
 
-    /// The services whose variables are ignored.
+    /// The Kubernetes or Docker service links, whose variables are ignored.
     pub(super) fn service_links(&self) -> &[ServiceLink] {
         &self.service_links
     }
@@ -125,7 +124,7 @@ struct FlagOverride {
     used: bool,
 }
 
-/// The flags that set keys, in the order in which they were given: a later one wins.
+/// The flags that set keys, in command line order. A later flag wins.
 #[derive(Default)]
 pub(super) struct FlagOverrides(Vec<FlagOverride>);
 
@@ -156,8 +155,8 @@ impl FlagOverrides {
         flags
     }
 
-    /// Moves the flags that are about the node to start to the section of its `label`. If there is
-    /// no such node, it drops them, and reports the reason once.
+    /// Moves the flags for the node being started to the section `Node.{label}`. If there is no
+    /// such node, drops them and reports the reason once.
     pub(super) fn assign_node(
         &mut self,
         label: Result<&str, String>,
@@ -197,7 +196,7 @@ impl FlagOverrides {
         self.0.iter().filter_map(to_variable).collect()
     }
 
-    /// Section, key and origin of the flags that no key has used.
+    /// The section, key and origin of each flag that matched no key.
     pub(super) fn unused(&self) -> impl Iterator<Item = (&str, &str, &Origin)> {
         self.0
             .iter()
@@ -206,14 +205,14 @@ impl FlagOverrides {
     }
 
     fn push(&mut self, section: &str, key: &str, value: &str, origin: Origin) {
-        // As in the file, spaces around a value don't belong to it.
+        // Values are trimmed, as in the file.
         let setting = OverrideValue { origin, value: Some(value.trim().to_owned()) };
         let (section, key) = (section.to_owned(), key.to_owned());
         self.0.push(FlagOverride { section, key, setting, used: false });
     }
 }
 
-/// The flags that are about the node to start: each with its key and its value.
+/// Returns `(flag, key, value)` for each flag that applies to the node being started.
 fn node_flags(overrides: &Overrides) -> impl Iterator<Item = (&'static str, &'static str, &str)> {
     [
         ("--host", "Host", &overrides.host),

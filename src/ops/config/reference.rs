@@ -1,4 +1,4 @@
-//! The reference page of raft.ini, generated from the tables of keys.
+//! Generates the raft.ini reference page from the key definitions.
 
 use std::fmt::Write;
 
@@ -50,7 +50,8 @@ fn write_section<T>(page: &mut String, name: &str, description: &str, keys: &[Ke
     page.push_str(&text);
 }
 
-/// What a key allows, in fewer words than in an error, since the page explains each kind once.
+/// Describes the allowed values more briefly than an error does, since the page explains each value
+/// type once.
 fn describe_allowed_values<T>(kind: &ValueKind<T>) -> String {
     match kind {
         ValueKind::Bool(_) => "switch".to_owned(),

@@ -1,4 +1,4 @@
-//! Collects errors and warnings, and remembers which keys have a wrong value.
+//! Collects configuration errors and warnings, and tracks which keys have an invalid value.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,9 +8,9 @@ use super::ini::Position;
 /// Where a value comes from.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Origin {
-    /// The key isn't given, so it has its default.
+    /// The key isn't set, so it has its default.
     Default,
-    /// A place in the file.
+    /// A position in the file.
     File(Position),
     /// An environment variable, by name.
     Environment(String),
@@ -21,7 +21,7 @@ pub(super) enum Origin {
 /// Where each value comes from, by section and key. Keys that are missing here have their default.
 pub(super) type Origins = BTreeMap<(String, &'static str), Origin>;
 
-/// The errors and warnings so far.
+/// The errors and warnings collected while loading a configuration.
 pub(super) struct DiagnosticReport<'a> {
     file: &'a str,
     lines: Vec<String>,
@@ -52,7 +52,7 @@ impl<'a> DiagnosticReport<'a> {
         self.diagnostics.push(Diagnostic { severity: Severity::Warning, place, message });
     }
 
-    /// Remembers that the key's value is wrong, so that later checks skip it.
+    /// Marks the key's value as invalid, so that later checks skip it.
     pub(super) fn mark_invalid(&mut self, section: &str, key: &'static str) {
         self.invalid_keys.insert((section.to_owned(), key));
     }
@@ -61,7 +61,7 @@ impl<'a> DiagnosticReport<'a> {
         self.invalid_keys.contains(&(section.to_owned(), key))
     }
 
-    /// Returns the warnings, or everything if there are errors.
+    /// Returns the warnings, or fails with all diagnostics if there are errors.
     pub(super) fn finish(self) -> Result<Vec<Diagnostic>, Diagnostics> {
         let mut collected = self.diagnostics;
         if collected.iter().any(|diagnostic| diagnostic.severity == Severity::Error) {

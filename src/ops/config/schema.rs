@@ -1,6 +1,6 @@
-//! Every key of raft.ini except for those of `[Gate]`: its name, default, range and meaning. The
-//! checks, the messages, the effective configuration and the reference page all come from these
-//! tables.
+//! The schema of raft.ini: the name, default, range and documentation of every key outside `[Gate]`
+//! and `[Tls]`. Validation, error messages, the effective configuration and the reference page are
+//! all derived from these tables.
 
 mod cluster;
 
@@ -32,14 +32,14 @@ pub(super) const fn millis(count: u64) -> Duration {
     Duration::from_millis(count)
 }
 
-/// Space in a segment in addition to one batch: one entry of the largest size, and the headers.
+/// The space that a segment needs beyond one batch: one maximum-size entry, plus headers.
 pub(super) const SEGMENT_RESERVE: u64 = MAX_ENTRY_BYTES as u64 + MIB;
 
-/// The highest limit for the size of a value. A transaction, which is one entry, holds several
-/// values.
+/// The upper bound of `MaxValueSize`. It is below the entry size limit because a transaction is a
+/// single entry with several values.
 const MAX_VALUE_BYTES: u64 = MAX_ENTRY_BYTES as u64 / 2;
 
-/// The keys of `[Storage]`: those of the log, and the one of the memory.
+/// The values of `[Storage]`: the log settings and the memory limit.
 #[derive(Clone, Debug)]
 pub(super) struct StorageSection {
     pub(super) log: StorageConfig,
@@ -142,7 +142,7 @@ fn parse_log_ratio(text: &str) -> Result<u64, String> {
     ratio.ok_or_else(|| "must be auto or 1..1000".to_owned())
 }
 
-/// The keys of `[Client]`: those of [`ClientConfig`], and the one of scripts.
+/// The values of `[Client]`: the [`ClientConfig`] limits and the script time limit.
 #[derive(Clone, Debug)]
 pub(super) struct ClientSection {
     pub(super) limits: ClientConfig,
@@ -178,7 +178,7 @@ pub(super) const CLIENT_KEYS: &[KeySpec<ClientSection>] = &[
     },
 ];
 
-/// The keys of one `[Node.X]`, of which required ones may still be missing.
+/// The values of one `[Node.X]` section. Required values may still be missing.
 #[derive(Clone, Debug)]
 pub(super) struct NodeSection {
     pub(super) label: String,
@@ -367,7 +367,7 @@ impl Default for ClientSection {
     }
 }
 
-/// `MaxScriptTime` if nothing sets it.
+/// Returns the default of `MaxScriptTime`.
 pub fn default_max_script_time() -> Duration {
     ClientSection::default().max_script_time
 }

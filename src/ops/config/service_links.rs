@@ -1,8 +1,9 @@
-//! Variables that a container platform sets for other services, and that look like keys.
+//! Detects service link variables, which container platforms set and which can look like
+//! configuration overrides.
 //!
 //! For a service named `raft-node-a`, Kubernetes sets `RAFT_NODE_A_PORT=tcp://10.96.0.7:3111`,
-//! `RAFT_NODE_A_SERVICE_HOST` and more in every pod, and a Docker link does nearly the same in
-//! the container that it belongs to. The first one is also the name of node A's `TestServer`.
+//! `RAFT_NODE_A_SERVICE_HOST` and more in every pod. A Docker link does nearly the same in its
+//! container. `RAFT_NODE_A_PORT` is also the variable that overrides node A's `TestServer`.
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
@@ -10,17 +11,19 @@ use std::net::IpAddr;
 
 use super::overrides::to_env_case;
 
-/// The protocols that a port of a service may have.
+/// The protocols that a service port may use.
 const PROTOCOLS: &[&str] = &["tcp", "udp", "sctp"];
 
+/// The variables that the platform has set for one service.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct ServiceLink {
-    /// What their names begin with, as in `RAFT_NODE_A`.
+    /// The common prefix of the variable names, such as `RAFT_NODE_A`.
     pub(super) name: String,
-    /// Their names, in order; at least one.
+    /// The variable names, sorted. Never empty.
     pub(super) variables: Vec<String>,
 }
 
+/// Removes all service link variables from `variables`, and returns them grouped by service.
 pub(super) fn take_service_links(variables: &mut BTreeMap<String, OsString>) -> Vec<ServiceLink> {
     let mut names: Vec<String> = variables
         .iter()
@@ -46,7 +49,8 @@ pub(super) fn take_service_links(variables: &mut BTreeMap<String, OsString>) -> 
     services
 }
 
-/// The service that a variable reveals by its name and value: a key never has such a value.
+/// Returns the service name if the variable's name and value identify it as a service link. No
+/// configuration key has such a value.
 fn detect_service<'a>(variable: &'a str, value: &str) -> Option<&'a str> {
     let starts_with_digit = |rest: &str| rest.starts_with(|c: char| c.is_ascii_digit());
     if is_service_url(value) {
@@ -56,7 +60,7 @@ fn detect_service<'a>(variable: &'a str, value: &str) -> Option<&'a str> {
     variable.strip_suffix("_NAME").filter(|name| is_docker_link(name, value))
 }
 
-/// Whether the variable `{service}_{suffix}` is one that is set for a service.
+/// Whether the platform sets the variable `{service}_{suffix}` for a service.
 fn is_service_variable(service: &str, suffix: &str, value: &OsStr) -> bool {
     let value_matches = |predicate: &dyn Fn(&str) -> bool| value.to_str().is_some_and(predicate);
     match suffix {
@@ -72,7 +76,7 @@ fn is_service_variable(service: &str, suffix: &str, value: &OsStr) -> bool {
     }
 }
 
-/// Whether it has the form `tcp://10.96.0.7:3111`.
+/// Whether `value` has the form `tcp://10.96.0.7:3111`.
 fn is_service_url(value: &str) -> bool {
     let Some((protocol, address)) = value.split_once("://") else { return false };
     let Some((host, port)) = address.rsplit_once(':') else { return false };
@@ -80,8 +84,7 @@ fn is_service_url(value: &str) -> bool {
     PROTOCOLS.contains(&protocol) && host.parse::<IpAddr>().is_ok() && port.parse::<u16>().is_ok()
 }
 
-/// Whether it has the form `/container/alias` that a Docker link gives its name, where `alias` is
-/// what the variable's name begins with.
+/// Whether `value` is a Docker link name, `/container/alias`, whose `alias` matches `service`.
 fn is_docker_link(service: &str, value: &str) -> bool {
     let parts: Vec<&str> = value.split('/').collect();
     matches!(parts[..], ["", container, alias]

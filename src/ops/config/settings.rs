@@ -1,4 +1,4 @@
-//! The configuration as other modules use it: typed, checked, and with all defaults.
+//! The typed, validated configuration that other modules use, with all defaults filled in.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use raft_model::{ClusterId, NodeId};
 
-/// A checked configuration.
+/// A validated configuration.
 ///
 /// ```
 /// # mod raft_node { pub use raft_ops::config; }
@@ -25,7 +25,7 @@ pub struct Config {
     pub cluster: ClusterConfig,
     /// `[Storage]`: the log on disk.
     pub storage: StorageConfig,
-    /// `[Snapshot]`: when a snapshot replaces the beginning of the log.
+    /// `[Snapshot]`: when the log is compacted into a snapshot.
     pub snapshot: SnapshotConfig,
     /// `[Client]`: limits for clients.
     pub client: ClientConfig,
@@ -34,22 +34,21 @@ pub struct Config {
 }
 
 impl Config {
-    /// Returns the node with this number or label.
+    /// Returns the node with this id or label.
     #[must_use]
     pub fn node(&self, name: &str) -> Option<&NodeConfig> {
         let id = name.parse().ok().and_then(NodeId::new);
         self.nodes.iter().find(|node| Some(node.id) == id || node.label == name)
     }
 
-    /// Returns the node with this number.
+    /// Returns the node with this id.
     #[must_use]
     pub fn node_by_id(&self, id: NodeId) -> Option<&NodeConfig> {
         self.nodes.iter().find(|node| node.id == id)
     }
 
-    /// Returns the data directory of `node`: its own `DataDirectory`, else the subdirectory of the
-    /// cluster's `DataDirectory` that is named by its number. A relative path is relative to the
-    /// working directory.
+    /// Returns the data directory of `node`: its own `DataDirectory` if set, otherwise
+    /// `<cluster DataDirectory>/<node id>`. A relative path is relative to the working directory.
     #[must_use]
     pub fn data_directory(&self, node: &NodeConfig) -> PathBuf {
         match &node.data_directory {
@@ -58,14 +57,14 @@ impl Config {
         }
     }
 
-    /// A hash of the nodes and the cluster's name. Nodes compare it before they form a cluster, so
-    /// that they notice if their files differ.
+    /// A hash of the nodes and the cluster name. Nodes compare it before they bootstrap a cluster,
+    /// to detect differences between their files.
     ///
-    /// It is FNV-1a of 64 bits (offset basis 0xcbf29ce484222325, prime 0x100000001b3) over:
-    /// the cluster's name, the number of nodes as 4 bytes, then for each node by ascending id:
-    /// the id in 2 bytes, label, host, the port in 2 bytes, and one byte for the role (0 learner,
-    /// 1 voter). Numbers are little-endian; a text is preceded by its length in bytes as 4 bytes.
-    /// It is the same in all versions.
+    /// The hash is 64-bit FNV-1a (offset basis 0xcbf29ce484222325, prime 0x100000001b3) over: the
+    /// cluster name, the node count as 4 bytes, then for each node by ascending id: the id as 2
+    /// bytes, label, host, the port as 2 bytes, and one byte for the role (0 learner, 1 voter).
+    /// Integers are little-endian, and a string is prefixed with its byte length as 4 bytes. The
+    /// hash is stable across versions.
     #[must_use]
     pub fn nodes_hash(&self) -> u64 {
         let mut nodes: Vec<&NodeConfig> = self.nodes.iter().collect();
@@ -84,24 +83,24 @@ impl Config {
     }
 }
 
-/// `[Cluster]`: settings that all nodes share. The default has the default of each key.
+/// `[Cluster]`: settings that all nodes share. `Default` gives each key its default value.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ClusterConfig {
     /// Log at level debug.
     pub debug: bool,
-    /// The cluster's name, 1 to 64 bytes. Nodes of a cluster with another name are refused.
+    /// The cluster name, 1 to 64 bytes. Peers with a different cluster name are rejected.
     pub name: String,
-    /// The id that the cluster must have. Without it, the id is chosen at random when it forms.
+    /// The required cluster id. If unset, a random id is chosen at bootstrap.
     pub cluster_id: Option<ClusterId>,
-    /// E: a follower starts an election if it hears no leader for a random time between E and 2E.
+    /// The election timeout E. A follower starts an election after a random time between E and 2E
+    /// without a message from the leader.
     pub election_timeout: Duration,
     /// A leader sends each follower a heartbeat at least this often.
     pub heartbeat_interval: Duration,
-    /// Whether a node asks if it could win an election before it raises the term (dissertation,
-    /// 9.6).
+    /// Whether a node runs a pre-vote before it increments its term (dissertation, 9.6).
     pub pre_vote: bool,
-    /// Whether a leader steps down that hears no quorum for an election timeout (dissertation,
-    /// 6.2).
+    /// Whether a leader steps down after an election timeout without responses from a quorum
+    /// (dissertation, 6.2).
     pub check_quorum: bool,
     /// Whether reads may rely on the leader's lease, and so on bounded clock drift (dissertation,
     /// 6.4.1).
@@ -112,15 +111,16 @@ pub struct ClusterConfig {
     pub storage_class: StorageClass,
     /// The parent of the nodes' data directories; see [`Config::data_directory`].
     pub data_directory: PathBuf,
-    /// Bytes of entries that may be on the way to one follower.
+    /// The maximum size of the in-flight entries per follower.
     pub max_inflight_bytes: u64,
-    /// Bytes of entries that are written and synced together.
+    /// The maximum size of the entries that are written and synced together.
     pub max_batch_bytes: u64,
-    /// Bytes of entries that may wait for the disk before a leader answers `busy`.
+    /// The maximum size of the entries that wait for the disk. Above it, the leader responds with
+    /// `busy`.
     pub max_unpersisted_bytes: u64,
-    /// How much memory recent entries may take.
+    /// The size of the in-memory cache of recent entries.
     pub recent_bytes: u64,
-    /// The number of nodes, if the file gives it; it was checked.
+    /// The expected number of nodes, if set. It has been checked against the node list.
     pub node_count: Option<u64>,
 }
 
@@ -129,18 +129,18 @@ pub struct ClusterConfig {
 pub enum StorageClass {
     /// The durable log.
     File,
-    /// In memory: nothing is kept over a restart.
+    /// In memory: nothing survives a restart.
     Memory,
 }
 
 /// `[Storage]`: the log on disk.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StorageConfig {
-    /// Bytes of one segment, a multiple of 4 KiB.
+    /// The segment size in bytes, a multiple of 4 KiB.
     pub segment_size: u64,
     /// Whether writes are synced before they are acknowledged.
     pub sync: SyncPolicy,
-    /// Bytes of the file system that the log and the snapshots leave free.
+    /// The disk space, in bytes, that the log and the snapshots leave free.
     pub min_free_space: u64,
 }
 
@@ -156,17 +156,18 @@ pub enum SyncPolicy {
 /// The value of [`SnapshotConfig::log_ratio`] for `LogRatio = auto`.
 pub const AUTO_LOG_RATIO: u64 = 0;
 
-/// `[Snapshot]`: when a snapshot replaces the beginning of the log.
+/// `[Snapshot]`: when the log is compacted into a snapshot.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SnapshotConfig {
-    /// While the log has fewer bytes, its size triggers no snapshot.
+    /// The minimum log size, in bytes, that triggers a snapshot.
     pub min_log_size: u64,
     /// A snapshot is taken when the log is this many times as large as the last snapshot. 0 stands
     /// for `auto`.
     pub log_ratio: u64,
-    /// Entries before a snapshot that stay in the log, for followers that lag a little.
+    /// The number of entries before a snapshot that stay in the log, for followers that lag
+    /// slightly.
     pub keep_entries: u64,
-    /// The most bytes of log that are kept for a follower that lags further.
+    /// The maximum log size, in bytes, that is retained for a follower that lags further.
     pub max_lag_size: u64,
     /// A snapshot is taken when the last one is this old, if anything has changed since.
     pub max_age: Duration,
@@ -175,41 +176,41 @@ pub struct SnapshotConfig {
 /// `[Client]`: limits for clients.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ClientConfig {
-    /// The most clients that may be connected at a time.
+    /// The maximum number of connected clients.
     pub max_connections: u64,
-    /// The most bytes of one value.
+    /// The maximum size of a value, in bytes.
     pub max_value_size: u64,
-    /// How long a request may take that sets no deadline itself.
+    /// The timeout of a request that doesn't set a deadline.
     pub request_timeout: Duration,
 }
 
 /// `[Node.X]`: one node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NodeConfig {
-    /// Its number: N of the line `NodeN = X`.
+    /// The node id: the N in `NodeN = X`.
     pub id: NodeId,
-    /// X.
+    /// The label: the X in `NodeN = X`.
     pub label: String,
-    /// The name or address at which others reach it; an IPv6 address has no brackets.
+    /// The advertised host name or IP address. An IPv6 address has no brackets.
     pub host: String,
-    /// The port at which others reach it.
+    /// The advertised port.
     pub port: u16,
-    /// Its role when the cluster forms.
+    /// The node's role at bootstrap.
     pub role: Role,
-    /// Its own data directory, if it has one; see [`Config::data_directory`].
+    /// Overrides the node's default data directory; see [`Config::data_directory`].
     pub data_directory: Option<PathBuf>,
-    /// The address that it binds, if that isn't `host` and `port`.
+    /// The bind address, if it differs from `host` and `port`.
     pub listen: Option<ListenAddress>,
 }
 
 impl NodeConfig {
-    /// Returns the address at which others reach it.
+    /// Returns the address at which peers and clients reach the node.
     #[must_use]
     pub fn address(&self) -> Address {
         Address { host: self.host.clone(), port: self.port }
     }
 
-    /// Returns the address that it binds.
+    /// Returns the address that the node binds.
     #[must_use]
     pub fn listen_address(&self) -> Address {
         match &self.listen {
@@ -221,12 +222,12 @@ impl NodeConfig {
     }
 }
 
-/// The role of a node when the cluster forms.
+/// The role of a node when the cluster is bootstrapped.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Role {
-    /// It votes.
+    /// A voting member.
     Voter,
-    /// It receives the log and doesn't vote.
+    /// A non-voting member that receives the log.
     Learner,
 }
 
@@ -248,7 +249,7 @@ impl fmt::Display for ListenAddress {
     }
 }
 
-/// A host and a port, shown as `host:port`, with brackets around an IPv6 address.
+/// A host and a port, formatted as `host:port`, with brackets around an IPv6 address.
 ///
 /// ```
 /// # mod raft_node { pub use raft_ops::config; }
@@ -273,7 +274,7 @@ impl fmt::Display for Address {
     }
 }
 
-/// FNV-1a of 64 bits.
+/// A 64-bit FNV-1a hasher.
 struct FnvHasher(u64);
 
 impl FnvHasher {

@@ -1,12 +1,12 @@
-//! "Did you mean": finds the known word that is most like an unknown one.
+//! "Did you mean" suggestions: finds the known word that is closest to an unknown one.
 
 use strsim::damerau_levenshtein;
 
-/// A longer word isn't a typing mistake, and comparing it would take long.
+/// A longer word isn't a typo, and would be slow to compare.
 const MAX_WORD_CHARS: usize = 64;
 
-/// The candidate that is most like `word`, if at most a third of its letters differ. Case doesn't
-/// matter.
+/// Returns the candidate closest to `word`, if the edit distance is at most a third of the
+/// candidate's length. Ignores case.
 pub(super) fn closest_match<'a>(
     word: &str,
     candidates: impl IntoIterator<Item = &'a str>,

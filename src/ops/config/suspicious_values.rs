@@ -1,9 +1,10 @@
-//! Finds values with quotation marks, variables, or comments at the end of the line. A shell or
-//! another reader of such files would interpret them, but here they are part of the value.
+//! Detects values that contain quotation marks, variables or trailing comments. A shell or another
+//! INI parser would interpret these, but raft.ini takes them literally.
 //!
-//! Most keys refuse them anyway. A path or a name may hold any character, so `"/var/lib/raft"`
-//! would be a directory named `"` below the working directory. That is an error, unless the
-//! cluster has begun with it: then its data lies there, or the other nodes know it by that name.
+//! Most keys reject such values anyway. But a path or name may contain any character, so
+//! `"/var/lib/raft"` would be inside a directory named `"` in the working directory. That is an
+//! error, unless the cluster already uses the value: then its data is at that path, or the other
+//! nodes know it by that name.
 
 use std::path::Path;
 
@@ -14,22 +15,22 @@ use super::settings::{Config, NodeConfig, StorageClass};
 
 const QUOTATION_MARKS: &[char] = &['"', '\'', '\u{201c}', '\u{201d}', '\u{201e}', '\u{2018}'];
 
-/// Characters without width, as text that is copied from a web page may have them.
+/// Zero-width characters, which text copied from a web page may contain.
 const ZERO_WIDTH_CHARS: &[char] =
     &['\u{ad}', '\u{200b}', '\u{200c}', '\u{200d}', '\u{200e}', '\u{200f}', '\u{2060}', '\u{feff}'];
 
-/// A value that was probably not meant as it is written.
+/// A value that was probably not meant literally.
 #[derive(Clone, Debug)]
 pub(super) struct SuspiciousValue {
     pub(super) section: String,
     pub(super) key: &'static str,
     pub(super) location: Location,
-    /// `Key = Value`, as it may be shown.
+    /// `Key = Value`, sanitized for display.
     pub(super) setting: String,
     pub(super) fix: &'static str,
 }
 
-/// What to do about a text that isn't meant as it is written.
+/// Returns a suggested fix if `text` was probably not meant literally.
 pub(super) fn suggest_fix(text: &str, origin: &Origin) -> Option<&'static str> {
     if text.starts_with(QUOTATION_MARKS) {
         return Some("remove the quotation marks");
@@ -48,18 +49,18 @@ pub(super) fn suggest_fix(text: &str, origin: &Origin) -> Option<&'static str> {
     (may_have_comment && has_comment(text)).then_some("a comment needs a line of its own")
 }
 
-/// The remedy as the end of another message, if there is one.
+/// Formats the suggested fix, if any, for appending to another message.
 pub(super) fn hint_suffix(text: &str, origin: &Origin) -> String {
     suggest_fix(text, origin).map_or_else(String::new, |fix| format!("; {fix}"))
 }
 
-/// Whether there is something like `$HOME`, `${HOME}` or `$(hostname)`.
+/// Whether `text` contains something like `$HOME`, `${HOME}` or `$(hostname)`.
 fn has_variable(text: &str) -> bool {
     let mut parts = text.split('$').skip(1);
     parts.any(|rest| rest.starts_with(|c: char| c.is_ascii_alphabetic() || "_{(".contains(c)))
 }
 
-/// Whether `#` or `;` follows white space. `disk #2` is a name.
+/// Whether `#` or `;` follows whitespace. `#` before a digit, as in `disk #2`, isn't a comment.
 fn has_comment(text: &str) -> bool {
     let mut previous = ' ';
     let mut chars = text.chars().peekable();
@@ -74,19 +75,22 @@ fn has_comment(text: &str) -> bool {
 }
 
 impl LoadedConfig {
-    /// Checks the paths and names that were probably not meant as they are written, such as
-    /// `"/var/lib/raft"` with its quotation marks or `$HOME/raft`. Call this before the node
-    /// `starting_node` is started, or all nodes if it is `None`.
+    /// Checks for paths and names that were probably not meant literally, such as `"/var/lib/raft"`
+    /// with its quotation marks, or `$HOME/raft`. Call this before starting `starting_node`, or all
+    /// nodes if it is `None`.
     ///
-    /// Each of them is an error. It is only a warning if a node already has data with it
-    /// (`has_data` says whether a directory has any), if it doesn't concern the node `starting_node`, if
-    /// the nodes keep their data in memory, or if it is the name of a cluster that the node joins.
+    /// Each such value is an error, but only a warning if:
     ///
-    /// A program that only wants to reach the cluster has no reason to call this.
+    /// - an affected node already has data (`has_data` reports whether a directory has any),
+    /// - the value doesn't affect `starting_node`,
+    /// - the nodes keep their data in memory, or
+    /// - the value is the name of a cluster that the node is joining.
+    ///
+    /// Clients of the cluster don't need to call this.
     ///
     /// # Errors
     ///
-    /// Those errors, and the warnings.
+    /// Returns the errors, together with all warnings.
     pub fn check_start(
         mut self,
         starting_node: Option<&str>,
@@ -112,7 +116,7 @@ impl LoadedConfig {
     }
 }
 
-/// The nodes for which the value holds.
+/// Returns the nodes to which the value applies.
 fn affected_nodes<'a>(config: &'a Config, value: &SuspiciousValue) -> Vec<&'a NodeConfig> {
     let is_affected = |node: &&NodeConfig| match value.section.strip_prefix("Node.") {
         Some(label) => node.label == label,

@@ -1,4 +1,4 @@
-//! `[Tls]`: encrypted connections, and the table of their keys.
+//! The `[Tls]` section: the TLS settings and their key definitions.
 
 use std::path::PathBuf;
 
@@ -9,44 +9,45 @@ use super::keys::KeyDefault::{Absent, Text as Given};
 use super::keys::{KeySpec, ValueKind};
 use super::schema::with_defaults;
 
-/// `[Tls]`: whether connections are encrypted, and the files that this takes. The default has the
-/// default of each key.
+/// `[Tls]`: whether connections are encrypted, and the certificate and key files. `Default` gives
+/// each key its default value.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct TlsConfig {
     /// Which connections use TLS.
     pub mode: TlsMode,
-    /// The directory of the files that have no key of their own.
+    /// The directory of the files whose paths aren't set explicitly.
     pub directory: PathBuf,
-    /// The certificates of the CAs, if they aren't in `directory`; see [`TlsConfig::ca_file`].
+    /// The CA certificates, if they aren't in `directory`; see [`TlsConfig::ca_file`].
     pub ca: Option<PathBuf>,
-    /// The certificate of the node that is started, if it isn't in `directory`.
+    /// The local node's certificate, if it isn't in `directory`.
     pub certificate: Option<PathBuf>,
-    /// The private key of the node that is started, if it isn't in `directory`.
+    /// The local node's private key, if it isn't in `directory`.
     pub key: Option<PathBuf>,
-    /// The list of revoked certificates, if it isn't in `directory`; see [`TlsConfig::revoked_file`].
+    /// The certificate revocation lists (CRLs), if they aren't in `directory`; see
+    /// [`TlsConfig::revoked_file`].
     pub revoked: Option<PathBuf>,
-    /// Which name in a certificate is which node or user.
+    /// Maps names in certificates to nodes and users.
     pub names: CertificateNames,
 }
 
 /// Which connections use TLS.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum TlsMode {
-    /// None.
+    /// TLS is disabled.
     Off,
-    /// Those that others make with TLS.
+    /// Inbound connections may use TLS.
     Allow,
-    /// Also those that the node makes, if the other side speaks TLS.
+    /// Outbound connections also use TLS, if the peer supports it.
     Prefer,
-    /// All. Others are refused.
+    /// All connections use TLS. Plaintext connections are rejected.
     Require,
 }
 
 impl TlsMode {
     const ALL: [TlsMode; 4] = [TlsMode::Off, TlsMode::Allow, TlsMode::Prefer, TlsMode::Require];
 
-    /// The word in raft.ini.
+    /// The mode's name in raft.ini.
     #[must_use]
     pub const fn name(self) -> &'static str {
         MODE_NAMES[self as usize]
@@ -124,13 +125,13 @@ pub(super) const TLS_KEYS: &[KeySpec<TlsConfig>] = &[
 ];
 
 impl TlsConfig {
-    /// The file with the certificates of the CAs.
+    /// The path of the CA certificates.
     #[must_use]
     pub fn ca_file(&self) -> PathBuf {
         self.ca.clone().unwrap_or_else(|| self.directory.join("ca.pem"))
     }
 
-    /// The certificate and the private key of node `id`, which is started on this host.
+    /// The certificate and private key paths of the local node `id`.
     #[must_use]
     pub fn node_files(&self, id: NodeId) -> (PathBuf, PathBuf) {
         let path_or_default = |path: &Option<PathBuf>, extension: &str| {
@@ -139,13 +140,13 @@ impl TlsConfig {
         (path_or_default(&self.certificate, "pem"), path_or_default(&self.key, "key"))
     }
 
-    /// The certificate and the private key with which clients of this host identify themselves.
+    /// The certificate and private key paths with which clients on this host authenticate.
     #[must_use]
     pub fn client_files(&self) -> (PathBuf, PathBuf) {
         (self.directory.join("client.pem"), self.directory.join("client.key"))
     }
 
-    /// The file with the lists of revoked certificates. Unless `revoked` names it, it needn't exist.
+    /// The path of the certificate revocation lists. The file is optional unless `revoked` is set.
     #[must_use]
     pub fn revoked_file(&self) -> PathBuf {
         self.revoked.clone().unwrap_or_else(|| self.directory.join("revoked.pem"))

@@ -1,4 +1,4 @@
-//! Unknown names: suggests the name that was probably meant, or lists the known ones.
+//! Reports unknown sections, keys and variables, with a suggestion or a list of the known names.
 
 use super::diagnostics::sanitize;
 use super::gate::GATE_KEYS;
@@ -10,10 +10,10 @@ use super::schema;
 use super::suggest::closest_match;
 use super::tls::TLS_KEYS;
 
-/// The sections beside `[Nodes]` and `[Node.X]`.
+/// The sections other than `[Nodes]` and `[Node.X]`.
 const SECTIONS: &[&str] = &["Cluster", "Storage", "Snapshot", "Client", "Tls", "Gate"];
 
-/// Reports unknown sections of the file, except for those of nodes.
+/// Reports unknown sections in the file. `[Node.X]` sections are checked elsewhere.
 pub(super) fn report_sections(
     document: &Document,
     labels: &[&str],
@@ -28,7 +28,7 @@ pub(super) fn report_sections(
     }
 }
 
-/// Reports the flags that no key has used.
+/// Reports the flags that matched no key.
 pub(super) fn report_flags(
     flags: &FlagOverrides,
     labels: &[&str],
@@ -44,8 +44,8 @@ pub(super) fn report_flags(
     }
 }
 
-/// Warns of the variables that no key has used. They aren't errors, since service managers and
-/// container platforms set variables of their own.
+/// Warns about variables that matched no key. They aren't errors, since service managers and
+/// container platforms set their own variables.
 pub(super) fn report_variables(
     environment: &EnvOverrides,
     labels: &[&str],
@@ -80,7 +80,7 @@ pub(super) fn report_variables(
     }
 }
 
-/// The message about an unknown key in `section`, whose keys are `names`.
+/// Formats the error for an unknown key in `section`, whose valid keys are `names`.
 pub(super) fn unknown_key_message(key: &str, section: &str, names: &[&'static str]) -> String {
     let contains_key = |section: &&&str| {
         let keys = section_keys(section, &[]).unwrap_or_default();

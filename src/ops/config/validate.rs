@@ -1,4 +1,4 @@
-//! Checks that involve several keys.
+//! Validation of constraints that involve several configuration keys.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,26 +11,26 @@ use super::schema::SEGMENT_RESERVE;
 use super::settings::{Config, NodeConfig, Role};
 use super::values::{format_duration, format_size};
 
-/// With fewer heartbeats in an election timeout, a single late one would start an election. That is
-/// an error.
+/// The minimum number of heartbeats per election timeout. With fewer, a single late heartbeat would
+/// trigger an election.
 const MIN_HEARTBEATS: u32 = 3;
 
-/// Fewer heartbeats than these cause a warning.
+/// Fewer heartbeats per election timeout cause a warning.
 const MIN_RECOMMENDED_HEARTBEATS: u32 = 5;
 
-/// Election timeouts outside this range cause a warning: a disk may stall for about the shorter
-/// time now and then, and a cluster may lack a leader for twice the longer time.
+/// Election timeouts outside this range cause a warning: a disk may occasionally stall for about
+/// the lower bound, and a cluster may be leaderless for twice the upper bound.
 const MIN_RECOMMENDED_TIMEOUT: Duration = Duration::from_millis(100);
 const MAX_RECOMMENDED_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The most nodes, which is also the most members of a cluster.
+/// The maximum number of configured nodes, which equals the maximum cluster size.
 pub(super) const MAX_NODES: usize = MAX_MEMBERS as usize;
 
-/// More voters than these slow down each write, and help only against unlikely failures.
+/// More voters slow down every write, and only protect against unlikely failures.
 const MAX_RECOMMENDED_VOTERS: usize = 7;
 
 /// Checks the values against each other. `listed_count` is the number of nodes that the file lists,
-/// including those with mistakes.
+/// including invalid ones.
 pub(super) fn check_constraints(
     config: &Config,
     names: &CertificateNames,
@@ -263,7 +263,7 @@ impl Validator<'_, '_> {
         self.origins.get(&(section.to_owned(), key)).cloned().unwrap_or(Origin::Default)
     }
 
-    /// The place of the first of these keys that doesn't have its default.
+    /// Returns the origin of the first of `keys` that is set explicitly.
     fn first_explicit_origin(&self, section: &str, keys: &[&'static str]) -> Origin {
         keys.iter()
             .map(|key| self.origin(section, key))
@@ -272,8 +272,8 @@ impl Validator<'_, '_> {
     }
 }
 
-/// Whether it is a loopback address. Names aren't looked up, since each machine may have its own
-/// answer.
+/// Whether `host` is a loopback address. Names aren't resolved, since the result may differ between
+/// hosts.
 fn is_loopback(host: &str) -> bool {
     host.parse().is_ok_and(|address: std::net::IpAddr| address.is_loopback())
 }

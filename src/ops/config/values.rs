@@ -1,4 +1,5 @@
-//! Parses single values and writes them back.
+//! Parses and formats individual configuration values: durations, sizes, addresses, names and
+//! paths.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -9,12 +10,12 @@ use raft_model::{ClusterId, MAX_ADDRESS_BYTES, NodeId};
 
 use super::settings::{Address, ListenAddress};
 
-/// The units of durations, in milliseconds, the largest first.
+/// Duration units in milliseconds, largest first.
 const DURATION_UNITS: &[(&str, u64)] =
     &[("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
 
-/// The units of sizes, in bytes. The binary units come first, the largest first: only they are used
-/// to write sizes.
+/// Size units in bytes. The binary units come first, in descending order. Only they are used for
+/// formatting.
 const SIZE_UNITS: &[(&str, u64)] = &[
     ("TiB", 1 << 40),
     ("GiB", 1 << 30),
@@ -27,14 +28,14 @@ const SIZE_UNITS: &[(&str, u64)] = &[
     ("KB", 1_000),
 ];
 
-/// The longest host name. RFC 1035 allows 253 bytes; with a port it must fit into a member's
-/// address in the cluster's configuration.
+/// The maximum length of a host name. RFC 1035 allows 253 bytes, but `host:port` must fit into a
+/// member address in the cluster configuration.
 const MAX_HOST_BYTES: usize = MAX_ADDRESS_BYTES as usize - ":65535".len();
 
-/// The longest label of a node or name of a cluster, in bytes.
+/// The maximum length of a node label or cluster name.
 pub(super) const MAX_NAME_BYTES: usize = 64;
 
-/// Accepts the words of Python's `getboolean`, in any case.
+/// Accepts the same values as Python's `getboolean`, ignoring case.
 pub(super) fn parse_bool(text: &str) -> Option<bool> {
     match text.to_ascii_lowercase().as_str() {
         "true" | "yes" | "on" | "1" => Some(true),
@@ -47,7 +48,7 @@ pub(super) fn format_bool(value: bool) -> String {
     (if value { "True" } else { "False" }).to_owned()
 }
 
-/// A whole number in plain digits.
+/// Parses an integer that consists only of digits.
 pub(super) fn parse_count(text: &str) -> Option<u64> {
     let all_digits = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     if all_digits { text.parse().ok() } else { None }
@@ -88,14 +89,14 @@ fn parse_scaled(text: &str, units: &[(&str, u64)]) -> Option<u64> {
     number.checked_mul(*scale)
 }
 
-/// Parses the most memory of a node. With less than the lower bound it couldn't work.
+/// Parses a node's memory limit. A node can't run with less than the lower bound.
 pub(super) fn parse_max_memory(text: &str) -> Result<u64, String> {
     parse_size(text)
         .filter(|bytes| (64 << 20..=64 << 40).contains(bytes))
         .ok_or_else(|| "must be a size of 64MiB..64TiB, such as 4GiB".to_owned())
 }
 
-/// Writes the number in the largest unit that gives a whole number.
+/// Formats `number` in the largest unit that divides it evenly.
 fn format_scaled(number: u64, units: &[(&str, u64)]) -> String {
     let divides = |scale: u64| number >= scale && number.is_multiple_of(scale);
     let best_unit = units.iter().find(|(_, scale)| divides(*scale)).or(units.last());
@@ -167,7 +168,7 @@ impl FromStr for Address {
     }
 }
 
-/// Parses the label of a node. It can't be all digits, since `-n 3` means the number.
+/// Parses a node label. It can't be all digits, since `-n 3` refers to a node id.
 pub(super) fn parse_label(text: &str) -> Result<String, String> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     if text.is_empty() || text.len() > MAX_NAME_BYTES || !text.bytes().all(is_allowed) {

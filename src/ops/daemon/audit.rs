@@ -1,11 +1,13 @@
-//! Writes the events of the audit trail, and limits the rate of those about refusals.
+//! Logs audit events, and rate-limits the events for rejected requests and logins.
 //!
-//! Any client can cause refusals, so a flood of them must neither fill the log nor hide those of
-//! other clients. A *reporter* is a gate that tells a node what it has refused its own clients.
+//! Any client can cause rejections, so a flood of them must neither fill the log nor hide other
+//! clients' rejections. A *reporter* is a gate (the Redis/etcd proxy) that notifies a node when it
+//! rejects one of its own clients.
 //!
-//! The first refusal begins a *period*. Within it, the [`AuditThrottle`] lets the first of similar refusals pass
-//! and counts the others. Its owner logs these sums when the period ends. The throttle tells only so many
-//! different refusals apart. Beyond that it drops their details, so that they become similar.
+//! The first rejection starts a *period*. Within it, the [`AuditThrottle`] admits the first of each
+//! group of similar rejections and only counts the rest. Its owner logs these counts when the
+//! period ends. The number of groups is limited. Beyond the limit, the throttle strips details from
+//! rejections so that they fall into the same group.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,24 +16,25 @@ use log::kv::Value;
 use log::{Level, Record};
 use raft_model::{AuditActor, AuditKind, AuditRecord, Time};
 
-/// Refusals that repeat within this time are summed up at its end.
+/// Repeated rejections within this period are summarized when it ends.
 const PERIOD: Duration = Duration::from_secs(10);
 
-/// The most different refusals of a period that are told apart: of one host, of one reporter, and in all.
+/// The maximum number of groups in a period: per host, per reporter, and in total.
 const MAX_GROUPS_PER_HOST: usize = 8;
 const MAX_GROUPS_PER_REPORTER: usize = 16;
 const MAX_GROUPS: usize = 64;
 
-/// Beyond these limits, this takes the place of the reason.
+/// Replaces the reason once a group limit is reached.
 const OVERFLOW_REASON: &str = "further refusals, too many to list";
 
-/// The names of the events about refusals, by [`AuditKind`].
+/// The event names for rejections, indexed by [`AuditKind`].
 pub(super) const REJECTION_EVENTS: [&str; 2] = ["request_denied", "login_failed"];
 
-/// What similar refusals have in common.
+/// Identifies a group of similar rejections.
 #[derive(PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct GroupKey {
-    /// The gate or admin that has acted for the user, without its port. Empty if the user has connected itself.
+    /// The gate or admin that acted on behalf of the user, without its port. Empty if the user
+    /// connected directly.
     via: String,
     host: String,
     kind: AuditKind,
@@ -39,30 +42,32 @@ struct GroupKey {
     reason: String,
 }
 
-/// Lets the first of similar refusals pass, and sums up the others.
+/// Admits the first of each group of similar rejections, and counts the rest.
 #[derive(Debug, Default)]
 pub struct AuditThrottle {
-    /// When the present period ends. `None` until a refusal begins one.
+    /// The end of the current period. `None` until a rejection starts one.
     period_end: Option<Time>,
-    /// One entry for each kind of similar refusals in this period. Its `count` is how many were held back,
-    /// so it begins at 0.
+    /// One record per group in this period. Its `count` is the number of suppressed rejections, so
+    /// it starts at 0.
     suppressed: BTreeMap<GroupKey, AuditRecord>,
 }
 
 impl AuditThrottle {
-    /// Returns the incident if it is to be logged now. Otherwise [`AuditThrottle::take_summaries`] counts it.
+    /// Returns the record if it should be logged now. Otherwise counts it for
+    /// [`AuditThrottle::take_summaries`].
     pub fn admit(&mut self, now: Time, mut record: AuditRecord) -> Option<AuditRecord> {
         self.period_end.get_or_insert(now + PERIOD);
         let mut key = group_key(&record);
-        // A host beyond its limit loses user and reason, so all its further refusals count together.
+        // Once a host exceeds its limit, strip the user and reason, so that its further rejections
+        // form one group.
         let is_same_host = |other: &GroupKey| other.via == key.via && other.host == key.host;
         if self.exceeds_limit(&key, MAX_GROUPS_PER_HOST, is_same_host) {
             record.actor.user = String::new();
             record.reason = OVERFLOW_REASON.to_owned();
             key = group_key(&record);
         }
-        // A reporter can claim any host, so it has a limit of its own. Beyond that one or the total limit,
-        // the host is dropped, too, and only the reporter remains.
+        // A reporter can claim any host, so it has its own limit. Beyond that limit or the total
+        // limit, strip the host too, which leaves only the reporter.
         let is_reporter_full = !key.via.is_empty()
             && self.exceeds_limit(&key, MAX_GROUPS_PER_REPORTER, |other| other.via == key.via);
         if is_reporter_full || self.exceeds_limit(&key, MAX_GROUPS, |_| true) {
@@ -70,7 +75,8 @@ impl AuditThrottle {
             record.reason = OVERFLOW_REASON.to_owned();
             key = group_key(&record);
         }
-        // If even that key has no room, all reporters share one. It may exceed the limit, once for each kind.
+        // If that key doesn't fit either, all reporters share one key. It may exceed the limit,
+        // once per kind.
         if self.exceeds_limit(&key, MAX_GROUPS, |_| true) {
             key.via.clear();
         }
@@ -83,7 +89,7 @@ impl AuditThrottle {
         Some(record)
     }
 
-    /// Whether `key` is new, and its group has `limit` keys already.
+    /// Whether `key` is new, and `limit` existing keys already match `in_scope`.
     fn exceeds_limit(
         &self,
         key: &GroupKey,
@@ -94,14 +100,14 @@ impl AuditThrottle {
             && self.suppressed.keys().filter(|other| in_scope(other)).count() >= limit
     }
 
-    /// When [`AuditThrottle::take_summaries`] is due.
+    /// When to call [`AuditThrottle::take_summaries`].
     #[must_use]
     #[inline]
     pub const fn deadline(&self) -> Option<Time> {
         self.period_end
     }
 
-    /// Ends the period, and returns what was held back.
+    /// Ends the period, and returns one record for each group with suppressed rejections.
     pub fn take_summaries(&mut self) -> Vec<AuditRecord> {
         self.period_end = None;
         let suppressed = std::mem::take(&mut self.suppressed);
@@ -119,12 +125,12 @@ fn group_key(AuditRecord { kind, actor, reason, .. }: &AuditRecord) -> GroupKey 
     }
 }
 
-/// The port differs with each connection.
+/// Strips the port, which differs for each connection.
 fn strip_port(address: &str) -> &str {
     address.rsplit_once(':').map_or(address, |(host, _)| host)
 }
 
-/// Logs refusals, with the details of `context` first.
+/// Logs a rejection. The fields in `context` precede its reason and count.
 pub fn log_rejection(target: &str, context: &[(&str, Value<'_>)], record: &AuditRecord) {
     let event = REJECTION_EVENTS[record.kind as usize];
     let fields = [("reason", record.reason.as_str().into()), ("count", record.count.into())];
@@ -147,7 +153,7 @@ pub fn log_audit_event(
         pairs.push(("via", via.as_str().into()));
     }
     pairs.extend_from_slice(fields);
-    // The macros of `log` take only a fixed list of details.
+    // The `log` macros only accept a fixed list of fields.
     let mut record = Record::builder();
     record.target(target).level(level).key_values(&pairs);
     log::logger().log(&record.args(format_args!("{event}")).build());
@@ -168,7 +174,8 @@ mod tests {
         AuditRecord { kind: AuditKind::Login, actor, reason: "wrong".to_owned(), count: 1 }
     }
 
-    /// The events of one period with these incidents.
+    /// Passes the records through a throttle for one period, and returns the ones that would be
+    /// logged.
     fn throttled_events(records: impl Iterator<Item = AuditRecord>) -> Vec<AuditRecord> {
         let mut throttle = AuditThrottle::default();
         let mut events: Vec<_> =

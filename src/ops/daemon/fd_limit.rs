@@ -1,16 +1,16 @@
-//! File descriptors: how many the process may have, and how many of them clients may use.
+//! Raises the process's file descriptor limit, and caps the number of clients to fit it.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Raises the process's limit as far as it may. A shell's default is 1,024, and with as many
-/// clients a node couldn't open its next log file.
+/// Raises the soft limit on open files to the hard limit. A shell's default is 1,024, and with that
+/// many clients a node couldn't open its next log file.
 pub fn raise_file_limit() {
     let limit = getrlimit(Resource::Nofile);
-    // If the system refuses, the old limit stays in force.
+    // On failure, the old limit stays in effect.
     let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
 }
 
-/// Lowers the number of clients that the setting `name` allows to what the limit permits, and
+/// Lowers `max_clients`, the value of the setting `name`, to fit the file descriptor limit, and
 /// returns a warning if it did. The process itself needs `reserved` descriptors.
 pub fn cap_max_clients(name: &str, max_clients: &mut u64, reserved: u64) -> Option<String> {
     let limit = getrlimit(Resource::Nofile).current?;
@@ -25,8 +25,8 @@ pub fn cap_max_clients(name: &str, max_clients: &mut u64, reserved: u64) -> Opti
     ))
 }
 
-/// The number of clients that leaves the process enough descriptors. With a very low limit, clients
-/// get a quarter: the process seldom needs all of its own.
+/// Returns the number of clients that leaves `reserved` descriptors for the process. With a very
+/// low limit, clients get a quarter of it, since the process rarely needs its whole reserve.
 fn client_limit(limit: u64, reserved: u64) -> u64 {
     limit.saturating_sub(reserved).max(limit / 4).max(1)
 }

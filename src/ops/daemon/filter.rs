@@ -1,4 +1,4 @@
-//! The value of `--log`: which events are logged.
+//! Parses the `--log` filter, which selects the events that are logged.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,15 +7,15 @@ use log::LevelFilter;
 
 use super::{RECORDER_TARGET, TERMINAL_TARGET};
 
-/// The modules of the library that log events. Their names are the targets.
+/// The modules that log events. Their names are the log targets.
 const MODULES: [&str; 4] = ["node", "raft", "storage", "wire"];
 
-/// The levels of all events, and of single modules.
+/// A default log level with per-module overrides.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LogFilter {
     /// The original text, to pass it on to other processes.
     text: String,
-    /// The level of modules without one of their own.
+    /// The level of modules without an override.
     default_level: Option<LevelFilter>,
     module_levels: Vec<(&'static str, LevelFilter)>,
 }
@@ -30,18 +30,18 @@ impl LogFilter {
         LogFilter { text: level.to_string(), default_level: Some(level), module_levels: Vec::new() }
     }
 
-    /// The same filter; `default` applies if it has no general level.
+    /// Sets the default level, unless the filter already has one.
     pub(super) fn or_default_level(mut self, default: LevelFilter) -> LogFilter {
         self.default_level.get_or_insert(default);
         self
     }
 
-    /// The general level.
+    /// The default level.
     pub(super) fn level(&self) -> LevelFilter {
         self.default_level.unwrap_or(LevelFilter::Info)
     }
 
-    /// What decides about each event.
+    /// Builds the `env_filter` filter that is applied to each event.
     pub(super) fn to_env_filter(&self) -> env_filter::Filter {
         let mut builder = env_filter::Builder::new();
         builder.filter_level(self.level());
@@ -50,13 +50,13 @@ impl LogFilter {
         }
         builder.filter_module(TERMINAL_TARGET, LevelFilter::Info);
         builder.filter_module(RECORDER_TARGET, LevelFilter::Off);
-        // It traces each registration of a socket, in lines that are no events.
+        // mio traces every socket registration, and those lines aren't structured events.
         builder.filter_module("mio", LevelFilter::Off);
         builder.build()
     }
 }
 
-/// The form that [`Filter::from_str`] reads.
+/// Formats the filter in the syntax that [`LogFilter::from_str`] parses.
 impl fmt::Display for LogFilter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name = |level: LevelFilter| level.as_str().to_lowercase();

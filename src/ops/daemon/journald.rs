@@ -1,4 +1,4 @@
-//! The priorities of lines, which systemd's journal takes from their beginning (see sd-daemon(3)).
+//! Priority prefixes, from which systemd's journal takes the level of each line (see sd-daemon(3)).
 
 use std::env;
 use std::io::stderr;
@@ -8,15 +8,16 @@ use std::process::Command;
 use log::Level;
 use rustix::fs::fstat;
 
-/// The variable that names the stream which the journal reads.
+/// The variable that identifies the stream connected to the journal.
 const STREAM_VARIABLE: &str = "JOURNAL_STREAM";
 
-/// Whether the journal reads what is written to `output`.
+/// Whether `output` is connected to the journal.
 pub(super) fn is_connected(output: &impl AsFd) -> bool {
     env::var(STREAM_VARIABLE).is_ok_and(|stream| has_stream_id(output, &stream))
 }
 
-/// If the journal reads this process's log, makes a child that logs into `pipe` write priorities, too.
+/// If this process logs to the journal, makes a child that logs to `pipe` write priority prefixes
+/// too.
 pub fn pass_on(child: &mut Command, pipe: &impl AsFd) {
     if is_connected(&stderr())
         && let Some(stream) = stream_id(pipe)
@@ -29,7 +30,7 @@ fn has_stream_id(output: &impl AsFd, stream: &str) -> bool {
     stream_id(output).is_some_and(|id| id == stream)
 }
 
-/// The device and inode of `output`: `8:131072`.
+/// Returns the device and inode of `output`, such as `8:131072`.
 fn stream_id(output: &impl AsFd) -> Option<String> {
     fstat(output).ok().map(|stat| format!("{}:{}", stat.st_dev, stat.st_ino))
 }
@@ -41,7 +42,7 @@ pub(super) fn split_priority(line: &[u8]) -> (&[u8], &[u8]) {
     line.split_at(prefix.map_or(0, str::len))
 }
 
-/// The beginning of a line that has this level.
+/// Returns the line prefix for `level`.
 pub(super) const fn priority_prefix(level: Level) -> &'static str {
     match level {
         Level::Error => "<3>",

@@ -1,4 +1,4 @@
-//! The levels of the running log. They can change at any time.
+//! The global logger, whose log levels can be changed at run time.
 
 use std::sync::{OnceLock, PoisonError, RwLock};
 
@@ -7,16 +7,15 @@ use log::{LevelFilter, Log, Metadata, Record};
 
 use super::LogFilter;
 
-/// The log of this process, once it has one.
 static LOGGER: OnceLock<ReloadableLogger> = OnceLock::new();
 
-/// A log that takes only the events that its present levels allow.
+/// A logger whose filter can be replaced at run time.
 struct ReloadableLogger {
-    /// Formats and writes every event that it gets.
+    /// Formats and writes every event that passes the filter.
     output: Logger,
-    /// Records events whatever the levels are.
+    /// Feeds the event recorder, regardless of the filter.
     recorder: Option<Logger>,
-    /// The levels that the process was started with.
+    /// The filter that the process was started with.
     initial_filter: LogFilter,
     current_filter: RwLock<CompiledFilter>,
 }
@@ -33,18 +32,20 @@ impl From<LogFilter> for CompiledFilter {
 }
 
 impl ReloadableLogger {
-    /// Passes on the events up to this level, and those that are recorded.
+    /// Sets the `log` crate's maximum level so that it covers both `output_level` and the recorded
+    /// events.
     fn update_max_level(&self, output_level: LevelFilter) {
         let recorder_level = self.recorder.as_ref().map_or(LevelFilter::Off, Logger::filter);
         log::set_max_level(output_level.max(recorder_level));
     }
 }
 
-/// Makes `output` the log of this process. `recorder` gets the events whatever the levels are.
+/// Installs the global logger. `output` receives the events that pass the filter, and `recorder`
+/// receives events regardless of it.
 ///
 /// # Panics
 ///
-/// If this process has a log already.
+/// If a global logger is already installed.
 pub(super) fn install(output: Logger, recorder: Option<Logger>, initial_filter: LogFilter) {
     let current_filter = CompiledFilter::from(initial_filter.clone());
     let max_level = current_filter.rules.filter();
@@ -59,12 +60,12 @@ pub(super) fn install(output: Logger, recorder: Option<Logger>, initial_filter: 
     logger.update_max_level(max_level);
 }
 
-/// The levels of this process's log in the form of `--log`. With `new_filter`, they are set first; an empty
-/// text stands for those that the process was started with.
+/// Returns the current log levels in `--log` syntax, after applying `new_filter` if it is given. An
+/// empty string restores the initial levels.
 ///
 /// # Errors
 ///
-/// If `new_filter` has another form, or this process has no log. Then nothing changes.
+/// If `new_filter` is invalid or no logger is installed. The levels are then unchanged.
 pub fn log_levels(new_filter: Option<&str>) -> Result<String, String> {
     let Some(logger) = LOGGER.get() else { return Err("this process has no log".to_owned()) };
     let filter = match new_filter {
@@ -89,7 +90,7 @@ impl Log for ReloadableLogger {
     }
 
     fn log(&self, record: &Record<'_>) {
-        // A dependency of raft-ctl turns on the log of rustls, whose lines are no events of ours.
+        // A dependency of raft-ctl enables rustls logging, whose lines aren't structured events.
         if record.target().starts_with("rustls") {
             return;
         }

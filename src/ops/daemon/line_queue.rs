@@ -1,4 +1,5 @@
-//! A queue of lines for a reader that may be slow, stopped or gone.
+//! A bounded queue of log lines, drained by a background thread, since the log's reader may be
+//! slow, stalled or gone.
 
 use std::io::{self, Write};
 use std::os::fd::AsFd;
@@ -11,19 +12,19 @@ use rustix::event::{PollFd, PollFlags, poll};
 
 use super::journald;
 
-/// How many bytes of lines may wait for the reader.
+/// The capacity of the queue.
 const MAX_QUEUED_BYTES: usize = 1 << 20;
 
-/// How long the process waits at its end for a blocked reader.
+/// How long an exiting process waits for a blocked reader.
 const EXIT_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The queue. Writing to it never blocks: if it is full, the line is dropped and counted, since a
-/// node that waits for its log is worse than a gap in the log.
+/// A queue of log lines. Writing never blocks: if the queue is full, the line is dropped and
+/// counted, since a node that blocks on logging is worse than a gap in the log.
 #[derive(Clone)]
 pub struct LineQueue(Arc<Shared>);
 
 struct Shared {
-    /// Whether the reader is systemd's journal. Then lines begin with their priority.
+    /// Whether the output is systemd's journal. If so, lines get a priority prefix.
     is_journal: bool,
     state: Mutex<QueueState>,
     not_empty: Condvar,
@@ -39,8 +40,8 @@ struct QueueState {
 }
 
 impl LineQueue {
-    /// Starts a thread that writes the lines to `output`. `drop_notice` makes the line that reports how
-    /// many are missing.
+    /// Spawns a thread that writes the queued lines to `output`. `drop_notice` formats the line
+    /// that reports how many lines were dropped.
     pub(super) fn start(
         output: impl Write + AsFd + Send + 'static,
         drop_notice: impl Fn(u64) -> String + Send + 'static,
@@ -58,13 +59,13 @@ impl LineQueue {
         Ok(LineQueue(shared))
     }
 
-    /// Adds text for people.
+    /// Queues plain text.
     pub fn print(&self, text: &str) {
         // Writing to the queue never fails.
         let _ = self.clone().write_all(text.as_bytes());
     }
 
-    /// Adds an error or a warning for people.
+    /// Queues an error or a warning, with the priority prefix for `level` on each line.
     pub fn print_with_level(&self, level: Level, text: &str) {
         let priority = self.priority_prefix(level);
         self.print(
@@ -72,23 +73,22 @@ impl LineQueue {
         );
     }
 
-    /// What a line of this level begins with.
+    /// Returns the line prefix for `level`. It is empty unless the output is the journal.
     pub(super) fn priority_prefix(&self, level: Level) -> &'static str {
         let LineQueue(shared) = self;
         shared.priority_prefix(level)
     }
 
-    /// Waits until all lines are written, but at most a second, since the caller is about to end
-    /// the process.
+    /// Waits up to a second for all lines to be written. Call this before the process exits.
     pub fn finish(&self) {
         self.wait_until_drained(EXIT_FLUSH_TIMEOUT);
     }
 
-    /// Waits until all lines are written, or `timeout` has passed.
+    /// Waits until all lines are written or `timeout` has elapsed.
     fn wait_until_drained(&self, timeout: Duration) {
         let LineQueue(shared) = self;
         let has_pending = |state: &mut QueueState| state.writing || !state.pending.is_empty();
-        // The caller continues in either case: the lines are written, or the time is up.
+        // The caller continues whether or not the wait timed out.
         drop(shared.drained.wait_timeout_while(shared.lock(), timeout, has_pending));
     }
 }
@@ -142,8 +142,8 @@ impl Shared {
     }
 }
 
-/// Writes all lines, however long it takes. If the reader is gone, the lines are lost, which is no
-/// reason to stop.
+/// Writes all lines, blocking as long as necessary. If the reader is gone, the lines are discarded
+/// and the process keeps running.
 fn write_all(output: &mut (impl Write + AsFd), mut lines: &[u8]) {
     while !lines.is_empty() {
         match output.write(lines) {

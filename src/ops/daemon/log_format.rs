@@ -1,7 +1,7 @@
-//! Formats a log event as one line.
+//! Formats a log event as one line of text or JSON.
 //!
-//! The event's message is its name. Everything else is in key-value pairs, of which `term` and
-//! `role` have columns of their own.
+//! The log record's message is the event name. Everything else is in key-value fields, of which
+//! `term` and `role` have dedicated columns.
 
 use std::fmt::{self, Display, Write as _};
 use std::io::{self, Write};
@@ -13,7 +13,8 @@ use log::Record;
 use log::kv::{self, Error, Key, Value, VisitSource, VisitValue};
 use raft_model::NodeId;
 
-/// In JSON, this comes before the key of a detail if the frame of the line has the same key.
+/// In JSON, this is prepended to the key of an event field that collides with a standard key, such
+/// as `time`.
 pub const DETAIL_PREFIX: &str = "detail_";
 
 /// How events are logged.
@@ -36,13 +37,13 @@ pub enum EventSource {
     Process,
 }
 
-/// The present time in UTC, with milliseconds.
+/// Returns the current time in UTC, with milliseconds.
 pub(super) fn timestamp() -> impl Display {
     humantime::format_rfc3339_millis(SystemTime::now())
 }
 
-/// Writes a line for people: time, level, node, term, role, event, then `key=value` for each pair.
-/// Unknown values are `-`.
+/// Writes a human-readable line: time, level, node, term, role, event, then `key=value` for each
+/// field. Unknown values are written as `-`.
 pub fn write_event(
     out: &mut impl Write,
     time: &impl Display,
@@ -64,19 +65,19 @@ pub fn write_event(
     fields.write(out)
 }
 
-/// Writes a short line for people who try things out: the event and its pairs.
+/// Writes a short line for interactive use: only the event name and its fields.
 pub(super) fn write_brief(out: &mut impl Write, record: &Record<'_>) -> io::Result<()> {
     write!(out, "{}", EscapeControl(&record.args().to_string()))?;
     EventFields::from_record(record).write(out)
 }
 
-/// Whether the banner or the next events tell people the same as this event.
+/// Whether the event only repeats what the startup banner or the following events show.
 pub(super) fn is_routine(record: &Record<'_>) -> bool {
     let event = record.args().to_string();
     ["listening", "founding_accepted", "founding_stored"].contains(&event.as_str())
 }
 
-/// Writes a line for programs: one JSON object.
+/// Writes a machine-readable line: one JSON object.
 pub(super) fn write_json(
     out: &mut impl Write,
     time: &impl Display,
@@ -98,7 +99,7 @@ pub(super) fn write_json(
     fields.extend(event_fields.role.map(|role| ("role".to_owned(), role)));
     fields.push(("event".to_owned(), FieldValue::Text(record.args().to_string())));
     for (mut key, value) in event_fields.extra {
-        // Of two fields with one key, most parsers keep the last, and some reject the line.
+        // Avoid duplicate keys: most parsers keep only the last one, and some reject the line.
         while fields.iter().any(|(existing, _)| *existing == key) {
             key.insert_str(0, DETAIL_PREFIX);
         }
@@ -111,7 +112,7 @@ pub(super) fn write_json(
     writeln!(out, "}}")
 }
 
-/// The line that reports `count` missing lines.
+/// Returns the line that reports `count` dropped lines.
 pub(super) fn dropped_lines_notice(format: LogFormat, count: u64) -> String {
     match format {
         LogFormat::Text => format!("{count} lines are missing here: the log's reader is slow\n"),
@@ -135,10 +136,10 @@ impl EventFields {
         fields
     }
 
-    /// Ends a line for people with the pairs that have no column.
+    /// Finishes a text line with the fields that have no dedicated column.
     fn write(&self, out: &mut impl Write) -> io::Result<()> {
         for (key, value) in &self.extra {
-            // People needn't read that an event wasn't repeated.
+            // `repeated=0` is noise in the text format.
             if (key.as_ref(), value.as_str()) == ("repeated", "0") {
                 continue;
             }
@@ -161,7 +162,7 @@ impl<'kvs> VisitSource<'kvs> for EventFields {
     }
 }
 
-/// The value of a pair; its `Display` is JSON.
+/// The value of a field. Its `Display` output is JSON.
 enum FieldValue {
     /// A number, `true` or `false`: the same in text and in JSON.
     Unquoted(String),
@@ -221,7 +222,7 @@ impl<'v> VisitValue<'v> for FieldValue {
     }
 }
 
-/// Text as a value: without quotation marks if it can't be misread.
+/// Displays a field value, with quotation marks only if it would otherwise be ambiguous.
 pub struct QuotedValue<'a>(pub &'a str);
 
 impl Display for QuotedValue<'_> {
@@ -234,7 +235,8 @@ impl Display for QuotedValue<'_> {
     }
 }
 
-/// Text without characters that could begin a new line or control a terminal.
+/// Displays text with control characters escaped, so that it can't start a new line or control a
+/// terminal.
 struct EscapeControl<'a>(&'a str);
 
 impl Display for EscapeControl<'_> {
@@ -249,7 +251,7 @@ impl Display for EscapeControl<'_> {
     }
 }
 
-/// Text as a JSON string.
+/// Displays text as a JSON string.
 struct JsonString<'a>(&'a str);
 
 impl Display for JsonString<'_> {

@@ -1,4 +1,4 @@
-//! Sets up the log: which events are written, in which format, and where.
+//! Sets up logging (filter, format and output) and the panic hook.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::fmt::Display;
@@ -17,7 +17,7 @@ use super::log_format::{self, EventSource, LogFormat};
 use super::recorder::EventRecorder;
 use super::{RECORDER_TARGET, TERMINAL_TARGET, exit, journald, levels, terminal};
 
-/// The colours of the nodes' labels.
+/// The ANSI colors for node labels.
 const LABEL_COLORS: [&str; 6] =
     ["\x1b[36m", "\x1b[33m", "\x1b[32m", "\x1b[35m", "\x1b[34m", "\x1b[91m"];
 
@@ -26,15 +26,16 @@ pub struct LogOptions<'a> {
     /// The process that logs.
     pub source: EventSource,
     pub format: LogFormat,
-    /// The events that the operator wants.
+    /// The filter from `--log`, if any.
     pub filter: Option<&'a LogFilter>,
-    /// The level of all events for which the filter has none.
+    /// The level for events that the filter doesn't cover.
     pub default_level: LevelFilter,
-    /// Whether people read the log, and haven't asked for every event. Then a node leaves out
-    /// routine events, and the lines of another process have neither time nor level.
+    /// Whether a human reads the log and hasn't requested every event. If so, a node omits routine
+    /// events, and any other process omits the time and level.
     pub is_terse: bool,
 }
 
+/// A handle to the process's log output and event recorder.
 #[derive(Clone)]
 pub struct LogHandle {
     queue: LineQueue,
@@ -44,16 +45,17 @@ pub struct LogHandle {
 }
 
 impl LogHandle {
-    /// Starts to log into `queue`. The events of a node are also recorded.
+    /// Installs the global logger, which writes to `queue`. A node's events also go to the event
+    /// recorder.
     ///
     /// # Panics
     ///
-    /// If this process has a log already.
+    /// If a global logger is already installed.
     pub fn start(queue: &LineQueue, options: LogOptions<'_>) -> LogHandle {
         let LogOptions { source, format, filter, default_level, is_terse } = options;
         let use_color = format == LogFormat::Text && terminal::supports_color();
         let mut builder = Builder::new();
-        // The levels, which can change, are decided before an event gets here.
+        // Events are filtered before they get here, since the levels can change at run time.
         builder.filter_level(LevelFilter::Trace);
         builder.target(Target::Pipe(Box::new(queue.clone())));
         builder.write_style(if use_color { WriteStyle::Always } else { WriteStyle::Never });
@@ -93,24 +95,24 @@ impl LogHandle {
         self.format
     }
 
-    /// The queue that takes the log's lines.
+    /// The queue that log lines are written to.
     #[must_use]
     pub fn queue(&self) -> LineQueue {
         self.queue.clone()
     }
 
-    /// What keeps the latest events of a node.
+    /// The recorder that retains a node's recent events.
     #[must_use]
     pub fn recorder(&self) -> EventRecorder {
         self.recorder.clone()
     }
 
-    /// Writes text for people between the lines of the log.
+    /// Writes plain text between the log lines.
     pub fn print(&self, text: &str) {
         self.queue.print(text);
     }
 
-    /// Logs why the process stops, and with which exit code.
+    /// Logs the exit code and the reason why the process exits.
     pub fn log_exit(&self, code: u8, cause: &impl Display) {
         let was_requested = code == exit::CLEAN || code >= exit::from_signal(0);
         match self.format {
@@ -128,8 +130,8 @@ impl LogHandle {
         self.recorder.finish();
     }
 
-    /// A writer that adds the lines of another process to this log. Text lines begin with that
-    /// process's label, in a colour that depends on `index`.
+    /// Returns a writer that forwards a child process's lines to this log. Text lines are prefixed
+    /// with `label`, in a color chosen by `index`.
     pub fn child_writer(&self, index: usize, label: &str) -> impl Write + Send + use<> {
         let prefix = match (self.format, self.use_color) {
             (LogFormat::Json, _) => String::new(),
@@ -141,10 +143,10 @@ impl LogHandle {
         PrefixWriter { prefix, queue: self.queue.clone() }
     }
 
-    /// Makes a panic end the process, on any thread, since it means a broken invariant. The last
-    /// lines of the log show what led to it. The report goes through the same queue: the standard
-    /// panic message is written directly to the terminal, and a blocked terminal would keep the
-    /// process alive.
+    /// Makes a panic on any thread abort the process, since it means that an invariant was
+    /// violated. The last log lines show what led to it. The report goes through the log queue: the
+    /// default hook writes directly to the terminal, and a blocked terminal would keep the process
+    /// alive.
     fn install_panic_hook(&self) {
         let (queue, recorder) = (self.queue.clone(), self.recorder.clone());
         panic::set_hook(Box::new(move |panic_info| {
@@ -167,7 +169,7 @@ impl LogHandle {
     }
 }
 
-/// Takes whole lines, and writes a prefix before each.
+/// Prepends a prefix to each line. Every `write` must be one complete line.
 struct PrefixWriter {
     prefix: String,
     queue: LineQueue,

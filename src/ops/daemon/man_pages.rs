@@ -1,4 +1,4 @@
-//! Manual pages and shell completions, generated from the description of a command line.
+//! Generates man pages and shell completions from a clap command definition.
 
 use std::fs;
 use std::io;

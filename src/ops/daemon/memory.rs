@@ -1,14 +1,15 @@
-//! How much memory the system says that there is, or that a process takes.
+//! Reads memory statistics from `/proc`.
 
 use std::fs;
 
-/// The memory that this process takes, pages of files included; `None` if the system doesn't tell it.
+/// Returns this process's resident set size, including file-backed pages, or `None` if it is
+/// unavailable.
 #[must_use]
 pub fn resident_bytes() -> Option<u64> {
     parse_proc_size(&fs::read_to_string("/proc/self/status").ok()?, "VmRSS:")
 }
 
-/// A size in bytes from a file of `/proc` whose lines are like `VmRSS:  1024 kB`.
+/// Parses the field `name`, in bytes, from a `/proc` file with lines like `VmRSS: 1024 kB`.
 #[must_use]
 pub fn parse_proc_size(text: &str, name: &str) -> Option<u64> {
     let line = text.lines().find_map(|line| line.strip_prefix(name))?;

@@ -1,6 +1,5 @@
-//! What the programs have in common that run until they are told to stop, `raft` and `raft-gate`:
-//! the log, the exit codes, the service manager, the limit of open files, and the protection of
-//! keys.
+//! Infrastructure shared by the daemons `raft` and `raft-gate`: logging, exit codes, systemd
+//! integration, the open file limit, and the protection of secrets in memory.
 
 #![allow(missing_docs, reason = "this is no stable API")]
 
@@ -45,19 +44,19 @@ pub use supervised::{HISTORY_VARIABLE, SUPERVISOR_VARIABLE, is_supervised};
 pub use systemd::ServiceManager;
 pub use terminal::{stderr_is_terminal, supports_color};
 
-/// The target of log records that are a plain line for the operator's terminal, not an event.
+/// The log target for plain lines to the operator's terminal, as opposed to structured events.
 pub const TERMINAL_TARGET: &str = "raft_node::terminal";
 
-/// The target of events that are only recorded: the log tells people the same in other words, or has
-/// just done so.
+/// The log target for events that only go to the event recorder, because the log prints the same
+/// information in another form, or has just printed it.
 pub const RECORDER_TARGET: &str = "raft_node::record";
 
-/// A second signal within this time belongs to the same request: `timeout`, for example, signals
-/// both the process and its group.
+/// A second signal within this window is part of the same shutdown request: `timeout`, for example,
+/// signals both the process and its group.
 pub const SIGNAL_DEBOUNCE: Duration = Duration::from_millis(200);
 
-/// Runs a program that returns its exit code. Everything that it writes for people goes through the
-/// queue that it is given, so that a blocked reader can't block it.
+/// Runs `program`, which returns its exit code. All its human-readable output goes through the
+/// queue that it is passed, so a blocked reader can't block it.
 pub fn run(format: LogFormat, program: impl FnOnce(&LineQueue) -> u8) -> ExitCode {
     if is_supervised() && !supervised::exit_with_supervisor() {
         return ExitCode::from(exit::CLEAN);

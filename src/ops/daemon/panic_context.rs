@@ -1,4 +1,4 @@
-//! Which entry a state machine was applying when it panicked.
+//! Tracks the entry that a state machine is applying, so that the panic hook can report it.
 
 use std::cell::Cell;
 
@@ -17,12 +17,12 @@ pub fn with_apply_context<T>(entry: LogId, apply: impl FnOnce() -> T) -> T {
     result
 }
 
-/// What the operator must know if this thread panics now.
+/// Returns the explanation to append to a panic report, if this thread is applying an entry.
 pub(super) fn current_message() -> Option<String> {
     CURRENT_ENTRY.get().map(apply_panic_message)
 }
 
-/// What a panic in applying this entry means.
+/// Explains the consequences of a panic while applying `entry`, and how to recover.
 pub fn apply_panic_message(entry: LogId) -> String {
     format!(
         "the state machine panicked while it applied entry {entry}. The entry is committed, so \

@@ -1,9 +1,9 @@
-//! Keeping keys and tokens in the process.
+//! Protects the private keys and tokens in the process's memory.
 
 use rustix::process::{DumpableBehavior, set_dumpable_behavior};
 
-/// Lets the process leave no core file, and no other process of its user read its memory. Both
-/// could contain keys and tokens.
+/// Disables core dumps, and prevents other processes of the same user from reading this process's
+/// memory. Either could leak keys and tokens.
 pub fn disable_core_dumps() {
     // The call can't fail with this value. If it did, the process would work as before.
     let _ = set_dumpable_behavior(DumpableBehavior::NotDumpable);

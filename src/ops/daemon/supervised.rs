@@ -1,7 +1,8 @@
-//! What a node or a gate does if `raft` has started it as a child.
+//! Support for a node or gate that runs as a child of the `raft` supervisor.
 //!
-//! The supervisor names itself in [`SUPERVISOR_VARIABLE`]. The child's standard input is a socket, on
-//! which it tells the supervisor what it would otherwise tell systemd.
+//! The supervisor passes its process id in [`SUPERVISOR_VARIABLE`]. The child's standard input is a
+//! socket, on which it sends the supervisor the notifications that it would otherwise send to
+//! systemd.
 
 use std::env;
 use std::io::{self, stdin};
@@ -14,10 +15,10 @@ use rustix::process::{Signal, getppid, set_parent_process_death_signal};
 /// The variable with the supervisor's process id.
 pub const SUPERVISOR_VARIABLE: &str = "RAFT_SUPERVISOR_PID";
 
-/// The variable that binds a gate to the history of its node.
+/// The variable that pins a gate to its node's history id (the hash of the cluster's first entry).
 pub const HISTORY_VARIABLE: &str = "RAFT_SUPERVISOR_HISTORY";
 
-/// The hash of that history, if the supervisor knows it.
+/// Returns the history id that the supervisor passed, if any.
 #[must_use]
 pub fn supervisor_history_id() -> Option<u128> {
     env::var(HISTORY_VARIABLE).ok()?.parse().ok()
@@ -27,14 +28,15 @@ fn supervisor_pid() -> Option<i32> {
     env::var(SUPERVISOR_VARIABLE).ok()?.parse().ok()
 }
 
-/// A program that a child starts inherits the variable, but doesn't get the socket.
+/// Whether this process is a direct child of the supervisor. The variable alone isn't enough: a
+/// grandchild inherits it, but doesn't get the socket.
 pub fn is_supervised() -> bool {
     let is_socket = |stat: Stat| FileType::from_raw_mode(stat.st_mode) == FileType::Socket;
     supervisor_pid().is_some() && fstat(stdin()).is_ok_and(is_socket)
 }
 
-/// Makes the kernel send this process a signal to stop when the supervisor ends, however that
-/// happens. Returns whether the supervisor is still running.
+/// Makes the kernel send SIGTERM to this process when the supervisor exits for any reason. Returns
+/// whether the supervisor is still running.
 pub(super) fn exit_with_supervisor() -> bool {
     let result = set_parent_process_death_signal(Some(Signal::TERM));
     let parent = getppid().map(|parent| parent.as_raw_pid());

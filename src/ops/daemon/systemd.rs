@@ -1,5 +1,5 @@
-//! Tells systemd what the program is doing, with the protocol of sd_notify(3): datagrams to the
-//! socket that `NOTIFY_SOCKET` names.
+//! Reports the program's state to systemd with the sd_notify(3) protocol: datagrams to the socket
+//! in `NOTIFY_SOCKET`.
 
 use std::env;
 use std::ffi::OsStr;
@@ -15,10 +15,11 @@ use rustix::time::{ClockId, clock_gettime};
 
 use super::supervised;
 
-/// How long to wait before sending again what systemd had no room for.
+/// The delay before resending a notification when systemd's socket is full.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// The service manager that has started this process. If there is none, its methods do nothing.
+/// A client for the service manager that started this process. If there is none, all methods are
+/// no-ops.
 pub struct ServiceManager {
     /// Without an address, the socket is connected to the supervisor.
     socket: Option<(UnixDatagram, Option<SocketAddr>)>,
@@ -31,7 +32,7 @@ pub struct ServiceManager {
 }
 
 impl ServiceManager {
-    /// Finds the service manager by the variables that it has set in the environment.
+    /// Locates the service manager through its environment variables.
     #[must_use]
     pub fn from_env() -> ServiceManager {
         let watchdog =
@@ -44,7 +45,8 @@ impl ServiceManager {
     }
 
     pub fn new(socket: Option<&OsStr>, watchdog: Option<Duration>) -> ServiceManager {
-        // Whoever sets an address that can't be used sees that the service doesn't get ready.
+        // An invalid address isn't reported here: it shows up as a service that never becomes
+        // ready.
         let socket = socket.and_then(|name| open_socket(name).ok());
         ServiceManager::from_socket(
             socket.map(|(socket, address)| (socket, Some(address))),
@@ -61,12 +63,13 @@ impl ServiceManager {
         ServiceManager { socket, pending, watchdog_timeout, watchdog_enabled: true, last_fed }
     }
 
-    /// Returns the timeout of the watchdog, and leaves it to a child to feed it.
+    /// Takes the watchdog timeout, so that a child can feed the watchdog instead.
     pub const fn take_watchdog(&mut self) -> Option<Duration> {
         self.watchdog_timeout.take()
     }
 
-    /// Passes on a child's report, except that it is ready or stops: that depends on all children.
+    /// Forwards a child's notification, except for `READY` and `STOPPING`, which depend on all
+    /// children.
     pub fn forward(&mut self, notification: &str) {
         const FORWARDED: [&str; 5] =
             ["STATUS", "WATCHDOG", "WATCHDOG_USEC", "RELOADING", "MONOTONIC_USEC"];
@@ -83,14 +86,15 @@ impl ServiceManager {
         self.notify("READY", "1");
     }
 
-    /// Reports that the program reads its configuration again. [`ServiceManager::notify_ready`] ends that.
+    /// Reports that the program is reloading its configuration. Call
+    /// [`ServiceManager::notify_ready`] when the reload is done.
     pub fn notify_reloading(&mut self) {
         let now = Duration::try_from(clock_gettime(ClockId::Monotonic)).unwrap_or_default();
         self.enqueue("MONOTONIC_USEC", &now.as_micros().to_string());
         self.notify("RELOADING", "1");
     }
 
-    /// Reports that the program shuts down.
+    /// Reports that the program is shutting down.
     pub fn notify_stopping(&mut self) {
         self.notify("STOPPING", "1");
     }
@@ -100,7 +104,7 @@ impl ServiceManager {
         self.notify("STATUS", text);
     }
 
-    /// Turns the watchdog off for work that may take any time, or on again.
+    /// Disables the watchdog for work of unbounded duration, or enables it again.
     pub fn set_watchdog_enabled(&mut self, enabled: bool) {
         if let Some(timeout) = self.watchdog_timeout
             && self.watchdog_enabled != enabled
@@ -111,7 +115,8 @@ impl ServiceManager {
         }
     }
 
-    /// Feeds the watchdog if that is due. The main loop calls this in each turn.
+    /// Feeds the watchdog if necessary, and retries pending notifications. The main loop calls this
+    /// in every iteration.
     #[inline]
     pub fn feed_watchdog(&mut self) {
         if self.time_until_feed().is_some_and(|remaining| remaining.is_zero()) {
@@ -129,7 +134,7 @@ impl ServiceManager {
         self.time_until_feed().into_iter().chain(retry).min()
     }
 
-    /// Feeding twice in each timeout leaves room for a slow turn.
+    /// The watchdog is fed twice per timeout, which leaves slack for a slow loop iteration.
     #[inline]
     fn time_until_feed(&self) -> Option<Duration> {
         let timeout = self.watchdog_timeout.filter(|_| self.watchdog_enabled)?;
@@ -153,8 +158,8 @@ impl ServiceManager {
         }
     }
 
-    /// Sends everything in one datagram. If the socket takes nothing at the moment, a later call
-    /// tries again: the caller must not wait.
+    /// Sends all pending variables in one datagram. If the socket is full, a later call retries,
+    /// since the caller must not block.
     fn send_datagram(&mut self) {
         let mut text = String::new();
         for (name, value) in &self.pending {
@@ -171,7 +176,8 @@ impl ServiceManager {
     }
 }
 
-/// A socket, and the address of this name: a path, or `@` and the name of an abstract socket.
+/// Creates a socket and parses the address `name`: a path, or `@` followed by an abstract socket
+/// name.
 fn open_socket(name: &OsStr) -> io::Result<(UnixDatagram, SocketAddr)> {
     let address = match name.as_bytes() {
         [b'@', name @ ..] => SocketAddr::from_abstract_name(name),
@@ -182,7 +188,7 @@ fn open_socket(name: &OsStr) -> io::Result<(UnixDatagram, SocketAddr)> {
     Ok((socket, address))
 }
 
-/// The timeout of the watchdog, if it watches this process.
+/// Returns the watchdog timeout, if the watchdog applies to this process.
 fn parse_watchdog_timeout(microseconds: Option<String>, pid: Option<String>) -> Option<Duration> {
     let is_for_this_process = pid.is_none_or(|pid| pid == process::id().to_string());
     let timeout = microseconds?.parse().ok().map(Duration::from_micros);
@@ -193,7 +199,7 @@ fn parse_watchdog_timeout(microseconds: Option<String>, pid: Option<String>) -> 
 mod tests {
     use super::*;
 
-    /// A service manager with an abstract socket of this name, and its end of the socket.
+    /// Returns a client, and a listener on an abstract socket that stands in for systemd.
     fn manager_and_listener(
         name: &str,
         watchdog: Option<Duration>,

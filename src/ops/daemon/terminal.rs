@@ -1,4 +1,4 @@
-//! Finds out whether people read the log.
+//! Detects whether standard error is a terminal, and whether it supports color.
 
 use std::env;
 use std::io::{IsTerminal, stderr};
@@ -9,8 +9,8 @@ pub fn stderr_is_terminal() -> bool {
     stderr().is_terminal()
 }
 
-/// Whether the log may have colours: on a terminal that supports them, unless `NO_COLOR` is set.
-/// `CLICOLOR_FORCE` turns them on.
+/// Whether the log may use color: true on a terminal that supports it, unless `NO_COLOR` is set.
+/// `CLICOLOR_FORCE` forces color on.
 #[must_use]
 pub fn supports_color() -> bool {
     let is_set = |name| env::var_os(name).is_some_and(|value| !value.is_empty());

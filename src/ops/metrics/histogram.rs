@@ -1,4 +1,4 @@
-//! Histograms of durations.
+//! Latency histograms in the Prometheus text format.
 
 use std::fmt::Write;
 use std::time::Duration;
@@ -28,10 +28,10 @@ const BUCKET_BOUNDS: [u64; 18] = [
     10_000_000_000,
 ];
 
-/// How often something took how long. Recording costs a few comparisons and no allocation.
+/// A latency histogram with fixed buckets. Recording costs a few comparisons and no allocation.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Histogram {
-    /// The durations up to each bound and above the one before; the last are above all bounds.
+    /// The non-cumulative count of each bucket. The last bucket counts durations above all bounds.
     counts: [u64; BUCKET_BOUNDS.len() + 1],
     sum: Duration,
 }
@@ -45,19 +45,19 @@ impl Histogram {
         self.sum = self.sum.saturating_add(duration);
     }
 
-    /// How many durations were counted.
+    /// The number of recorded durations.
     #[must_use]
     pub fn count(&self) -> u64 {
         self.counts.iter().sum()
     }
 
-    /// All durations together.
+    /// The sum of the recorded durations.
     #[must_use]
     pub const fn sum(&self) -> Duration {
         self.sum
     }
 
-    /// Appends the description and the type of a metric that is a histogram.
+    /// Appends the `# HELP` and `# TYPE` lines of a histogram metric.
     pub fn write_header(metric: Metric, output: &mut String) {
         let Metric { name, help } = metric;
         write!(output, "# HELP {name} {help}\n# TYPE {name} histogram\n").expect(INFALLIBLE_WRITE);

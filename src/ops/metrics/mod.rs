@@ -1,5 +1,5 @@
-//! Metrics in the text format of Prometheus. A node's `/metrics` and `raft-ctl metrics` both print
-//! those that follow from a node's status, so their names and meanings are here.
+//! Metrics in the Prometheus text format. The metrics derived from a node's status are defined
+//! here, because both the node's `/metrics` endpoint and `raft-ctl metrics` export them.
 
 #![allow(missing_docs, reason = "this is no stable API")]
 
@@ -14,13 +14,13 @@ pub use histogram::Histogram;
 use raft_model::NodeId;
 use raft_wire::{StatusReply, StatusRole};
 
-/// The name and the meaning of a metric. Names contain the unit; those of counters end in `_total`.
+/// The name and help text of a metric. Names contain the unit, and counter names end in `_total`.
 ///
-/// Its text is what precedes the samples: description and type.
+/// Its `Display` output is the `# HELP` and `# TYPE` lines that precede the samples.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Metric {
     pub name: &'static str,
-    /// The meaning, as a sentence.
+    /// A one-sentence description.
     pub help: &'static str,
 }
 
@@ -46,19 +46,19 @@ impl fmt::Display for Metric {
 
 pub const UP: Metric = Metric::new("raft_up", "Whether the node answers.");
 
-/// When a node's certificate, or one of its CAs, ends.
+/// The expiry time of a node's certificate or one of its CAs.
 pub const CERTIFICATE_EXPIRY: Metric = Metric::new(
     "raft_certificate_end_timestamp_seconds",
     "When the node's certificate, or one of its CAs, ends, in seconds since 1970.",
 );
 
-/// The same for the certificate with which `raft-ctl` connects.
+/// The expiry time of `raft-ctl`'s client certificate or one of its CAs.
 pub const CLIENT_CERTIFICATE_EXPIRY: Metric = Metric::new(
     "raft_client_certificate_end_timestamp_seconds",
     "When the certificate of raft-ctl, or one of its CAs, ends, in seconds since 1970.",
 );
 
-/// How much would be lost with the whole cluster.
+/// The age of the continuous backup: the window of writes that losing the whole cluster would lose.
 pub const ARCHIVE_AGE: Metric = Metric::new(
     "raft_archive_age_seconds",
     "How long ago the continuous backup had all committed entries, if there is one.",
@@ -71,7 +71,7 @@ pub const VERSION: Metric =
 pub const PROBLEM: Metric =
     Metric::new("raft_problem", "What `raft-ctl health` reports, and for which node.");
 
-/// The samples of [`PROBLEM`], one for each problem and the node that it is about.
+/// Returns one sample of [`PROBLEM`] for each pair of problem code and affected node.
 pub fn problem_samples(
     problems: impl Iterator<Item = (String, Option<NodeId>)>,
 ) -> impl Iterator<Item = Sample> {
@@ -86,22 +86,22 @@ pub fn problem_samples(
     })
 }
 
-/// A node's status, and what only a comparison with other nodes shows.
+/// A node's status, plus the values that require a comparison with other nodes.
 #[derive(Clone, Copy, Debug)]
 pub struct NodeObservation<'a> {
     pub status: &'a StatusReply,
-    /// How many committed entries the node lacks, and the log time that they span.
+    /// The number of committed entries that the node is missing, and the log time that they span.
     pub lag: (u64, Duration),
-    /// The round trip from the leader to the node.
+    /// The round-trip time from the leader to the node.
     pub round_trip: Option<Duration>,
 }
 
-/// A metric that follows from a node's status.
+/// A metric derived from a node's status.
 #[derive(Clone, Copy, Debug)]
 pub struct StatusMetric {
-    /// Its name and meaning.
+    /// The name and help text.
     pub metric: Metric,
-    /// Its value. `None` if there is none yet.
+    /// Extracts the value. Returns `None` if there is none yet.
     pub value: fn(&NodeObservation<'_>) -> Option<MetricValue>,
 }
 
@@ -113,7 +113,7 @@ const fn status_metric(
     StatusMetric { metric: Metric::new(name, help), value }
 }
 
-/// The metrics of each node that answers.
+/// The metrics exported for each responding node.
 pub const NODE_METRICS: &[StatusMetric] = &[
     status_metric("raft_is_leader", "Whether the node leads.", |node| {
         integer(node.status.role == StatusRole::Leader)
@@ -199,9 +199,9 @@ pub const NODE_METRICS: &[StatusMetric] = &[
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MetricValue {
-    /// A number, or 1 for yes and 0 for no.
+    /// An integer, or a boolean as 1 or 0.
     Integer(u64),
-    /// A duration, which is shown in seconds.
+    /// A duration, formatted in seconds.
     Duration(Duration),
 }
 
@@ -220,12 +220,12 @@ fn integer(value: impl Into<u64>) -> Option<MetricValue> {
 
 /// The labels of a sample.
 ///
-/// Their text is what stands between the braces.
+/// The `Display` output is the text between the braces.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Labels(pub BTreeMap<&'static str, String>);
 
 impl Labels {
-    /// These labels and another one.
+    /// Returns a copy with one more label.
     #[must_use]
     pub fn with(&self, name: &'static str, value: impl ToString) -> Labels {
         let mut labels = self.clone();
@@ -247,11 +247,11 @@ impl fmt::Display for Labels {
 
 /// One value of a metric.
 ///
-/// Its text is a line of the output.
+/// Its `Display` output is one line of the text format.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Sample {
     pub name: &'static str,
-    /// What the value is about.
+    /// The labels that identify the time series.
     pub labels: Labels,
     pub value: MetricValue,
 }

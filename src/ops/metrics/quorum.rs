@@ -1,11 +1,12 @@
-//! How close a cluster is to losing its majority.
+//! Computes how many more voter failures a cluster can tolerate before it loses its quorum.
 
 use std::time::Duration;
 
 use raft_model::{Index, MemberInfo, MemberRole};
 use raft_wire::{PeerReport, StatusReply, StatusRole};
 
-/// A voter that the leader hasn't heard for this long counts as failed, although it is still connected.
+/// A voter that has sent the leader nothing for this long counts as failed, even if it is still
+/// connected.
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A voter that lags by more than this many entries counts as failed. Heavy load alone causes less.
@@ -18,18 +19,18 @@ pub(super) fn voter_count(status: &StatusReply) -> u64 {
     status.configuration.members().iter().filter(|member| member.standing.votes()).count() as u64
 }
 
-/// How many more voters may fail. Only a leader knows that.
+/// Returns how many more voters may fail, or `None` if the node isn't the leader.
 pub(super) fn tolerated_failures(status: &StatusReply) -> Option<u64> {
     if status.role != StatusRole::Leader {
         return None;
     }
-    // During a change of members there are two sets of voters, and both need a majority.
+    // During a membership change there are two voter sets, and each needs a majority.
     let outgoing = spare_voters(status, MemberRole::votes_in_outgoing);
     let incoming = spare_voters(status, MemberRole::votes_in_incoming);
     Some(outgoing.min(incoming))
 }
 
-/// How many more working voters one set has than its majority needs.
+/// Returns the number of healthy voters in one set, minus the set's majority.
 fn spare_voters(leader: &StatusReply, is_in_set: fn(MemberRole) -> bool) -> u64 {
     let voters = leader.configuration.members().iter().filter(|member| is_in_set(member.standing));
     let majority = voters.clone().count() / 2 + 1;
@@ -38,12 +39,13 @@ fn spare_voters(leader: &StatusReply, is_in_set: fn(MemberRole) -> bool) -> u64 
 }
 
 fn is_healthy_voter(member: &MemberInfo, leader: &StatusReply) -> bool {
-    // A member without an incarnation is a place that no node has taken yet.
+    // A member without an incarnation is a placeholder that no node has claimed yet.
     let Some(identity) = member.identity() else { return false };
     if identity == leader.node {
         return true;
     }
-    // `log_time` is the leader's present log time, and `applied_time` that of its last applied entry.
+    // `log_time` is the leader's current log time, and `applied_time` is the log time of its last
+    // applied entry.
     let since_last_entry =
         Duration::from_nanos(leader.log_time.0.saturating_sub(leader.applied_time.0));
     let is_healthy = |peer: &PeerReport| {
@@ -55,7 +57,8 @@ fn is_healthy_voter(member: &MemberInfo, leader: &StatusReply) -> bool {
     leader.peers.iter().any(|peer| peer.member == identity && is_healthy(peer))
 }
 
-/// Whether a voter stores what is committed. One with a full or stuck disk still answers heartbeats.
+/// Whether a voter keeps up with the commit index. Heartbeats don't show this: a voter with a full
+/// or stuck disk still responds to them.
 fn is_caught_up(matched: Index, commit: Index, since_last_entry: Duration) -> bool {
     let tolerated_lag = if since_last_entry < CATCH_UP_TIME { MAX_LAG_ENTRIES } else { 0 };
     matched + tolerated_lag >= commit

@@ -1,4 +1,5 @@
-//! A connection: its socket, its buffers in both directions, and what the other side is.
+//! The state of one connection: its socket, its read and write buffers, and the identity of the
+//! remote side.
 
 use std::io::{self, IoSlice, Read, Write};
 use std::net::SocketAddr;
@@ -12,17 +13,16 @@ use super::send_queue::{MAX_IO_SLICES, SendQueue};
 use super::transport::Transport;
 use crate::driver::{ClientId, ClientIdentity};
 
-/// The number of a connection. Numbers are never reused, so a late event can't reach another
-/// connection.
+/// Identifies a connection. Ids are never reused, so a late event can't reach the wrong connection.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct ConnectionId(pub usize);
 
-/// A node that this node connects to.
+/// A node that this node dials.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum DialTarget {
     /// A node from raft.ini or a member of the cluster.
     Node(NodeId),
-    /// The node at the address that `--join` gives. Its number isn't known yet.
+    /// The node at the address passed to `--join`. Its id isn't known yet.
     Seed,
 }
 
@@ -36,24 +36,24 @@ impl DialTarget {
     }
 }
 
-/// How far the handshake is, and who the other side is.
+/// The progress of the handshake, and the identity of the remote side once it is known.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum ConnectionStage {
-    /// This node is connecting to another one.
+    /// An outbound connection is being established.
     Connecting(DialTarget),
-    /// This node has sent its hello and waits for the answer.
+    /// This node has sent its hello and is waiting for the reply.
     HelloSent(DialTarget),
     /// A peer or client has connected and hasn't sent its hello yet.
     Accepted,
     /// The handshake with another node is complete.
     Peer {
         member: Member,
-        /// Whether this node has made the connection.
+        /// Whether this node dialed the connection.
         is_outbound: bool,
         relation: PeerRelation,
-        /// The cluster's epoch in its hello. 0 if it belongs to no cluster.
+        /// The cluster epoch from the peer's hello, or 0 if the peer isn't in a cluster.
         epoch: Epoch,
-        /// The last entry of its log, from its hello.
+        /// The peer's last log entry, from its hello.
         last_log_id: LogId,
         start: StartNumber,
     },
@@ -85,58 +85,58 @@ pub(crate) struct Connection<S> {
     pub(crate) send_queue: SendQueue,
     /// Whether the socket may have data to read.
     pub(crate) is_readable: bool,
-    /// Whether the other side has closed the connection, or it is broken.
+    /// Whether the connection was closed by the remote side, or is broken.
     pub(crate) is_read_closed: bool,
     /// Whether the socket may accept more data.
     pub(crate) is_writable: bool,
-    /// Whether it is in the list of connections that may have data to read.
+    /// Whether the connection is in the list of connections that may have data to read.
     pub(crate) is_ready: bool,
-    /// Whether it is in the list of connections with data to write.
+    /// Whether the connection is in the list of connections with data to write.
     pub(crate) is_dirty: bool,
-    /// Whether it is in the list of clients from which no more is read for now.
+    /// Whether the connection is in the list of clients from which reading is paused.
     pub(crate) is_paused: bool,
-    /// Whether it is a client beyond the limit, which may only ask about the node.
+    /// Whether this client exceeds the connection limit, and so may only query the node itself.
     pub(crate) is_over_limit: bool,
-    /// The highest feature level that the other side supports, from its hello or answer.
+    /// The highest feature level that the remote side supports, from its hello or hello reply.
     pub(crate) max_feature_level: u32,
-    /// The cluster that a client's hello has named.
+    /// The cluster id in a client's hello.
     pub(crate) cluster: Option<ClusterId>,
-    /// How a client has proved who it is.
+    /// How a client has authenticated.
     pub(crate) identity: ClientIdentity,
     /// Whether this node was in no cluster when it sent its hello.
     pub(crate) sent_hello_without_cluster: bool,
-    /// The latest state that the member at the other end has reported here.
+    /// The latest state that the peer has reported on this connection.
     pub(crate) peer_state: Option<Box<PeerState>>,
-    /// The start of a rival, on whose account the node at the other end was asked whether it still runs.
+    /// Set while the peer is being probed for liveness: the start number of the *rival*, another
+    /// process that claims to be the same member.
     pub(crate) probe_rival: Option<StartNumber>,
-    /// The latest such start after which it has answered.
+    /// The latest rival for which the peer has responded to a probe.
     pub(crate) outlived_rival: Option<StartNumber>,
-    /// While the connection is closing: how many more bytes are read and dropped.
+    /// How many more bytes may be read and discarded while the connection is closing.
     pub(crate) drain_budget: usize,
-    /// What has passed over it since it was opened.
     pub(crate) traffic: TrafficStats,
 }
 
-/// What has passed over a connection.
+/// The traffic on a connection since it was opened.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct TrafficStats {
-    /// The requests of a client.
+    /// The number of client requests.
     pub(crate) requests: u64,
-    /// The bytes that this node has read and written, without those of TLS.
+    /// The bytes that this node has read and written, excluding TLS overhead.
     pub(crate) bytes_in: u64,
     pub(crate) bytes_out: u64,
-    /// The load when it was last listed.
+    /// The total load at the time of the last report.
     reported_load: u64,
 }
 
 impl TrafficStats {
-    /// The load since it was last listed, in requests. The node has as much work with 4 KiB as with
-    /// another small request.
+    /// The load since the last report: `requests + bytes / 4096`. Transferring 4 KiB costs the node
+    /// as much as a small request.
     pub(crate) fn load(&self) -> u64 {
         self.total_load() - self.reported_load
     }
 
-    /// Notes that the load so far was listed.
+    /// Records that the load so far has been reported.
     pub(crate) fn mark_reported(&mut self) {
         self.reported_load = self.total_load();
     }
@@ -149,7 +149,7 @@ impl TrafficStats {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct WriteProgress {
     pub(crate) bytes: usize,
-    /// Whether more data waits, and the socket may accept it at once.
+    /// Whether more data is queued, and the socket may accept it immediately.
     pub(crate) has_more: bool,
 }
 
@@ -207,8 +207,8 @@ impl<S: Read + Write> Connection<S> {
         }
     }
 
-    /// Reads what has arrived, at most `budget` bytes. `credentials` are those with which a TLS
-    /// connection is accepted.
+    /// Reads up to `budget` bytes of available data. `credentials` are used to accept a TLS
+    /// connection.
     pub(crate) fn fill(
         &mut self,
         budget: usize,
@@ -220,12 +220,12 @@ impl<S: Read + Write> Connection<S> {
         Ok(result)
     }
 
-    /// Whether everything was given to the socket.
+    /// Whether all queued data has been written to the socket.
     pub(crate) fn is_flushed(&self) -> bool {
         self.send_queue.is_empty() && !self.transport.wants_write()
     }
 
-    /// Writes the waiting data with one system call, unless it is encrypted.
+    /// Writes queued data. Without TLS, this takes a single system call.
     pub(crate) fn write(&mut self) -> io::Result<WriteProgress> {
         let mut slices = [IoSlice::new(&[]); MAX_IO_SLICES];
         let count = self.send_queue.fill_slices(&mut slices);
@@ -239,7 +239,8 @@ impl<S: Read + Write> Connection<S> {
                     self.send_queue.advance(bytes);
                     self.traffic.bytes_out += bytes as u64;
                     self.is_writable = is_writable;
-                    // During a TLS handshake nothing is taken. What completes it is a read.
+                    // No data is consumed during a TLS handshake, and only a read can complete the
+                    // handshake.
                     let has_more = is_writable && bytes > 0 && !self.send_queue.is_empty();
                     return Ok(WriteProgress { bytes, has_more });
                 }
@@ -253,7 +254,7 @@ impl<S: Read + Write> Connection<S> {
         }
     }
 
-    /// The node at the other end, if it is known.
+    /// The id of the remote node, if it is known.
     pub(crate) const fn node_id(&self) -> Option<NodeId> {
         match self.stage {
             ConnectionStage::Connecting(target) | ConnectionStage::HelloSent(target) => {

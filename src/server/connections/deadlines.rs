@@ -1,10 +1,10 @@
-//! A set of deadlines that finds the earliest one fast.
+//! A keyed set of deadlines with fast access to the earliest one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use raft_model::Time;
 
-/// Deadlines by key, at most one for each.
+/// Holds at most one deadline per key.
 #[derive(Debug)]
 pub(crate) struct Deadlines<K> {
     by_key: BTreeMap<K, Time>,
@@ -16,7 +16,7 @@ impl<K: Ord + Copy> Deadlines<K> {
         Deadlines { by_key: BTreeMap::new(), by_time: BTreeSet::new() }
     }
 
-    /// Sets the deadline of `key` and replaces the one before.
+    /// Sets the deadline for `key`, replacing any previous one.
     pub(crate) fn set(&mut self, key: K, deadline: Time) {
         self.remove(key);
         self.by_key.insert(key, deadline);

@@ -1,5 +1,8 @@
-//! When and where the node calls other nodes: one attempt at a time for each, with exponential backoff
-//! after failures. Only a call to where another member sees the node doesn't wait for the attempt under way.
+//! Decides when and at which address to dial each peer.
+//!
+//! Each peer has one attempt in flight at a time, with exponential backoff after failures. The
+//! exception is a dial to an *observed address*, at which another member sees the peer: it doesn't
+//! wait for the attempt in flight.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -10,43 +13,44 @@ use raft_ops::config::Address;
 
 use super::connection::{ConnectionId, DialTarget};
 
-/// The pause after the first failed call. Each further failure doubles it.
+/// The backoff after the first failed dial. Each further failure doubles it.
 const MIN_BACKOFF: Duration = Duration::from_millis(50);
 
 const MAX_BACKOFF: Duration = Duration::from_secs(2);
 
-/// The first pause after an urgent call. A process that is ending may still accept that one.
+/// The initial backoff after an urgent dial, which an exiting process may still accept.
 const URGENT_BACKOFF: Duration = Duration::from_millis(2);
 
-/// The time between two urgent calls of a node, so that connections that end at once don't make this
-/// node spin.
+/// The minimum interval between urgent dials to a peer, so that connections that close immediately
+/// don't make this node spin.
 const URGENT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The pauses before the calls to where another member sees a node. The first gives the node's name a head
-/// start. They are few, because the IP address may be that of a proxy, or pass to another host.
+/// The delay before each dial to an observed address. The first delay gives the peer's host name a
+/// head start. There are only a few attempts, because the IP address may belong to a proxy, or be
+/// reassigned to another host.
 const OBSERVED_DIAL_DELAYS: [Duration; 3] =
     [Duration::from_millis(200), Duration::from_secs(1), Duration::from_secs(3)];
 
-/// Who has reported a node's address, the most reliable source first.
+/// Where a peer's address came from, ordered from most to least reliable.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum AddressSource {
-    /// The node itself, in its latest hello.
+    /// The peer's own latest hello.
     Hello,
     /// The configuration in the log.
     Log,
-    /// Another node, which follows it.
+    /// A follower, which reported it as the address of its leader.
     Follower,
     /// raft.ini or the command line.
     Config,
 }
 
-/// The nodes that are called, and when.
+/// The peers to dial, and their schedules.
 #[derive(Debug, Default)]
 pub(crate) struct Dialer {
     targets: BTreeMap<DialTarget, TargetState>,
-    /// The state of the random generator for the pauses.
+    /// The state of the random number generator for backoff jitter.
     jitter_state: u64,
-    /// The index of the configuration whose members are called.
+    /// The log index of the configuration whose members are being dialed.
     configuration_index: Option<Index>,
 }
 
@@ -55,24 +59,23 @@ struct TargetState {
     addresses: BTreeMap<AddressSource, Address>,
     /// How many addresses have failed since the node was last reached.
     failed_addresses: usize,
-    /// The IP addresses of the present host name that are still to be tried, the next one first.
+    /// The untried IP addresses of the current host name, in dial order.
     resolved: Vec<SocketAddr>,
     phase: DialPhase,
-    /// The longest that the pause after the next failure may be.
+    /// The upper bound of the delay after the next failure.
     backoff: Duration,
-    /// Where the node has last accepted a call.
+    /// The address at which the peer last accepted a connection.
     last_good_address: Option<SocketAddr>,
-    /// The earliest time for the next urgent call.
+    /// The earliest time for the next urgent dial.
     next_urgent_at: Time,
     observed: Option<ObservedDial>,
 }
 
-/// The next call to where another member sees the node.
+/// A scheduled dial to the address at which another member sees the peer.
 #[derive(Clone, Copy, Debug)]
 struct ObservedDial {
     address: SocketAddr,
     deadline: Time,
-    /// How many such calls precede it.
     prior_attempts: usize,
 }
 
@@ -106,11 +109,11 @@ impl TargetState {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum DialPhase {
-    /// The next call is due.
+    /// The next dial starts at this time.
     Scheduled(Time),
-    /// Its host name is being looked up.
+    /// The host name is being resolved.
     Resolving,
-    /// A connection was started, and hasn't ended.
+    /// A connection is pending or open.
     Dialed(ConnectionId),
 }
 
@@ -119,7 +122,8 @@ impl Dialer {
         Dialer { jitter_state: seed | 1, ..Dialer::default() }
     }
 
-    /// Notes the configuration in force. Returns whether the calls must be updated for it.
+    /// Records the index of the current configuration. Returns whether it changed, in which case
+    /// the targets must be updated.
     pub(crate) fn update_configuration(&mut self, index: Index) -> bool {
         self.configuration_index.replace(index) != Some(index)
     }
@@ -129,8 +133,8 @@ impl Dialer {
         self.configuration_index = None;
     }
 
-    /// Sets the address that `source` reports for a node, and calls it from now on. If the sources
-    /// differ, their addresses are tried in turn.
+    /// Sets the address that `source` reports for `target`, and starts dialing it. If the sources
+    /// disagree, their addresses are tried round-robin.
     pub(crate) fn set_address(
         &mut self,
         target: DialTarget,
@@ -159,28 +163,30 @@ impl Dialer {
         }
     }
 
-    /// Stops calling all other nodes. Existing connections stay open.
+    /// Stops dialing the targets for which `keep` returns false. Existing connections stay open.
     pub(crate) fn retain(&mut self, keep: impl Fn(DialTarget) -> bool) {
         self.targets.retain(|target, _| keep(*target));
     }
 
-    /// The address for the next call.
+    /// The address for the next dial.
     pub(crate) fn address(&self, target: DialTarget) -> Option<&Address> {
         self.targets.get(&target)?.address()
     }
 
+    /// A target that should be dialed now, if there is one.
     pub(crate) fn ready_target(&self, now: Time) -> Option<DialTarget> {
         let is_ready =
             |state: &TargetState| state.deadline().is_some_and(|deadline| deadline <= now);
         self.targets.iter().find(|(_, state)| is_ready(state)).map(|(target, _)| *target)
     }
 
-    /// When the next call is due.
+    /// The time of the next scheduled dial.
     pub(crate) fn deadline(&self) -> Option<Time> {
         self.targets.values().filter_map(TargetState::deadline).min()
     }
 
-    /// Another member sees the node at this address, and this one has no connection to it.
+    /// Schedules dials to `address`, at which another member sees a peer that this node isn't
+    /// connected to.
     pub(crate) fn set_observed_address(
         &mut self,
         target: DialTarget,
@@ -192,14 +198,14 @@ impl Dialer {
         }
     }
 
-    /// The node is connected, so it needn't be called where others see it.
+    /// Cancels the dials to the observed address, because the peer is now connected.
     pub(crate) fn clear_observed_address(&mut self, target: DialTarget) {
         if let Some(state) = self.targets.get_mut(&target) {
             state.observed = None;
         }
     }
 
-    /// The address at which another member sees the node, if a call there is due.
+    /// Returns the observed address if it should be dialed now, and schedules the next attempt.
     pub(crate) fn take_observed_address(
         &mut self,
         target: DialTarget,
@@ -211,7 +217,7 @@ impl Dialer {
         Some(observed.address)
     }
 
-    /// Notes that the host name is being looked up.
+    /// Records that the host name is being resolved.
     pub(crate) fn on_resolving(&mut self, target: DialTarget) {
         if let Some(state) = self.targets.get_mut(&target) {
             state.phase = DialPhase::Resolving;
@@ -233,14 +239,14 @@ impl Dialer {
         }
     }
 
-    /// Takes the next IP address to call, if one is known. The remaining ones are tried if it
+    /// Takes the next IP address to dial, if one is known. The remaining ones are tried if the dial
     /// fails.
     pub(crate) fn pop_resolved_address(&mut self, target: DialTarget) -> Option<SocketAddr> {
         let state = self.targets.get_mut(&target)?;
         (!state.resolved.is_empty()).then(|| state.resolved.remove(0))
     }
 
-    /// Calls a node again although it is connected. The new connection replaces the present one.
+    /// Dials a peer again although it is connected. The new connection replaces the current one.
     pub(crate) fn redial(&mut self, target: DialTarget, now: Time) {
         if let Some(state) = self.targets.get_mut(&target)
             && let DialPhase::Dialed(_) = state.phase
@@ -249,7 +255,8 @@ impl Dialer {
         }
     }
 
-    /// Calls a node at once where it was last reached, to learn whether its process has ended.
+    /// Dials a peer immediately at its last good address, to find out whether its process has
+    /// exited.
     pub(crate) fn dial_urgently(&mut self, target: DialTarget, now: Time) {
         if let Some(state) = self.targets.get_mut(&target)
             && let (DialPhase::Scheduled(_), Some(address)) = (state.phase, state.last_good_address)
@@ -257,13 +264,13 @@ impl Dialer {
         {
             state.phase = DialPhase::Scheduled(now);
             state.backoff = URGENT_BACKOFF;
-            // This skips the look-up of the host name.
+            // Skip name resolution.
             state.resolved = vec![address];
             state.next_urgent_at = now + URGENT_INTERVAL;
         }
     }
 
-    /// Whether the node has last accepted a call at this address.
+    /// Whether `address` is where the peer last accepted a connection.
     pub(crate) fn was_reached_at(&self, target: DialTarget, address: SocketAddr) -> bool {
         self.targets.get(&target).is_some_and(|state| state.last_good_address == Some(address))
     }
@@ -274,12 +281,12 @@ impl Dialer {
         }
     }
 
-    /// Whether this connection is the latest call of a node.
+    /// Whether `connection` is the latest dial to any target.
     pub(crate) fn is_latest_dial(&self, connection: ConnectionId) -> bool {
         self.targets.values().any(|state| state.phase == DialPhase::Dialed(connection))
     }
 
-    /// The other node has accepted the connection, so the next pause is a short one.
+    /// Records that the peer has accepted the connection, and resets the backoff.
     pub(crate) fn on_accepted(&mut self, target: DialTarget, address: SocketAddr) {
         if let Some(state) = self.targets.get_mut(&target) {
             state.backoff = MIN_BACKOFF;
@@ -287,13 +294,12 @@ impl Dialer {
         }
     }
 
-    /// The host name couldn't be looked up, or the call has failed. The next call follows after a
-    /// pause.
+    /// Schedules a retry with backoff after name resolution or a dial has failed.
     pub(crate) fn on_failed(&mut self, target: DialTarget, now: Time) {
         let jitter = self.next_jitter();
         let Some(state) = self.targets.get_mut(&target) else { return };
-        // Between half and all of the backoff, so that nodes that have lost each other at the same
-        // time don't call at the same time.
+        // Wait between `backoff / 2` and `backoff`, so that nodes that were disconnected together
+        // don't redial in lockstep.
         let delay = state.backoff / 2 + state.backoff.mul_f64(jitter / 2.0);
         state.phase = DialPhase::Scheduled(now + delay);
         state.backoff = (state.backoff * 2).min(MAX_BACKOFF);
@@ -302,8 +308,8 @@ impl Dialer {
         }
     }
 
-    /// A connection has ended. If it is the latest call of a node, that node is called again after
-    /// a pause.
+    /// Handles a closed connection. If it was the latest dial to a peer, schedules a retry with
+    /// backoff.
     pub(crate) fn on_closed(&mut self, connection: ConnectionId, now: Time) {
         let mut targets = self.targets.iter();
         let entry = targets.find(|(_, state)| state.phase == DialPhase::Dialed(connection));
@@ -312,7 +318,7 @@ impl Dialer {
         }
     }
 
-    /// A number from 0 to 1 (xorshift).
+    /// Returns a pseudo-random number in `[0, 1)`, using xorshift.
     fn next_jitter(&mut self) -> f64 {
         self.jitter_state ^= self.jitter_state << 13;
         self.jitter_state ^= self.jitter_state >> 7;

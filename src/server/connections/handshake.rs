@@ -1,9 +1,13 @@
 //! The handshake: which nodes and clients may connect to this node.
 //!
-//! Each side checks the other's hello. A node needn't be a member: a joining or lagging node must
-//! accept a leader that it doesn't know yet. Refused is whatever could break a promise: another
-//! cluster, the wrong addressee, an earlier start, a copied directory that runs twice, a directory
-//! that was lost or restored from a copy.
+//! Each side validates the other's *hello*, the first message on a connection. A peer needn't be a
+//! member: a joining or lagging node must accept a leader that it doesn't know yet. Anything that
+//! could violate a guarantee is rejected: a different cluster, the wrong recipient, a stale
+//! process, two processes running on copies of one data directory, or a directory that was lost or
+//! restored from a copy.
+//!
+//! An *incarnation* identifies a data directory, the *boot* count is the number of starts on that
+//! directory, and a *start number* identifies one process.
 
 mod bootstrap_plan;
 mod rollback_detection;
@@ -21,7 +25,8 @@ use raft_wire::{
 
 use crate::bootstrap::may_be_undecided;
 
-/// What a node says about itself in each hello, from its start to its end. Only the boot may rise.
+/// The information that a node sends about itself in every hello. It is fixed for the life of the
+/// process, except that `boot` may increase.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct LocalNode {
     pub(crate) member: Member,
@@ -29,57 +34,61 @@ pub(crate) struct LocalNode {
     pub(crate) start: StartNumber,
     pub(crate) cluster_name: String,
     pub(crate) nodes_hash: u64,
-    /// The snapshot that the new cluster is to restore, if this node was started with `--restore`.
+    /// The snapshot from which the new cluster is restored, if this node was started with
+    /// `--restore`.
     pub(crate) restore_snapshot: Option<SnapshotId>,
-    /// The address at which others reach it, as `host:port`.
+    /// The advertised address, as `host:port`.
     pub(crate) address: String,
-    /// Whether the cluster keeps nothing across a restart. Then a member that returns with another
-    /// incarnation is admitted: its earlier votes no longer count, and the leader replaces it by
-    /// the new incarnation.
+    /// Whether the cluster persists nothing across restarts. If so, a member that returns with a
+    /// new incarnation is admitted: its earlier votes no longer count, and the leader replaces it
+    /// with the new incarnation.
     pub(crate) is_in_memory: bool,
-    /// Whether it was started with `--join`: it forms no cluster and waits until one adds it.
+    /// Whether the node was started with `--join`, so it never bootstraps a cluster and waits to be
+    /// added to one.
     pub(crate) join_only: bool,
-    /// The highest feature level that it supports.
+    /// The highest feature level that the node supports.
     pub(crate) feature_level: u32,
 }
 
-/// The node's state at the time of a hello. By default it is in no cluster.
+/// The node's state at the time of a hello. The default is a node that isn't in a cluster.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LocalState<'a> {
-    /// Its cluster, if it is in one.
+    /// The node's cluster, if it is in one.
     pub(crate) cluster: Option<(ClusterId, Epoch)>,
     /// The current term, which is durable.
     pub(crate) term: Term,
-    /// The last durable entry of its log.
+    /// The last durable log entry.
     pub(crate) last_log_id: LogId,
     /// The latest configuration and its index, if the node is in a cluster.
     pub(crate) latest_config: Option<(Index, &'a Configuration)>,
-    /// The latest configuration that is known to be committed. It says who was removed.
+    /// The latest configuration that is known to be committed. It determines which members count as
+    /// removed.
     pub(crate) committed_config: Option<(Index, &'a Configuration)>,
     /// The cluster's feature level.
     pub(crate) feature_level: u32,
     /// Whether the node is shutting down.
     pub(crate) is_stopping: bool,
-    /// Whether the other node knows that it may have lost state, and so is safe to admit without that state.
+    /// Whether the peer knows that it may have lost state, which makes it safe to admit without
+    /// that state.
     pub(crate) is_peer_in_doubt: bool,
 }
 
-/// Why a connection is refused.
+/// Why a connection is rejected.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct HandshakeError {
     pub(crate) code: HelloRejection,
-    /// The index of the entry that is the reason, or 0.
+    /// The index of the log entry that causes the rejection, or 0.
     pub(crate) index: Index,
     pub(crate) message: String,
 }
 
-/// What two connected nodes are to each other, and so which messages they exchange.
+/// The relation between two connected nodes, which determines the messages that they exchange.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum PeerRelation {
     /// Both belong to the same cluster.
     SameCluster,
-    /// At least one is in no cluster, or in another one to which nothing binds it yet. They
-    /// exchange only bootstrap entries.
+    /// At least one node has no cluster, or is in a different cluster that it may still abandon.
+    /// The nodes exchange only bootstrap entries.
     Bootstrapping,
 }
 
@@ -88,23 +97,23 @@ pub(crate) enum PeerRelation {
 struct KnownStart {
     boot: Boot,
     start: StartNumber,
-    /// The number of the hello in which it was heard last.
+    /// The value of `accepted_hellos` at the node's latest hello, for LRU eviction.
     hello_seq: u64,
 }
 
-/// Checks hellos, and remembers what they and the leader say about other nodes.
+/// Builds and validates hellos, and tracks what hellos and the leader report about peers.
 #[derive(Debug)]
 pub(crate) struct Handshaker {
     local_node: LocalNode,
-    /// The latest starts of the members, and of the other nodes that were heard last.
+    /// The latest start of each member, and of the most recently seen non-members.
     starts: BTreeMap<Member, KnownStart>,
-    /// What the members, and the other nodes that the leader reported last, have acknowledged.
+    /// The acknowledged progress of each member, and of the other nodes in the leader's latest
+    /// report.
     matches: BTreeMap<Member, KnownProgress>,
-    /// Starts that were refused as `outdated`, with what was known of the member at the first
-    /// refusal, and the time of that refusal.
+    /// Starts that were rejected as `outdated`, with the member's known progress at the first
+    /// rejection, and the time of that rejection.
     outdated_starts: BTreeMap<Member, (StartNumber, KnownProgress, Time)>,
     now: Time,
-    /// How many hellos were accepted.
     accepted_hellos: u64,
 }
 
@@ -128,8 +137,9 @@ impl Handshaker {
         &self.local_node
     }
 
-    /// Returns the hello to node `id`, or to whichever node answers if `id` is `None`. It names no
-    /// incarnation: this node may not know yet that the other one has a new one. The answer says.
+    /// Builds the hello for node `id`, or for any node if `id` is `None`. It doesn't address an
+    /// incarnation, because the peer may have a new one that this node doesn't know yet. The reply
+    /// contains it.
     pub(crate) fn build_hello(&self, id: Option<NodeId>, local: &LocalState<'_>) -> Hello {
         Hello {
             party: self.local_info(local),
@@ -170,7 +180,7 @@ impl Handshaker {
         HelloReply { party: self.local_info(local), to, purpose: hello.purpose, verdict }
     }
 
-    /// Checks a hello and says what its sender is to this node.
+    /// Validates a hello, and returns the sender's relation to this node.
     pub(crate) fn check_hello(
         &mut self,
         hello: &Hello,
@@ -191,8 +201,8 @@ impl Handshaker {
         }
     }
 
-    /// Checks the answer of a node that has accepted this node's hello. If `id` is given, that node
-    /// must have answered.
+    /// Validates the reply of a peer that has accepted this node's hello. If `id` is given, the
+    /// reply must come from that node.
     pub(crate) fn check_reply(
         &mut self,
         id: Option<NodeId>,
@@ -210,9 +220,9 @@ impl Handshaker {
         Ok((member, relation))
     }
 
-    /// Whether a refusal protects the data, so that this node may have to exit. That takes a node
-    /// with the expected id in a cluster of the right name: a node without a cluster knows of
-    /// nothing that this one could break.
+    /// Whether `reply` is a rejection that protects the data, so that this node may have to exit.
+    /// It must come from a node with the expected id, in a cluster with the right name: a node
+    /// without a cluster knows of nothing that this node could break.
     pub(crate) fn is_safety_rejection(&self, id: Option<NodeId>, reply: &HelloReply) -> bool {
         let HelloResult::Refused { code, .. } = &reply.verdict else { return false };
         let peer = &reply.party;
@@ -222,8 +232,8 @@ impl Handshaker {
             && peer.member.is_some_and(|member| id.is_none_or(|id| member.id == id))
     }
 
-    /// Whether `peer` is a member that this node knows and already in a later epoch of the same
-    /// cluster. Then that epoch was begun without this node.
+    /// Whether `peer` is a known member that is already in a later epoch of the same cluster, which
+    /// means that the epoch was started without this node.
     pub(crate) fn is_superseded_by(&self, peer: &PeerInfo, local: &LocalState<'_>) -> bool {
         let Some((cluster, epoch)) = local.cluster else { return false };
         let Some((_, configuration)) = local.latest_config else { return false };
@@ -233,7 +243,7 @@ impl Handshaker {
             && peer.member.is_some_and(|member| configuration.member(member).is_some())
     }
 
-    /// The feature levels that this node supports. A new cluster begins at 0.
+    /// The feature levels that this node supports. A new cluster starts at 0.
     const fn features(&self) -> VersionRange {
         VersionRange { lowest: 0, highest: self.local_node.feature_level }
     }
@@ -257,7 +267,7 @@ impl Handshaker {
         }
     }
 
-    /// Checks what doesn't depend on who the sender is.
+    /// Runs the checks that don't depend on the sender's identity.
     fn check_envelope(&self, hello: &Hello, local: &LocalState<'_>) -> Result<(), HandshakeError> {
         if local.is_stopping {
             let message = format!("node {} is shutting down", self.local_node.member.id);
@@ -296,7 +306,7 @@ impl Handshaker {
         Ok(())
     }
 
-    /// Checks the node `member`, which describes itself as `peer`.
+    /// Validates the information that `member` has sent about itself.
     fn check_peer(
         &mut self,
         member: Member,
@@ -329,7 +339,7 @@ impl Handshaker {
         Ok(relation)
     }
 
-    /// Refuses a process that uses this node's own number or directory.
+    /// Rejects a process that uses this node's own id or data directory.
     fn check_identity(&self, member: Member) -> Result<(), HandshakeError> {
         let local_member = self.local_node.member;
         if member == local_member {
@@ -379,7 +389,7 @@ impl Handshaker {
         local: &LocalState<'_>,
     ) -> Result<(), HandshakeError> {
         let Some((index, configuration)) = local.latest_config else { return Ok(()) };
-        // A bootstrap entry binds no node until an entry after it is committed.
+        // A bootstrap entry isn't binding until an entry after it is committed.
         if peer.cluster.is_some() && Some(peer.cluster) != local.cluster.map(|(id, _)| Some(id)) {
             return Ok(());
         }
@@ -394,7 +404,8 @@ impl Handshaker {
             return Err(HandshakeError { code: HelloRejection::REMOVED, index, message });
         }
         let is_listed = configuration.members().iter().any(|info| info.id == member.id);
-        // An uncommitted configuration may be replaced. Until then a leaving node is a member.
+        // An uncommitted configuration may be overwritten, so a leaving node is a member until it
+        // commits.
         let is_committed_member = local.committed_config.is_some_and(|(_, committed)| {
             if is_listed {
                 committed.member(member).is_some()
@@ -402,7 +413,7 @@ impl Handshaker {
                 committed.has_slot_for(member)
             }
         });
-        // A node with more of the log than this one may be a member by a later configuration.
+        // A peer whose log is ahead of this node's may be a member of a later configuration.
         let is_ahead = peer.cluster.is_some() && peer.last > local.last_log_id;
         let is_in_memory_restart = is_listed && self.local_node.is_in_memory;
         if configuration.has_slot_for(member)

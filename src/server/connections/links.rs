@@ -6,8 +6,8 @@ use raft_model::{Boot, Member};
 
 use super::connection::ConnectionId;
 
-/// The connections to the other members. Every member connects to every other one, so there may be
-/// two connections between them. The node sends on the one whose hello came last, and receives on
+/// The connections to the other members. Every member dials every other one, so a pair of members
+/// may have two connections. The node sends on the one with the most recent hello, and receives on
 /// both.
 #[derive(Debug, Default)]
 pub(crate) struct PeerLinks {
@@ -18,22 +18,22 @@ pub(crate) struct PeerLinks {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct PeerLink {
     pub(crate) connection: ConnectionId,
-    /// Whether this node has made the connection.
+    /// Whether this node dialed the connection.
     pub(crate) is_outbound: bool,
-    /// The boot number in the member's hello.
+    /// The boot count in the member's hello.
     pub(crate) boot: Boot,
     /// The address in the member's hello.
     pub(crate) address: String,
     /// The highest feature level in the member's hello.
     pub(crate) max_feature_level: u32,
-    /// The most memory that the member may take, if its hello says that.
+    /// The member's memory limit, if its hello includes one.
     pub(crate) max_memory: Option<u64>,
 }
 
 impl PeerLinks {
-    /// Adds a new connection. It replaces an older one of the same direction, and all connections
-    /// from before the member's last restart. Returns the replaced ones, which must be closed. What
-    /// the latest hello says of the member's memory counts for all connections to it.
+    /// Adds a connection. It replaces an older one in the same direction, and all connections from
+    /// before the member's last restart. Returns the replaced connections, which the caller must
+    /// close. The memory limit from the latest hello applies to all connections to the member.
     pub(crate) fn add(&mut self, member: Member, link: PeerLink) -> Vec<ConnectionId> {
         let links = self.members.entry(member).or_default();
         let is_replaced =
@@ -47,8 +47,8 @@ impl PeerLinks {
         stale
     }
 
-    /// Removes a connection that has ended. If this node was sending on it, returns the one to send
-    /// on now, if there is one.
+    /// Removes a closed connection. If this node was sending on it, returns `Some(fallback)`, where
+    /// `fallback` is the connection to send on now, if any.
     pub(crate) fn remove(
         &mut self,
         member: Member,
@@ -65,7 +65,7 @@ impl PeerLinks {
         was_send_connection.then_some(fallback)
     }
 
-    /// One connection to each member: the one that this node has made, if there is one.
+    /// Returns one connection per member, preferring the outbound one.
     pub(crate) fn one_per_member(&self) -> impl Iterator<Item = (Member, &PeerLink)> {
         self.members.iter().filter_map(|(member, links)| {
             Some((*member, links.iter().max_by_key(|link| link.is_outbound)?))

@@ -1,4 +1,4 @@
-//! Connections to other nodes and to clients: sockets, buffers, handshakes, and when to call whom.
+//! Connections to peers and clients: sockets, buffers, handshakes and dial scheduling.
 
 pub(super) mod connection;
 pub(super) mod deadlines;

@@ -1,23 +1,23 @@
-//! The bytes that wait to be written to a connection, in two queues.
+//! A connection's send queue, in which urgent frames overtake bulk data.
 
 use std::collections::VecDeque;
 use std::io::IoSlice;
 
 use bytes::{Buf, Bytes};
 
-/// The most slices that one write takes.
+/// The maximum number of slices in one vectored write.
 pub(crate) const MAX_IO_SLICES: usize = 128;
 
-/// The bytes that wait for one socket.
+/// The bytes that are waiting to be written to one socket.
 ///
-/// Urgent frames (heartbeats, votes, answers, replies to clients) are sent before the bulk: frames
-/// with entries or with chunks of snapshots. A frame that is partly written is finished first,
-/// since frames can't be mixed. So an urgent frame waits for one other frame at most.
+/// Urgent frames (heartbeats, votes, responses to peers, replies to clients) are sent before bulk
+/// frames, which carry log entries or snapshot chunks. A partially written frame is finished first,
+/// since frames can't be interleaved. So an urgent frame waits for at most one bulk frame.
 #[derive(Debug, Default)]
 pub(crate) struct SendQueue {
-    /// Each of these is one or more complete frames.
+    /// Each element holds one or more complete frames.
     urgent: VecDeque<Bytes>,
-    /// The parts of the other frames.
+    /// The bulk frames, each in one or more parts.
     bulk: VecDeque<FramePart>,
     /// Whether the first frame of `bulk` is partly written.
     in_bulk_frame: bool,
@@ -32,7 +32,7 @@ struct FramePart {
 }
 
 impl SendQueue {
-    /// Queues complete frames that are sent before the bulk.
+    /// Queues complete frames ahead of the bulk frames.
     pub(crate) fn push_urgent(&mut self, frames: Bytes) {
         if !frames.is_empty() {
             self.urgent_bytes += frames.len();
@@ -40,7 +40,8 @@ impl SendQueue {
         }
     }
 
-    /// Queues one frame of the bulk: a head, and a body whose bytes other connections may share.
+    /// Queues one bulk frame: a header, and a body whose bytes may be shared with other
+    /// connections.
     pub(crate) fn push_bulk(&mut self, header: Bytes, body: impl IntoIterator<Item = Bytes>) {
         debug_assert!(!header.is_empty(), "a frame has a head");
         self.bulk_bytes += header.len();
@@ -60,7 +61,7 @@ impl SendQueue {
         self.urgent.is_empty() && self.bulk.is_empty()
     }
 
-    /// How many bytes of urgent frames wait.
+    /// The number of queued bytes in urgent frames.
     pub(crate) const fn urgent_bytes(&self) -> usize {
         self.urgent_bytes
     }
@@ -84,7 +85,7 @@ impl SendQueue {
         count
     }
 
-    /// The first `written` bytes of what [`SendQueue::fill_slices`] returned were written.
+    /// Consumes the first `written` bytes of the slices from [`SendQueue::fill_slices`].
     pub(crate) fn advance(&mut self, mut written: usize) {
         if self.in_bulk_frame {
             written = self.advance_bulk(written, true);
@@ -113,8 +114,8 @@ impl SendQueue {
         end.map_or(self.bulk.len(), |end| end + 1)
     }
 
-    /// Removes written bytes from `bulk`. With `stop_at_frame_end`, stops at the end of the present frame.
-    /// Returns how many written bytes are left for what was sent after that.
+    /// Consumes up to `written` bytes from `bulk`, and returns the rest of that count. With
+    /// `stop_at_frame_end`, doesn't go beyond the current frame.
     fn advance_bulk(&mut self, mut written: usize, stop_at_frame_end: bool) -> usize {
         while written > 0
             && let Some(front) = self.bulk.front_mut()
@@ -154,7 +155,7 @@ mod tests {
         assert!(queue.is_empty());
     }
 
-    /// Writes at most `max_bytes` bytes, like a socket with a small buffer.
+    /// Writes at most `max_bytes`, like a socket with a small buffer.
     fn write(queue: &mut SendQueue, max_bytes: usize) -> String {
         let mut slices = [IoSlice::new(&[]); MAX_IO_SLICES];
         let count = queue.fill_slices(&mut slices);

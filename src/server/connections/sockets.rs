@@ -1,4 +1,4 @@
-//! Sockets and their options.
+//! TCP socket setup: name resolution, binding, connecting and socket options.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
@@ -13,11 +13,11 @@ use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
 /// How many connections the kernel queues until they are accepted.
 const BACKLOG: i32 = 1024;
 
-/// How long a starting node tries to look up its own host, and the pause after a failure.
+/// How long a starting node tries to resolve its own host name, and the delay between attempts.
 pub(crate) const RESOLVE_TIMEOUT: Duration = Duration::from_secs(30);
 const RESOLVE_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// How often a wait for a look-up checks for signals.
+/// How often to check for signals while waiting for name resolution.
 const SIGNAL_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How much unsent data the kernel holds for a connection. A low limit keeps the rest in the node's
@@ -26,22 +26,22 @@ const MAX_UNSENT_BYTES: u32 = 64 << 10;
 
 /// An idle connection is probed this many times within its `ack_timeout`.
 ///
-/// The count of lost probes that ends a connection, `TCP_KEEPCNT`, has no effect beside
-/// `TCP_USER_TIMEOUT`: the kernel ends an idle connection when a probe is due, the one before had no
-/// answer, and nothing was heard for the user timeout. So the probes must begin well before that.
+/// `TCP_KEEPCNT` has no effect when `TCP_USER_TIMEOUT` is set. Instead, the kernel drops an idle
+/// connection when a probe is due, the previous probe is unacknowledged, and nothing has been
+/// received for the user timeout. So probing must start well before that timeout.
 const KEEPALIVE_PROBES: u32 = 3;
 
-/// The shortest interval between probes: the kernel counts whole seconds.
+/// The kernel measures keepalive intervals in whole seconds.
 const MIN_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The shortest timeout, which leaves time for a second probe where the first one is lost.
+/// Leaves time for a second probe if the first one is lost.
 const MIN_ACK_TIMEOUT: Duration = Duration::from_millis(2500);
 
 /// Binds `addresses`, which all belong to one host name. No client can connect before [`listen`].
 ///
-/// The first address that belongs to this machine must be free. The others are bound if possible: a
-/// name may have addresses of a family that is disabled here. Returns also the addresses that are
-/// in use.
+/// The first address that belongs to this host must be free. The rest are bound if possible, since
+/// a name may resolve to an address family that is disabled here. Returns the bound sockets, and
+/// the errors for addresses that are in use.
 pub(crate) fn bind(addresses: &[SocketAddr]) -> Result<(Vec<Socket>, Vec<BindError>), BindError> {
     let (mut sockets, mut in_use, mut non_local_error) = (Vec::new(), Vec::new(), None);
     for &address in addresses {
@@ -87,7 +87,7 @@ fn bind_one(address: SocketAddr, has_other_addresses: bool) -> io::Result<Socket
     Ok(socket)
 }
 
-/// Starts to listen on the bound sockets.
+/// Starts listening on the bound sockets.
 pub(crate) fn listen(sockets: Vec<Socket>) -> Result<Vec<(TcpListener, SocketAddr)>, io::Error> {
     let listen = |socket: Socket| {
         socket.listen(BACKLOG)?;
@@ -98,9 +98,9 @@ pub(crate) fn listen(sockets: Vec<Socket>) -> Result<Vec<(TcpListener, SocketAdd
     sockets.into_iter().map(listen).collect()
 }
 
-/// Looks up the addresses of this node's own host. The network of a machine that is booting may not
-/// be up yet, so the first failure is reported to `on_first_error`, and the look-up is repeated for
-/// [`RESOLVE_TIMEOUT`]. Returns `None` if `is_stop_requested` ends the wait.
+/// Resolves this node's own host name. The network may not be up yet while the host is booting, so
+/// the first failure is passed to `on_first_error`, and resolution is retried for
+/// [`RESOLVE_TIMEOUT`]. Returns `None` if `is_stop_requested` interrupts the wait.
 pub(crate) fn resolve_with_retry(
     address: &Address,
     mut is_stop_requested: impl FnMut() -> bool,
@@ -131,8 +131,8 @@ pub(crate) fn resolve_with_retry(
     }
 }
 
-/// Looks up a host on a thread of its own, since one look-up may block for long. Repeats it until
-/// it succeeds or the receiver is dropped.
+/// Resolves a host name on a dedicated thread, since a lookup may block for a long time. Retries
+/// until it succeeds or the receiver is dropped.
 fn spawn_resolver(address: Address) -> io::Result<Receiver<io::Result<Vec<SocketAddr>>>> {
     let (sender, receiver) = channel();
     let resolve_loop = move || loop {
@@ -147,7 +147,7 @@ fn spawn_resolver(address: Address) -> io::Result<Receiver<io::Result<Vec<Socket
     Ok(receiver)
 }
 
-/// Looks up all addresses of a host, without duplicates.
+/// Resolves a host name to all its addresses, without duplicates.
 fn resolve(address: &Address) -> io::Result<Vec<SocketAddr>> {
     let mut addresses = Vec::new();
     for socket_addr in (address.host.as_str(), address.port).to_socket_addrs()? {
@@ -162,15 +162,16 @@ fn resolve(address: &Address) -> io::Result<Vec<SocketAddr>> {
     }
 }
 
-/// Starts to connect. The socket becomes writable when it is connected or has failed.
+/// Starts connecting. The socket becomes writable when the attempt succeeds or fails.
 pub(crate) fn connect(address: SocketAddr, ack_timeout: Duration) -> io::Result<TcpStream> {
     let stream = TcpStream::connect(address)?;
     configure_stream(&stream, ack_timeout)?;
     Ok(stream)
 }
 
-/// Sets the options of a connection. It ends if sent data stays unacknowledged for `ack_timeout`. An idle
-/// connection whose other side answers no probe ends about as soon.
+/// Sets the socket options of a connection. The kernel drops the connection if sent data stays
+/// unacknowledged for `ack_timeout`, or after about as long if it is idle and keepalive probes go
+/// unacknowledged.
 pub(crate) fn configure_stream(stream: &TcpStream, ack_timeout: Duration) -> io::Result<()> {
     let socket = SockRef::from(stream);
     socket.set_tcp_nodelay(true)?;
@@ -226,8 +227,8 @@ mod tests {
         assert_eq!((addresses, error_count.get()), (None, 1));
     }
 
-    /// How many probes in a row must be lost until the kernel ends an idle connection, and how long
-    /// that takes: the rule of `tcp_keepalive_timer` in Linux where there is a user timeout.
+    /// Returns how many consecutive probes must be lost before the kernel drops an idle connection,
+    /// and how long that takes. Mirrors Linux's `tcp_keepalive_timer` with a user timeout set.
     fn simulate_keepalive_timeout(socket: &SockRef<'_>) -> (u32, Duration) {
         let timeout = socket.tcp_user_timeout().unwrap().unwrap();
         let (mut idle_time, mut lost_probes) = (socket.tcp_keepalive_time().unwrap(), 0);

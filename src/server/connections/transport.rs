@@ -1,4 +1,4 @@
-//! How the bytes of a connection travel: as they are, or encrypted.
+//! A connection's transport: plaintext or TLS.
 
 use std::io::{self, IoSlice, Read, Write};
 
@@ -8,16 +8,16 @@ use raft_wire::{FillResult, FillStopReason, FrameReader, PolledStream};
 /// Whether a connection uses TLS.
 #[derive(Debug)]
 pub(crate) enum Transport {
-    /// It doesn't.
+    /// Plaintext.
     Plain,
-    /// The first byte that the other side sends will tell.
+    /// Not known yet: the first byte from the remote side decides.
     Undecided,
-    /// It does.
+    /// Encrypted with TLS.
     Tls(Box<TlsSession>),
 }
 
 impl Transport {
-    /// Whether a TLS handshake isn't complete, or may follow.
+    /// Whether a TLS handshake is in progress, or may still start.
     pub(crate) const fn is_handshaking(&self) -> bool {
         match self {
             Transport::Plain => false,
@@ -26,19 +26,19 @@ impl Transport {
         }
     }
 
-    /// Whether the other side has identified itself with a certificate.
+    /// Whether the remote side has presented a certificate.
     pub(crate) fn has_peer_certificate(&self) -> bool {
         matches!(self, Transport::Tls(session) if session.peer().is_some())
     }
 
-    /// Whether encrypted bytes wait for the socket.
+    /// Whether encrypted bytes are waiting to be written to the socket.
     pub(crate) fn wants_write(&self) -> bool {
         matches!(self, Transport::Tls(session) if session.wants_write())
     }
 
-    /// Reads from a non-blocking stream into `reader`; see [`FrameReader::fill`]. `is_read_closed` says
-    /// whether the poll has reported the end of the stream, and `credentials` are those with which
-    /// a TLS connection is accepted.
+    /// Reads from a non-blocking stream into `reader`; see [`FrameReader::fill`]. `is_read_closed`
+    /// indicates that the poller has reported the end of the stream. `credentials` are used to
+    /// accept a TLS connection.
     pub(crate) fn fill(
         &mut self,
         (stream, is_read_closed): (&mut impl Read, bool),

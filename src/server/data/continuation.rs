@@ -1,24 +1,26 @@
-//! The index at which the log continues after a restore or a recovery, when its end may have been lost.
+//! Chooses the index at which the log continues after a restore or a recovery, when its tail may
+//! have been lost.
 //!
-//! Indexes are revisions and fencing tokens, so none may be used twice, and nobody knows how far
-//! the lost cluster had got. So the log continues at the wall time in microseconds. The lost
-//! cluster can't have reached that: it began at index 1, or at an earlier wall time by this same
-//! rule, and made less than a million entries a second on average.
+//! Indexes serve as revisions and fencing tokens, so they must never be reused, but the lost
+//! cluster's last index is unknown. The log therefore continues at the wall-clock time in
+//! microseconds. The lost cluster can't have reached that index: it started at index 1, or at an
+//! earlier time by this same rule, and appended fewer than a million entries per second on average.
 //!
-//! Such an index stays exact in a double, as in JSON and Lua, until the year 2255.
+//! Such an index is exactly representable as a double, as used by JSON and Lua, until the
+//! year 2255.
 
 use raft_model::{Index, LogTime};
 
 const NANOS_PER_INDEX: u64 = 1000;
 
-/// How many indexes are skipped if the wall clock is plainly wrong. At 10,000 entries a second, they last
-/// for three years.
+/// How many indexes to skip if the wall clock is obviously wrong. This covers three years at 10,000
+/// entries per second.
 const FALLBACK_INDEX_GAP: u64 = 1 << 40;
 
-/// The index that the state as of entry `last` gets at this wall time.
+/// Returns the new index for a state whose last applied entry is `last`.
 pub(super) fn continuation_index(last: Index, wall_time: LogTime) -> Index {
     let clock_index = wall_time.0 / NANOS_PER_INDEX;
-    // A host without a clock begins in 1970.
+    // A host without a real-time clock boots in 1970.
     let is_plausible = clock_index > last.0.max(FALLBACK_INDEX_GAP);
     if is_plausible { Index(clock_index) } else { last + FALLBACK_INDEX_GAP }
 }

@@ -1,8 +1,9 @@
-//! Brings a program's own machine to a state from which the log goes on.
+//! Prepares a custom state machine at startup, so that the log can be applied to it.
 //!
-//! A machine on disk *resumes* if the log holds the entry in its bookmark, and no snapshot is newer. Any other
-//! machine is *rebuilt*: it is cleared, and gets the newest snapshot. Nothing changes a machine before the
-//! directory is locked.
+//! An on-disk state machine stores a *bookmark* that identifies its last applied entry. It
+//! *resumes* if the log contains that entry and no snapshot is newer. Any other state machine is
+//! *rebuilt*: it is cleared, and loads the newest snapshot. A state machine is never modified
+//! before the data directory is locked.
 
 use std::fmt::Display;
 use std::path::Path;
@@ -18,11 +19,11 @@ use super::directory::storage_error_to_exit;
 use crate::driver::{MachineInstance, MachineState};
 use crate::exit::ExitReason;
 
-/// The reason for a rebuild that is the machine's fault.
+/// The reason given for a rebuild that is the state machine's fault.
 pub const INCONSISTENT_MACHINE: &str = "its state doesn't match its bookmark: `commit` must store \
                                         both atomically, and nothing else may change them";
 
-/// What a bookmark is good for.
+/// Whether the state machine can resume from its bookmark.
 pub(super) enum ResumeDecision {
     Resume(MachineState),
     Rebuild { reason: &'static str },
@@ -33,7 +34,7 @@ pub(super) fn has_bookmark(instance: &dyn MachineInstance) -> Result<bool, ExitR
     Ok(bookmark.is_some_and(|keys| !keys.is_empty()))
 }
 
-/// Compares the machine's bookmark with the open `directory`.
+/// Compares the state machine's bookmark with the open `directory`.
 pub(super) fn evaluate_bookmark<D: Disk>(
     instance: Arc<dyn MachineInstance>,
     outcome: &OpenOutcome<D>,
@@ -46,7 +47,7 @@ pub(super) fn evaluate_bookmark<D: Disk>(
         });
     };
     if seal.incarnation != incarnation(outcome) {
-        // The machine may be the last copy of that directory's data.
+        // The state machine may hold the last copy of the other directory's data.
         return Err(ExitReason::Configuration(format!(
             "the state machine's files belong to another data directory than {}; they weren't \
              changed: give the node that directory, or move the machine's files away",
@@ -78,7 +79,8 @@ fn can_resume_after(log: &InitialState, entry: LogId) -> bool {
     (log.applied..=log.last).contains(&entry.index) && term == entry.term
 }
 
-/// Readies the machine for an open directory. If it has neither resumed nor loaded a snapshot, it begins empty.
+/// Prepares the state machine once the directory is open. Clears it unless it has resumed or loaded
+/// a snapshot.
 pub(super) fn prepare<D: Disk>(
     instance: Arc<dyn MachineInstance>,
     outcome: &OpenOutcome<D>,
@@ -99,14 +101,16 @@ pub(super) fn prepare<D: Disk>(
     }
     let Some(stored_hash) = empty_hash::read(disk, directory).map_err(storage_error_to_exit)?
     else {
-        // An earlier version has made the directory. A full disk must not prevent this start.
+        // An earlier version created the directory. Ignore a write error: a full disk must not
+        // prevent startup.
         let _ = empty_hash::write(disk, directory, hash);
         return Ok(());
     };
     if stored_hash == hash {
         return Ok(());
     }
-    // If all nodes made this mistake, their hashes would still agree.
+    // Comparing hashes between nodes wouldn't catch this: if all nodes had the bug, they would
+    // still agree.
     Err(ExitReason::Configuration(format!(
         "the state machine isn't empty, so it would get the commands of the log twice; nothing was \
          applied. A machine that keeps its state on disk must implement `Machine` with `clear`, \

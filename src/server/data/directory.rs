@@ -32,9 +32,9 @@ use crate::io_trait::DiskWorkers;
 
 /// An open data directory.
 pub enum DataDirectory {
-    /// It has no log: the node is in no cluster yet.
+    /// The directory has no log: the node isn't in a cluster yet.
     Blank(BlankDirectory),
-    /// It has a log.
+    /// The directory has a log.
     Bootstrapped(Box<BootstrappedDirectory>),
 }
 
@@ -64,15 +64,15 @@ type StoreBootstrapFn =
 pub struct BlankDirectory {
     pub(crate) member: Member,
     pub(crate) boot: Boot,
-    /// The snapshot that the new cluster is to restore.
+    /// The snapshot from which the new cluster is restored.
     pub(crate) restore_info: Option<RestoreInfo>,
     machine_type: MachineType,
     store_bootstrap: Box<StoreBootstrapFn>,
 }
 
 impl BlankDirectory {
-    /// Makes `bootstrap` the durable first entry of the log, with the restored state if there is
-    /// one. `epoch` is the cluster's present epoch.
+    /// Durably stores `bootstrap` as the first log entry, together with the restored state if there
+    /// is one. `epoch` is the cluster's current epoch.
     pub(crate) fn bootstrap(
         self,
         bootstrap: &BootstrapEntry,
@@ -82,7 +82,7 @@ impl BlankDirectory {
     }
 }
 
-/// A data directory with a log, and the functions that work on it.
+/// A data directory with a log: its recovered state, and the workers that perform its I/O.
 pub struct BootstrappedDirectory {
     pub(crate) member: Member,
     pub(crate) cluster: ClusterId,
@@ -92,13 +92,13 @@ pub struct BootstrappedDirectory {
     pub(crate) pending_quarantine: Option<QuarantineReason>,
     /// The state of the newest snapshot, or an empty one.
     pub(crate) machine: MachineState,
-    /// No later entry of the log changes users and roles.
+    /// The last log entries that change users and roles.
     pub(crate) permission_entries: PermissionEntries,
-    /// The intact snapshots, the newest first.
+    /// The intact snapshots, newest first.
     pub(crate) snapshots: Vec<RetainedSnapshot>,
     pub(crate) log_bytes: u64,
     pub(crate) segment_count: usize,
-    /// The cluster's first entry, for nodes that haven't got it yet.
+    /// The cluster's first entry, kept for nodes that don't have it yet.
     pub(crate) bootstrap: BootstrapEntry,
     pub(crate) workers: DiskWorkers,
 }
@@ -116,8 +116,8 @@ const IN_MEMORY_RESTORE_ERROR: &str = "--restore doesn't work with InMemoryStora
                                        nothing on disk; nothing was started: remove --restore or \
                                        StorageClass, or load the keys with `raft-ctl import`";
 
-/// Opens the data directory of `node`. `random` gives a new directory its incarnation and the
-/// salts. `restore_path` is the snapshot file that a new cluster is to begin with.
+/// Opens the data directory of `node`. `random` provides the incarnation and salts of a new
+/// directory. `restore_path` is the snapshot file from which to restore a new cluster.
 pub(crate) fn open(
     config: &Config,
     node: &NodeConfig,
@@ -145,7 +145,7 @@ pub(crate) fn open(
     Ok(OpenedDirectory { data_dir, path, recovery_notes, elapsed: started_at.elapsed() })
 }
 
-/// Opens the data directory of `node` on this disk, without any thread. The file to restore is on
+/// Opens the data directory of `node` on `disk`, without spawning threads. `restore_path` refers to
 /// the same disk.
 pub fn open_on_disk<D: Disk>(
     disk: D,
@@ -166,14 +166,14 @@ pub fn open_on_disk<D: Disk>(
     )
 }
 
-/// The absolute path of the data directory of `node`, so that a reader of a message can find it.
+/// The absolute path of the data directory of `node`, which makes messages unambiguous.
 pub(crate) fn absolute_data_path(config: &Config, node: &NodeConfig) -> PathBuf {
     let directory = config.data_directory(node);
     // This fails only if there is no working directory.
     path::absolute(&directory).unwrap_or(directory)
 }
 
-/// Creates what a snapshot is loaded into.
+/// Creates the sink into which a snapshot is loaded.
 type SinkFactory = fn(&MachineType) -> Box<dyn SnapshotSink>;
 
 fn open_with_sink<D: Disk>(
@@ -187,7 +187,7 @@ fn open_with_sink<D: Disk>(
     let backup = restore_path.map(|path| BackupFile::open(&disk, path)).transpose()?;
     let options = open_options(config, node, random);
     finish_pending_quarantine(&disk, directory, &options, &machine_type)?;
-    // With a log in memory, each start is a new member.
+    // With an in-memory log, the node is a new member after every restart.
     let can_resume = config.cluster.storage_class == StorageClass::File;
     let (outcome, resumed_state) =
         open_or_resume(&disk, directory, &options, &machine_type, make_sink, can_resume)?;
@@ -247,7 +247,7 @@ fn open_with_sink<D: Disk>(
     Ok((data_dir, report))
 }
 
-/// Sets data aside if the last run has decided so.
+/// Quarantines data if the previous run requested it.
 fn finish_pending_quarantine<D: Disk>(
     disk: &D,
     directory: &Path,
@@ -258,7 +258,7 @@ fn finish_pending_quarantine<D: Disk>(
         PendingQuarantine::find(disk.clone(), directory, options).map_err(storage_error_to_exit)?;
     let Some(pending) = pending else { return Ok(()) };
     if let Some(instance) = machine_type.instance() {
-        // A machine on disk has applied those entries.
+        // An on-disk state machine has applied the entries that are being quarantined.
         instance.revoke_bookmark().map_err(|error| ExitReason::Panic(error.to_string()))?;
     }
     let quarantine = pending.execute().map_err(storage_error_to_exit)?;
@@ -274,7 +274,8 @@ fn finish_pending_quarantine<D: Disk>(
     Ok(())
 }
 
-/// Opens the directory. Returns the state of a machine on disk that resumes; otherwise the newest snapshot is loaded.
+/// Opens the directory. If an on-disk state machine can resume, also returns its state; otherwise
+/// loads the newest snapshot.
 fn open_or_resume<D: Disk>(
     disk: &D,
     directory: &Path,
@@ -311,7 +312,8 @@ fn open_or_resume<D: Disk>(
         ResumeDecision::Rebuild { reason } => {
             let mut report = recovered.report.clone();
             report.notes.push(format!("the state machine is rebuilt, because {reason}"));
-            // Only a start can fall back to an older snapshot, so the directory is closed and opened again.
+            // Falling back to an older snapshot is only possible while opening, so close and reopen
+            // the directory.
             drop(recovered);
             let mut reopened = open(make_sink)?;
             if let OpenOutcome::Recovered(recovered) = &mut reopened {
@@ -324,7 +326,8 @@ fn open_or_resume<D: Disk>(
     }
 }
 
-/// Refuses the directory of another state machine. If it has a snapshot, loading that has refused it.
+/// Rejects a directory that was written by a different state machine. A directory with a snapshot
+/// has already been rejected when the snapshot was loaded.
 fn check_machine_type(
     directory: &Path,
     bootstrap: &BootstrapEntry,
@@ -359,7 +362,7 @@ pub(crate) fn open_options(config: &Config, node: &NodeConfig, random: (u128, u6
     }
 }
 
-/// The note of a start with `--restore` after the cluster was restored.
+/// Reported when a node is started with `--restore` after the cluster has been restored.
 const ALREADY_RESTORED_NOTE: &str = "this cluster was already restored from the file of \
                                      --restore: the flag has no effect any more and can be \
                                      removed";
@@ -428,7 +431,7 @@ fn bootstrapped_directory<D: Disk>(
     }
 }
 
-/// The state of the snapshot, or else the empty one.
+/// Returns the state loaded from `snapshot`, or an empty state if there is no snapshot.
 pub fn snapshot_state_or_empty(
     machine_type: &MachineType,
     snapshot: Option<LoadedSnapshot>,
@@ -439,7 +442,7 @@ pub fn snapshot_state_or_empty(
     )
 }
 
-/// The snapshots as clients see them.
+/// The retained snapshots, as reported to clients.
 pub fn retained_snapshots(
     newest: Option<&LoadedSnapshot>,
     snapshots: &[SnapshotId],
@@ -454,7 +457,7 @@ pub fn retained_snapshots(
         .collect()
 }
 
-/// Describes the recovery for the operator, in one line for each fact.
+/// Describes the recovery for the operator, one fact per line.
 fn describe_recovery(report: &RecoveryReport, in_memory: bool) -> Vec<String> {
     let mut lines = Vec::new();
     if in_memory {
@@ -492,12 +495,12 @@ fn describe_recovery(report: &RecoveryReport, in_memory: bool) -> Vec<String> {
     lines
 }
 
-/// Formats a number of things: `1 entry`, `2 entries`.
+/// Formats a count with its noun: `1 entry`, `2 entries`.
 pub(crate) fn pluralize(count: u64, singular: &str, plural: &str) -> String {
     format!("{count} {}", if count == 1 { singular } else { plural })
 }
 
-/// The remedy where a directory can't be made or read.
+/// The advice when a file prevents a directory from being created or read.
 const NOT_A_DIRECTORY_ADVICE: &str = "nothing was changed: a file has the name of a directory \
                                       that the node needs. Move that file, or give the node \
                                       another DataDirectory";
@@ -531,10 +534,10 @@ pub(crate) fn storage_error_to_exit(error: StorageError) -> ExitReason {
     }
 }
 
-/// Explains files that belong to another user. The disk is fine; typically raft-ctl was run as
-/// root.
+/// Explains a permission error caused by files that belong to another user. The disk is fine;
+/// typically raft-ctl was run as root.
 fn describe_permission_denied(action: &str, path: &Path, source: &io::Error) -> String {
-    // A file that can't be examined is in a directory that can.
+    // If the file's metadata can't be read, use the nearest ancestor whose metadata can.
     let metadata = path.ancestors().find_map(|path| Some((path, fs::metadata(path).ok()?)));
     let owner = metadata.map_or_else(String::new, |(path, metadata)| {
         format!("{} belongs to user {}, and ", path.display(), metadata.uid())

@@ -1,5 +1,5 @@
-//! The data directory before the node serves: opening it, restoring a backup, beginning an epoch,
-//! repairing damage.
+//! Prepares the data directory before the node serves: opening it, restoring a backup, starting a
+//! new epoch, and repairing corruption.
 
 mod continuation;
 pub(super) mod custom_machine;

@@ -1,5 +1,6 @@
-//! The first start after `raft-ctl recover`, on the node whose log the others take over. It skips the
-//! indexes that the lost majority may have used.
+//! Handles the first start after `raft-ctl recover`, which begins a new *epoch* (cluster
+//! generation). The node whose log the other survivors adopt skips the indexes that the lost
+//! majority may have used.
 //!
 //! A log has no gaps, so the node applies all of it and writes the state as a snapshot at a
 //! [later index](super::continuation). The next start resets the log to that snapshot, and the other
@@ -14,24 +15,26 @@ use crate::driver::MachineState;
 use crate::exit::ExitReason;
 use crate::io_trait::DiskWorkers;
 
-/// How much one step reads of the log, or writes of the snapshot.
+/// The number of bytes that one step reads from the log or writes to the snapshot.
 const STEP_BYTES: u64 = 4 << 20;
 
-/// Whether the log ends with the first entry of an epoch, and no election has followed. No other node
-/// can then have that entry, nor be elected without it. So the whole log counts as committed.
+/// Whether the log ends with the first entry of an epoch, and no election has followed. In that
+/// case no other node can have that entry, or be elected without it, so the whole log counts as
+/// committed.
 pub(crate) fn is_at_epoch_start(initial_state: &InitialState) -> bool {
-    // A run is the entries of one term.
+    // A run is the range of entries with the same term.
     let Some(last_run) = initial_state.runs.last() else { return false };
     let last_entry_starts_term =
         last_run.first == initial_state.last && last_run.term > initial_state.base.term;
-    // A leader begins its term with a no-op. Only `recover` begins one with a configuration.
+    // A leader starts its term with a no-op. Only `recover` starts a term with a configuration.
     let is_configuration =
         initial_state.configurations.last().is_some_and(|(index, _)| *index == last_run.first);
     let has_seen_no_election = initial_state.hard_state.term == last_run.term;
     last_entry_starts_term && is_configuration && has_seen_no_election
 }
 
-/// Writes the snapshot, and closes the directory. Returns a line for the operator.
+/// Writes the state as a snapshot at the continuation index, and closes the directory. Returns a
+/// message for the operator.
 pub(crate) fn skip_lost_indexes(
     directory: BootstrappedDirectory,
     wall_time: LogTime,
@@ -84,7 +87,8 @@ fn replay_log(
     Ok(())
 }
 
-/// Drives the file worker until the snapshot is durable. No thread runs yet, so this calls it directly.
+/// Drives the file worker until the snapshot is durable. The file thread isn't running yet, so the
+/// worker is called directly.
 fn write_snapshot(
     header: SnapshotHeader,
     source: Box<dyn SnapshotSource>,
@@ -107,7 +111,7 @@ mod tests {
 
     use super::*;
 
-    /// A log of the entries 6 to 9, in which the last one begins term 4 with a configuration.
+    /// A log with entries 6 to 9, where entry 9 is a configuration that starts term 4.
     fn state_after_recovery() -> InitialState {
         let run = |term, first| TermRun { term: Term(term), first: Index(first) };
         InitialState {

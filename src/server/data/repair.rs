@@ -1,5 +1,5 @@
-//! Repairing a damaged log with the help of other nodes, before the node starts. Until it has every
-//! entry again that it may have acknowledged, it must not vote or acknowledge anything.
+//! Repairs a corrupt log from peers, before the node starts. The node must not vote or acknowledge
+//! anything until it has recovered every entry that it may have acknowledged.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -19,27 +19,25 @@ use crate::identity::foreign_nodes::shares_members;
 use crate::monitoring::event_log::EventLogger;
 use crate::repair::{RepairClient, describe_client_error};
 
-/// How long connecting and a reply may take.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The pause between two attempts.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// How long the repair goes on while no other node answers.
+/// How long the repair keeps retrying while no peer responds.
 const NO_RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The result if a snapshot from another node was enough, and no segment had to be rewritten.
+/// Reported if a peer's snapshot was enough, and no segment had to be rewritten.
 const SNAPSHOT_FETCHED_MESSAGE: &str =
     "the data directory is complete again, with a snapshot from another node";
 
-/// The result if the log must not be repaired.
+/// Reported if the log has forked, and so must not be repaired.
 const FORKED_MESSAGE: &str = "the damaged log has forked from the leader's, and was set aside";
 
-/// A repair of one data directory.
+/// The automatic repair of a data directory that failed to open.
 pub(crate) struct StartupRepair<'a> {
     pub(crate) config: &'a Config,
-    /// How this node connects to the others.
+    /// The credentials for connecting to peers.
     pub(crate) auth: ClientAuth,
     pub(crate) node: &'a NodeConfig,
     pub(crate) machine_type: MachineType,
@@ -49,8 +47,8 @@ pub(crate) struct StartupRepair<'a> {
 }
 
 impl StartupRepair<'_> {
-    /// Repairs the directory and returns a description of what was done. `open_error` says why it
-    /// couldn't be opened.
+    /// Repairs the directory and returns a description of what was done. `open_error` is the reason
+    /// why it couldn't be opened.
     pub(crate) fn run(self, open_error: &str) -> Result<String, ExitReason> {
         let mut logger = EventLogger::new();
         let mut pending = None;
@@ -115,7 +113,7 @@ impl StartupRepair<'_> {
 
     fn inspect(&self) -> Result<Diagnosis<RealDisk>, ExitReason> {
         let machine_type = self.machine_type.clone();
-        // A load would clear a program's machine, which may resume after the repair.
+        // Loading would clear a custom state machine, which may be able to resume after the repair.
         let make_sink = move || match machine_type.instance() {
             None => SnapshotLoader::sink(&machine_type),
             Some(_) => SnapshotLoader::verify_only_sink(),
@@ -143,7 +141,7 @@ struct PeerConnections {
     sources: Vec<RepairClient>,
     /// Why the remaining nodes can't help.
     reasons: Vec<String>,
-    /// Whether any node has answered, even if it refused.
+    /// Whether any peer has responded, even with a rejection.
     has_response: bool,
 }
 
@@ -168,8 +166,8 @@ fn connect_to_peers(
 ///
 /// # Errors
 ///
-/// The outer error: the node can't be reached, or isn't in this cluster. The inner one: it
-/// refuses the connection.
+/// Returns the outer error if the node is unreachable or isn't in this cluster, and the inner error
+/// if it rejects the connection.
 fn connect(
     address: &str,
     repair: &LogRepair<RealDisk>,

@@ -1,4 +1,4 @@
-//! `--restore`: a new cluster that begins with the state of a snapshot file.
+//! Implements `--restore`, which bootstraps a new cluster from a snapshot file.
 
 use std::path::{Path, PathBuf};
 
@@ -14,8 +14,9 @@ use crate::advice::{format_with_advice, is_path_error};
 use crate::driver::{MachineState, MachineType, SnapshotLoader, check_last_applied};
 use crate::exit::ExitReason;
 
-/// From this feature level on, a restored cluster skips the indexes that the lost one may have used. A
-/// node of an earlier version would continue right after the backup, so then all must.
+/// The feature level from which a restored cluster skips the indexes that the lost cluster may have
+/// used. An older node would continue right after the backup's index, so below this level all nodes
+/// must do the same.
 const INDEX_SKIP_FEATURE_LEVEL: u32 = 10;
 
 /// A snapshot file outside of a data directory. Its header and footer are valid.
@@ -24,7 +25,7 @@ pub(crate) struct BackupFile<D: Disk> {
     file: SnapshotFile<D>,
 }
 
-/// The state with which a new cluster begins.
+/// Describes the snapshot from which a new cluster is restored.
 #[derive(Clone, Debug)]
 pub(crate) struct RestoreInfo {
     /// The snapshot. All nodes must restore the same one.
@@ -41,8 +42,8 @@ impl<D: Disk> BackupFile<D> {
         Ok(BackupFile { path: path.to_owned(), file })
     }
 
-    /// Reads and verifies the whole file. `new_cluster_id` is the id of the new cluster, if raft.ini sets
-    /// one.
+    /// Reads and verifies the whole file. Also returns a note for the operator. `new_cluster_id` is
+    /// the cluster id in raft.ini, if it sets one.
     pub(crate) fn load(
         self,
         new_cluster_id: Option<ClusterId>,
@@ -104,8 +105,8 @@ impl<D: Disk> BackupFile<D> {
     }
 }
 
-/// What the cluster of this bootstrap entry begins with, given the state of its backup. All nodes come
-/// to the same result, since the entry has the founder's wall time.
+/// Builds the new cluster's initial snapshot from the state in the backup. All nodes compute the
+/// same result, because the wall-clock time comes from the bootstrap entry.
 pub(super) fn initial_snapshot(
     mut machine: MachineState,
     bootstrap: &BootstrapEntry,

@@ -1,4 +1,5 @@
-//! What follows from a change of the state: by a committed entry, or by a snapshot.
+//! Applies committed entries and installs snapshots, and notifies the affected clients and
+//! components.
 
 use raft_model::{Batch, EntryKind, EntryRef, LogId, SnapshotId};
 use raft_state::machine::apply::ApplyResult;
@@ -13,9 +14,9 @@ use super::iteration::IterationBudget;
 use super::replica::DecidedWrite;
 use super::service::MachineState;
 
-/// Entries.
+/// Applying committed entries.
 impl Driver {
-    /// Applies as many entries as this turn allows. Returns whether there were any.
+    /// Applies as many entries as this iteration's budget allows. Returns whether any were applied.
     pub(super) fn apply_committed(&mut self) -> bool {
         let applied_before = self.replica.applied_index();
         while self.budget.apply_bytes > 0
@@ -23,7 +24,7 @@ impl Driver {
             && let Some(entries) = self.replica.next_batch(&mut self.log, self.budget.apply_steps)
         {
             if let Err(error) = self.apply_batch(&entries) {
-                // No read is answered either: a panic may have left half a change.
+                // Clearing the budget also stops reads: a panic may have left a write half applied.
                 self.budget = IterationBudget::default();
                 self.consensus.outbox().halt(error);
                 return false;
@@ -36,7 +37,8 @@ impl Driver {
         true
     }
 
-    /// Applies as many of these entries as this turn allows, up to a heavy one.
+    /// Applies as many of `entries` as the budget allows. Stops at a *heavy* entry, which needs an
+    /// executor job.
     fn apply_batch(&mut self, entries: &Batch) -> Result<(), FatalError> {
         for entry in entries.iter() {
             if self.budget.apply_steps == 0 || self.replica.defer_if_heavy(entry, entries) {
@@ -46,7 +48,7 @@ impl Driver {
             self.on_entry_applied(entry, applied, steps, None);
             self.budget.apply_steps = self.budget.apply_steps.saturating_sub(steps);
         }
-        // The very first one may be heavy.
+        // Nothing was applied if the first entry is heavy.
         let Some(applied) = entries.slice(entries.first().index, self.replica.applied_index())
         else {
             return Ok(());
@@ -54,14 +56,15 @@ impl Driver {
         self.budget.apply_bytes = self.budget.apply_bytes.saturating_sub(applied.bytes_len());
         let copied_bytes = self.replica.finish_batch(&applied);
         self.snapshots.record_copies(copied_bytes);
-        // First, so that no watch learns of a change after its permission has ended.
+        // Recheck permissions first, so that no watch sees a write after its permission was
+        // revoked.
         self.recheck_stream_permissions();
         let (streams, mut host) = self.streams_and_host();
         streams.on_applied(&mut host, &applied);
         Ok(())
     }
 
-    /// A job has applied the first entries of `batches` to a program's own machine.
+    /// Adopts the result of a job that applied a prefix of `batches` to a custom state machine.
     pub(super) fn on_applied_by_job(
         &mut self,
         state: MachineState,
@@ -76,8 +79,8 @@ impl Driver {
         self.replica.notify_applied(&mut self.consensus);
     }
 
-    /// Answers the client of an applied entry, and does what else follows from it. Without `job_response`, the
-    /// machine still has the answer.
+    /// Responds to the client of an applied entry, and handles the entry's side effects. If
+    /// `job_response` is `None`, the response is taken from the state machine.
     #[inline(always)]
     fn on_entry_applied(
         &mut self,
@@ -95,7 +98,7 @@ impl Driver {
                 self.clients.reply_body(waiter.client, waiter.request_id, body);
             }
             Some(DecidedWrite::Applied(waiter)) => {
-                // A session's retry is answered with the entry of its first attempt.
+                // The response to a retried session write names the entry of the first attempt.
                 let entry_id = if let ApplyResult::Answered { id } = result { id } else { id };
                 self.respond_to_write(waiter, entry_id, job_response);
             }
@@ -135,7 +138,8 @@ impl Driver {
         }
     }
 
-    /// After a change of users and roles, ends the watches and scans that are no longer permitted.
+    /// After users or roles have changed, closes the watches and scans that are no longer
+    /// permitted.
     fn recheck_stream_permissions(&mut self) {
         if self.access.refresh_permissions(&mut self.clients, &self.replica) {
             let (streams, mut host) = self.streams_and_host();
@@ -144,7 +148,7 @@ impl Driver {
     }
 }
 
-/// Snapshots from the leader.
+/// Installing snapshots from the leader.
 impl Driver {
     pub(super) fn load_received_snapshot(&mut self, snapshot: SnapshotId) {
         let fits_in_memory =
@@ -152,7 +156,7 @@ impl Driver {
         self.snapshots.load_received(self.log.files(), &self.replica, snapshot, fits_in_memory);
     }
 
-    /// The core continues after the received snapshot.
+    /// Switches to a received snapshot, after which the core now continues.
     pub(super) fn install_snapshot(&mut self, snapshot: SnapshotId, resets_log: bool) {
         let Driver { consensus, clients, log, replica, access, snapshots, execution, .. } = self;
         if resets_log {
@@ -164,7 +168,7 @@ impl Driver {
         if let Some(state) = loaded_state {
             return self.activate_snapshot(state);
         }
-        // Long answers and scans would keep the data alive.
+        // Streamed responses and scans would keep the old data in memory.
         execution.abort_streaming_responses(
             consensus.outbox(),
             clients,
@@ -174,7 +178,7 @@ impl Driver {
         self.replica.drop_data(self.consensus.outbox(), snapshot);
     }
 
-    /// Serves the state of the installed snapshot from now on.
+    /// Starts serving from the state of the installed snapshot.
     pub(super) fn activate_snapshot(&mut self, state: MachineState) {
         self.replica.install_snapshot(&mut self.consensus, state);
         self.recheck_stream_permissions();

@@ -1,4 +1,4 @@
-//! Passes what the core asks for to the parts that do it, in order.
+//! Dispatches the outputs of the consensus core, in order, to the components that execute them.
 
 use raft_consensus::{Event, Output, RaftError, RequestToken};
 use raft_wire::ReplyBody;
@@ -9,10 +9,10 @@ use super::consensus::{NodeEvent, TokenKind};
 use super::log::{DiskRead, ReadRequester, ReadSource, ReplicateRequest};
 
 impl Driver {
-    /// Carries out all outputs of the core, and then what follows from a change of leader.
+    /// Processes all pending outputs of the core, and then handles any leadership change.
     pub(super) fn process_consensus_outputs(&mut self) {
         while let Some(output) = self.consensus.poll_raft() {
-            // Proposals that follow each other become one batch.
+            // Consecutive proposals form one batch.
             if !matches!(output, Output::Proposed { .. }) {
                 self.log.seal();
             }
@@ -138,7 +138,7 @@ impl Driver {
         self.consensus.emit_event(NodeEvent::Raft(event));
     }
 
-    /// Answers the requests that depend on who leads.
+    /// Completes the pending requests that depend on which node is the leader.
     fn handle_leadership_change(&mut self) {
         let Driver { consensus, clients, replica, members, snapshots, .. } = self;
         if consensus.update_leader_term() {

@@ -1,4 +1,4 @@
-//! Passes what has happened to the parts that it concerns.
+//! The driver's inputs, and their dispatch to its components.
 
 use std::time::Duration;
 
@@ -12,20 +12,20 @@ use super::Driver;
 use super::clients::{ClientIdentity, ClientOrigin, RequestError};
 use super::consensus::{ClientId, JobReport};
 
-/// Something that has happened.
+/// An event that the shell passes to the driver.
 #[derive(Debug)]
 pub enum DriverInput {
-    /// Time has passed. This is the last input of each turn, except for [`DriverInput::Clock`].
+    /// Time has passed. This is the last input of each iteration, except for
+    /// [`DriverInput::Clock`].
     Tick,
-    /// The clock was read again after all other inputs of this turn. Leases count from this time,
-    /// so only a cluster with leases needs this input.
+    /// The clock was read again after all other inputs of this iteration. Leases are measured from
+    /// this time, so only a cluster with leases needs this input.
     Clock,
     /// A message from a member that has passed the handshake.
     Message(Message),
     /// A member reports its state hash at a checkpoint.
     CheckpointReport { from: Member, report: CheckpointReport },
-    /// There is a new connection to a member, with what its hello says: `supports` is its highest
-    /// feature level, and `max_memory` the most that it may take.
+    /// A new connection to a member was established. The fields come from the member's hello.
     PeerConnected {
         peer: Member,
         boot: Boot,
@@ -33,43 +33,45 @@ pub enum DriverInput {
         max_feature_level: u32,
         max_memory: Option<u64>,
     },
-    /// The last connection to a member has ended.
+    /// The last connection to a member has closed.
     PeerDisconnected(Member),
     /// The address at which a node was last reached has refused a connection.
     PortClosed(NodeId),
-    /// The priority of this node, or the one in another node's latest hello.
+    /// This node's leader priority, or a peer's from its latest hello.
     Priority { node: NodeId, priority: u16 },
-    /// The `MaxFeatureLevel` of this node, or the one in another node's latest hello.
+    /// This node's `MaxFeatureLevel`, or a peer's from its latest hello.
     MaxFeatureLevel { node: NodeId, level: Option<u32> },
     /// A client has connected.
     ClientConnected(ClientId),
-    /// A client that has connected can read the answers up to this feature level. Without this
-    /// input, it can read all.
+    /// A connected client can decode responses up to this feature level. Without this input, it is
+    /// assumed to support all levels.
     ClientFeatureLevel { client: ClientId, level: u32 },
-    /// A client that has connected from this address has proved who it is.
+    /// A client that connected from `address` has authenticated.
     ClientAuthenticated { client: ClientId, identity: ClientIdentity, address: String },
-    /// A caller wasn't admitted, because of its certificate or token.
+    /// An inbound connection was rejected because of its certificate or token.
     LoginFailed(AuditRecord),
-    /// Whether clients have taken all the places that there are for them.
+    /// Whether the client connection limit has been reached.
     ClientsFull(bool),
-    /// How many clients may connect, if the limit of open files allows fewer than `MaxConnections`.
+    /// The maximum number of clients, if the file descriptor limit allows fewer than
+    /// `MaxConnections`.
     DescriptorLimit(Option<u64>),
-    /// What to say about the end of the node's certificate, if it is near.
+    /// A warning if the node's certificate expires soon.
     CertificateExpiring(Option<String>),
-    /// Why the changed files of `[Tls]` can't be loaded, if they can't.
+    /// The error, if any, from reloading the changed `[Tls]` files.
     CertificateReloadFailed(Option<String>),
     /// A client has sent a request.
     Request { client: ClientId, request: Request },
-    /// The answer to a [question](super::DriverOutput::AdminRequest), or why there is none.
+    /// The result of an [admin request](super::DriverOutput::AdminRequest) that the shell has
+    /// handled.
     AdminResponse { client: ClientId, request_id: u64, response: Result<Vec<u8>, String> },
-    /// A client's socket has taken this many bytes of replies.
+    /// This many bytes of replies were written to a client's socket.
     RepliesSent { client: ClientId, bytes: usize },
     /// A client has disconnected.
     ClientDisconnected(ClientId),
-    /// The log thread has finished its work, which took this long.
+    /// The log thread has finished its work.
     LogDone { report: LogReport, elapsed: Duration },
-    /// The disk has no space for the entries that the log thread was to write. Term and vote are
-    /// durable. `text` is the error of the operating system, with the file.
+    /// The log thread couldn't write its entries because the disk is full. The term and vote are
+    /// durable. `error` is the operating system's error, including the file name.
     LogFull { error: String },
     /// The file thread has finished its work.
     FileDone(FileReport),
@@ -77,14 +79,15 @@ pub enum DriverInput {
     JobDone(JobReport),
     /// The snapshot thread has finished its job.
     SnapshotJobDone(JobReport),
-    /// Stand for election if there is no leader. For a node that has just bootstrapped the cluster.
+    /// Start an election if there is no leader. Used by a node that has just bootstrapped the
+    /// cluster.
     Campaign,
-    /// Shut down in good order, by this time at the latest.
+    /// Shut down gracefully, by `deadline` at the latest.
     Stop { deadline: Time },
 }
 
 impl Driver {
-    /// Takes in something that has happened.
+    /// Handles one input.
     pub fn handle(&mut self, now: Time, input: DriverInput) {
         let Driver {
             consensus, clients, log, replica, access, members, snapshots, capacity, ..

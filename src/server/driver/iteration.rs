@@ -1,4 +1,4 @@
-//! What the driver does in each turn, and the budgets that keep a turn short.
+//! The driver's work in each event loop iteration, and the budgets that keep an iteration short.
 
 use raft_consensus::Input;
 use raft_model::Time;
@@ -8,29 +8,30 @@ use super::capacity::{held_reply_bytes, reply_reserve_bytes};
 use super::consensus::{DriverOutput, earliest};
 use super::status::PendingWork;
 
-/// How many steps the store does in one turn. Entries, steps of transactions, and expired
-/// keys and sessions count as steps. A single entry may exceed this.
+/// The maximum number of apply steps per iteration. Each entry, transaction step, expired key and
+/// expired session counts as one step. A single entry may exceed the limit.
 ///
-/// While a snapshot of ten million keys is taken, a step can take 8 microseconds, because the first
-/// change to a node of the tree copies the node. Even then a turn stays below 5 ms.
+/// While a snapshot of ten million keys is being taken, a step can take 8 microseconds, because the
+/// first write to a tree node copies it. Even then an iteration stays below 5 ms.
 const MAX_APPLY_STEPS: usize = 512;
 
-/// The most bytes of entries that are applied in one turn. The last batch may exceed this.
+/// The maximum size of the entries applied per iteration. The last batch may exceed it.
 const MAX_APPLY_BYTES: usize = 4 << 20;
 
-/// The most reads that are answered in one turn.
+/// The maximum number of reads served per iteration.
 const MAX_READS: usize = 4096;
 
-/// A query for many keys counts as a further read for each so many bytes.
+/// A read counts as `1 + query_len / QUERY_BYTES_PER_READ` reads, to account for multi-key queries.
 const QUERY_BYTES_PER_READ: usize = 64;
 
-/// The most bytes of answers to reads in one turn. The last answer may exceed this.
+/// The maximum size of the read responses per iteration. The last response may exceed it.
 const MAX_RESPONSE_BYTES: usize = 4 << 20;
 
-/// The same for the parts of long answers. With one budget for both, steady reads would starve them.
+/// The corresponding limit for large responses, which are streamed in parts. With a shared budget,
+/// a steady flow of reads would starve them.
 const MAX_STREAMED_BYTES: usize = 2 << 20;
 
-/// What is left of this turn's budgets.
+/// The work that the current iteration may still do.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct IterationBudget {
     pub(super) apply_steps: usize,
@@ -51,7 +52,7 @@ impl IterationBudget {
 }
 
 impl Driver {
-    /// The next thing to do. `None` if nothing is left to do in this turn.
+    /// Returns the next action for the shell, or `None` if this iteration is finished.
     #[must_use]
     pub fn poll(&mut self) -> Option<DriverOutput> {
         while !self.consensus.has_output() {
@@ -64,15 +65,17 @@ impl Driver {
         self.consensus.outbox().pop_output()
     }
 
-    /// Takes the first step that has work, in the order in which a write travels. Returns false if none has.
+    /// Runs the first stage of the write pipeline that has work. Returns false if no stage has any.
     fn step(&mut self) -> bool {
-        // Propose. Clients' writes were proposed as they arrived, and these join them.
+        // Propose. Client writes were proposed on arrival, and these requests are batched with
+        // them.
         self.replica.request_read_index(&mut self.consensus)
             || self.record_clock_offset()
-            // Replicate and store. Frames come first, because they have to cross the network.
+            // Replicate and persist. Frames go first, because they have to cross the network.
             || self.consensus.flush_peers()
             || self.write_log()
-            // Apply, and do what waits for the new state. Meanwhile, the network and the disk work.
+            // Apply, and run whatever waits for the new state. This overlaps with network and disk
+            // I/O.
             || self.apply_committed()
             || self.renew_leases()
             || self.serve_reads()
@@ -84,7 +87,8 @@ impl Driver {
             || self.clients.flush(self.consensus.outbox())
     }
 
-    /// When the next turn is due at the latest. This is the present time if this turn has left work.
+    /// The latest time at which the next iteration must run. This is the current time if work
+    /// remains.
     #[must_use]
     pub fn deadline(&self) -> Option<Time> {
         if self.replica.has_pending_work(&self.log)
@@ -105,13 +109,14 @@ impl Driver {
         ])
     }
 
-    /// Whether this node leads, and no job relies on the end of its log.
+    /// Whether this node is the leader, and no executor job depends on the log's tail staying
+    /// unchanged.
     fn can_propose(&self) -> bool {
         self.consensus.is_leader() && !self.execution.blocks_proposals()
     }
 }
 
-/// Steps that need several parts.
+/// Stages that involve several components.
 impl Driver {
     fn record_clock_offset(&mut self) -> bool {
         self.can_propose()
@@ -154,7 +159,7 @@ impl Driver {
     fn start_file_work(&mut self) -> bool {
         self.snapshots.resume_deferred_reads(self.log.files(), &self.replica);
         self.snapshots.write_pending(&self.consensus, self.log.files(), &self.replica);
-        // A job would keep the dropped data in memory.
+        // A running job would keep the dropped data in memory.
         if self.execution.is_idle() {
             self.snapshots.start_in_place_load(&self.consensus, &mut self.log, &self.replica);
         }
@@ -167,12 +172,12 @@ impl Driver {
     }
 }
 
-/// What is due by time.
+/// Timer-driven work.
 impl Driver {
-    /// Follows the inputs of a turn, and precedes its steps.
+    /// Runs after an iteration's inputs, and before its pipeline stages.
     pub(super) fn tick(&mut self) {
         self.budget = IterationBudget::FULL;
-        // Keepalives wait behind a long script, which must not end their leases.
+        // Keepalives queue up behind a long script, and that must not make their leases expire.
         let is_blocked = self.execution.proposals_blocked_for(self.consensus.now())
             > self.consensus.election_timeout();
         self.consensus.set_writes_blocked(is_blocked);
@@ -212,7 +217,7 @@ impl Driver {
         streams.tick(&mut host, is_isolated, spare_memory);
     }
 
-    /// Checks the other threads, the volume and the memory.
+    /// Checks the worker threads, disk space and memory.
     fn check_resources(&mut self) {
         let Driver { consensus, log, replica, snapshots, execution, capacity, .. } = self;
         log.check_threads(consensus);

@@ -1,19 +1,20 @@
-//! The driver: it carries out what the core asks for, and translates between the core and the
+//! The driver executes the outputs of the consensus core, and translates between the core and the
 //! node's sockets, threads and clocks.
 //!
-//! Like the core, it is plain data without sockets, threads or clocks. [`Driver::handle`] takes
-//! what has happened, [`Driver::poll`] returns what to do, and [`Driver::deadline`] says when the
-//! next turn is due. So the event loop and a simulator can both run it.
+//! Like the core, the driver is sans-I/O. [`Driver::handle`] takes inputs, [`Driver::poll`] returns
+//! actions to perform, and [`Driver::deadline`] returns when the driver must run again. So both the
+//! event loop and the simulator can run it.
 //!
-//! In each turn that caller, the *shell*, passes any number of inputs, then [`DriverInput::Tick`], and then calls
-//! [`Driver::poll`] until it returns nothing. Everything that arrives in one turn is handled
-//! together: it becomes one write for the log thread, one confirmation for all reads, and one piece
-//! of replies for each client.
+//! In each event loop iteration the caller, called the *shell*, passes any number of inputs, then
+//! [`DriverInput::Tick`], and then calls [`Driver::poll`] until it returns `None`. Everything that
+//! arrives in one iteration is batched: it results in one write for the log thread, one leadership
+//! confirmation for all reads, and one chunk of replies per client.
 //!
-//! The state is in the *parts*, a folder each. A part's fields are private, and it uses only the parts above it in
-//! [`Driver`]. It gets those as arguments, so a signature shows all that a function may change. The files beside this
-//! one pass values between the parts; `iteration.rs` is the one to read first. The folder `service` is no part: it has the
-//! interface to state machines.
+//! The state is split into *components*, one per directory. A component's fields are private, and
+//! it depends only on the components declared above it in [`Driver`]. It receives those as
+//! arguments, so a signature shows everything that a function may change. The files next to this
+//! one pass values between the components; start with `iteration.rs`. The `service` directory isn't
+//! a component, but the interface to state machines.
 
 mod access;
 mod capacity;
@@ -83,27 +84,27 @@ pub struct Driver {
     snapshots: SnapshotManager,
     execution: JobScheduler,
     capacity: CapacityTracker,
-    /// What is left for this turn.
+    /// The remaining work budget of this iteration.
     budget: IterationBudget,
 }
 
-/// What a driver is made from.
+/// The parameters of `Driver::new`.
 #[derive(Debug)]
 pub struct DriverSetup {
     pub node_info: NodeMetadata,
-    /// What clients may ask.
+    /// The limits on client requests.
     pub limits: NodeLimits,
     /// The cluster's first entry.
     pub bootstrap: BootstrapEntry,
-    /// The core, as restored from disk.
+    /// The consensus core, as restored from disk.
     pub raft: Raft,
     /// The state machine, with everything applied that the core regards as applied.
     pub machine: MachineState,
-    /// The most bytes of one block of the log.
+    /// The maximum size of one log block.
     pub max_batch_bytes: u64,
     /// When snapshots are taken.
     pub snapshot_rules: SnapshotPolicy,
-    /// The undamaged snapshots, the newest first.
+    /// The intact snapshots, newest first.
     pub snapshots: Vec<RetainedSnapshot>,
 }
 
@@ -137,7 +138,7 @@ impl Driver {
         }
     }
 
-    /// Borrows the machine's scans and watches, together with what they need.
+    /// Borrows the state machine's scans and watches, together with the context in which they run.
     fn streams_and_host(&mut self) -> (&mut dyn StreamService, StreamContext<'_>) {
         let copied_bytes = self.replica.copied_bytes();
         let host = StreamContext::new(

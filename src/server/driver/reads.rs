@@ -1,4 +1,5 @@
-//! Chooses who answers a read that has waited long enough: the machine, its streams, or the executor.
+//! Routes a read that is ready to be served to the state machine, its scans and watches, or the
+//! executor.
 
 use bytes::BytesMut;
 use raft_state::machine::Error;
@@ -12,8 +13,8 @@ use super::execution::to_executor_read;
 use super::service::{ClientWatch, MemoryBudget};
 
 impl Driver {
-    /// Answers a read from the present state, unless it has to wait again. Returns how much work that was, in bytes
-    /// of a reply.
+    /// Serves a read from the current state, unless it has to wait again. Returns the cost,
+    /// measured in reply bytes.
     pub(super) fn serve_read(&mut self, read: ClientRead) -> usize {
         let Driver { consensus, clients, replica, access, execution, .. } = self;
         let Some(mut read) = access.admit_read(consensus, clients, replica, read) else { return 0 };
@@ -38,7 +39,8 @@ impl Driver {
         self.reply_to_query(&read, None)
     }
 
-    /// Sends the answer of a job, or else asks the state machine. Returns the length of the reply.
+    /// Replies with `job_response`, or queries the state machine if there is none. Returns the
+    /// length of the reply.
     pub(super) fn reply_to_query(
         &mut self,
         read: &ClientRead,

@@ -1,4 +1,4 @@
-//! Passes each request of a client to the part that serves it.
+//! Dispatches each client request to the component that serves it.
 
 use std::time::Duration;
 
@@ -16,8 +16,8 @@ use super::writes::check_term;
 /// The longest timeout that a request can set.
 const MAX_REQUEST_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// The most questions that are answered in one turn. A page of events is much longer than the request
-/// for it, and a list of clients takes a look at every connection.
+/// The maximum number of admin requests per iteration. They are expensive: a page of events is much
+/// larger than its request, and listing clients visits every connection.
 const MAX_ADMIN_REQUESTS_PER_ITERATION: usize = 16;
 
 impl Driver {
@@ -43,7 +43,7 @@ impl Driver {
 
     fn check_request(&mut self, client: ClientId, body: &RequestBody) -> Result<(), RequestError> {
         self.replica.check_request_target(body)?;
-        // A read is checked when it is answered, and a write when it is its turn.
+        // Reads are checked when they are served, and writes when they are admitted.
         if matches!(
             body,
             RequestBody::Write(_) | RequestBody::Read { .. } | RequestBody::Scan { .. }
@@ -146,7 +146,7 @@ impl Driver {
         Ok(())
     }
 
-    /// Answers a question about the node itself, or passes it on to the shell.
+    /// Responds to an admin request, which concerns the node itself, or forwards it to the shell.
     fn handle_admin_request(
         &mut self,
         client: ClientId,

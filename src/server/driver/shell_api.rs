@@ -1,4 +1,5 @@
-//! What the shell asks or sets directly, without an input. The part that gets the call documents it.
+//! Getters and setters that the shell (the node's I/O layer) calls directly, rather than through a
+//! `DriverInput`. Most delegate to a component, where they are documented.
 
 use std::any::Any;
 use std::time::Duration;
@@ -23,7 +24,7 @@ impl Driver {
         self.consensus.set_limits(limits);
     }
 
-    /// Lets all clients of this node do everything, whatever the permissions are.
+    /// Disables permission checks for all clients of this node.
     pub fn ignore_permissions(&mut self) {
         self.access.ignore_permissions();
     }
@@ -70,7 +71,7 @@ impl Driver {
         self.consensus.bootstrap_entry()
     }
 
-    /// The part of the replicated state that every machine has.
+    /// The part of the replicated state that is common to all state machines.
     #[must_use]
     pub fn state(&self) -> &CommonState {
         self.replica.state()
@@ -86,7 +87,7 @@ impl Driver {
         self.replica.machine().machine_type()
     }
 
-    /// The store, if it has this type.
+    /// The state machine, if it has type `M`.
     #[must_use]
     pub fn machine<M: Any>(&self) -> Option<&M> {
         self.replica.machine().as_any().downcast_ref()
@@ -98,7 +99,7 @@ impl Driver {
         self.clients.can_accept_requests(client)
     }
 
-    /// The name of the client's user, if it has shown that it is one.
+    /// The client's user name, if it has authenticated as a user.
     pub fn user_name(&mut self, client: ClientId) -> Option<String> {
         let requester = self.clients.requester(client, self.replica.state().permissions());
         requester.user().map(str::to_owned)
@@ -123,7 +124,7 @@ impl Driver {
         self.capacity.estimated_memory(&self.consensus, &self.replica)
     }
 
-    /// The most memory that this node may take.
+    /// This node's memory limit.
     #[must_use]
     pub const fn max_memory(&self) -> Option<u64> {
         self.consensus.limits().max_memory
@@ -138,7 +139,7 @@ impl Driver {
     }
 }
 
-/// For the handshake.
+/// Support for the handshake.
 impl Driver {
     pub(crate) fn required_feature_level(&self) -> u32 {
         self.members.required_level(&self.replica)
@@ -194,12 +195,12 @@ impl Driver {
         self.members.record_data_loss(&self.consensus, node, address, loss);
     }
 
-    /// For the [`RollbackProtection`](crate::identity::RollbackProtection).
+    /// Gives [`RollbackProtection`](crate::identity::RollbackProtection) access to the core.
     pub(crate) fn raft_mut(&mut self) -> &mut Raft {
         self.consensus.raft_mut()
     }
 
-    /// Has the log thread store this for the next start.
+    /// Queues `memo` for the log thread, which persists it for the next start.
     pub(crate) fn persist_memo(&mut self, memo: MetadataUpdate) {
         self.log.queue_memo(memo);
     }

@@ -1,4 +1,4 @@
-//! Collects the status, the health and the metrics of all parts. It changes nothing.
+//! Collects status, health and metrics from all components, without modifying them.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use super::log::sync_problem;
 use super::members::is_still_joining;
 use crate::bootstrap::describe_missing_votes;
 
-/// The health problems with which a node should get no new clients.
+/// The health codes that make a node unready for new clients.
 const UNREADY_CODES: &[&str] = &[
     "votes_missing",
     "no_leader",
@@ -26,46 +26,46 @@ const UNREADY_CODES: &[&str] = &[
     "replaying",
 ];
 
-/// How much work waits for the disk, for a quorum or for clients.
+/// The work that is waiting for the disk, a quorum or clients.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PendingWork {
-    /// How many bytes of entries are in memory. Some are kept only for followers that lag a little.
+    /// The size of the log entries in memory. Some are kept only for slightly lagging followers.
     pub entry_bytes: usize,
-    /// How many proposals have no outcome yet.
+    /// The number of proposals without an outcome.
     pub proposals: usize,
-    /// How many reads aren't answered yet.
+    /// The number of pending reads.
     pub queries: usize,
-    /// How many bytes these queries have, together with those that wait until their clients have
-    /// read earlier replies.
+    /// The total size of the pending queries, including those that are parked until their client
+    /// has read earlier replies.
     pub query_bytes: usize,
 }
 
-/// Counters and histograms since the node was started. All times are those of the turns, so recording them reads
-/// no clock.
+/// Counters and histograms since the node started. Durations use the timestamps of event loop
+/// iterations, so recording them doesn't read the clock.
 #[derive(Debug, Default)]
 pub struct Metrics {
-    /// How long the writes of the log took, with their sync.
+    /// The duration of log writes, including the sync.
     pub sync_latency: Histogram,
-    /// How long it took from a client's write until its entry was committed.
+    /// The time from the arrival of a write to the commit of its entry.
     pub commit_latency: Histogram,
-    /// How long clients waited for the answers to reads.
+    /// The time from the arrival of a read to its response.
     pub read_latency: Histogram,
-    /// How long clients waited for the answers to writes.
+    /// The time from the arrival of a write to its response.
     pub write_latency: Histogram,
-    /// Writes whose clients were told that the outcome is unknown, or that another leader has
-    /// replaced them.
+    /// The number of writes that ended with an unknown outcome, or were overwritten by another
+    /// leader.
     pub failed_writes: u64,
-    /// How often the node has found another leader, or the same in another term.
+    /// How often the node has seen a new leader, or the same leader in a new term.
     pub leader_changes: u64,
-    /// What the node has refused.
+    /// The requests and logins that this node has rejected.
     pub local_rejections: RejectionCounts,
-    /// What gates have reported to it as refused.
+    /// The rejections that gates have reported to this node.
     pub gate_rejections: RejectionCounts,
-    /// The changes that it has written for clients, of users and roles.
+    /// The number of user and role changes that this node has appended for clients.
     pub permission_changes: u64,
-    /// The same of members.
+    /// The number of membership changes that this node has appended for clients.
     pub membership_changes: u64,
-    /// What was sent to each other member.
+    /// The traffic sent to each peer.
     pub peers: BTreeMap<NodeId, PeerMetrics>,
 }
 
@@ -139,7 +139,7 @@ impl Driver {
         }
     }
 
-    /// The health problems, in the order in which they are shown.
+    /// The node's health problems, in display order.
     fn health_reasons(&self) -> Vec<HealthReason> {
         let Driver {
             consensus,
@@ -175,7 +175,7 @@ impl Driver {
             |(code, message): HealthProblem| HealthReason { code: code.to_owned(), node, message };
         let mut reasons: Vec<_> = problems.into_iter().flatten().map(to_reason).collect();
         if let Some(message) = self.missing_votes_reason() {
-            // Every node that is up says the same.
+            // Not attributed to this node, because every running node reports the same problem.
             reasons.push(HealthReason { code: "votes_missing".to_owned(), node: None, message });
         }
         reasons.extend(members.identity_health_reasons(consensus));
@@ -183,7 +183,7 @@ impl Driver {
         reasons
     }
 
-    /// Why no leader can be elected, if that is because initial members were absent.
+    /// Why no leader can be elected, if the cause is that some members were absent at bootstrap.
     pub(crate) fn missing_votes_reason(&self) -> Option<String> {
         let (_, leader) = self.consensus.raft().term_and_leader();
         let (_, members) = self.consensus.raft().configuration();
@@ -211,8 +211,9 @@ impl Driver {
         self.replica.lag_reason(&self.consensus)
     }
 
-    /// Whether this node could serve as leader. Otherwise it tells the others no priority: a leader sees
-    /// only whether its log keeps up. A short replay doesn't count, since each change needs new hellos.
+    /// Whether this node is healthy enough to lead. If it isn't, it advertises no priority, since a
+    /// leader can only see whether this node's log keeps up. A short replay is ignored, because
+    /// every priority change requires new hellos.
     #[must_use]
     pub fn is_eligible_leader(&self) -> bool {
         !self.log.is_full_or_corrupt()
@@ -221,7 +222,7 @@ impl Driver {
             && !self.replica.is_lagging(&self.consensus)
     }
 
-    /// Whether everything is durable, the other threads are idle, and no output waits.
+    /// Whether everything is durable, the worker threads are idle, and no output is pending.
     #[must_use]
     pub fn is_idle(&self) -> bool {
         self.log.is_idle()
@@ -230,7 +231,7 @@ impl Driver {
             && self.consensus.raft().is_all_durable()
     }
 
-    /// How much work waits in this node.
+    /// The work that is pending on this node.
     #[must_use]
     pub fn pending_work(&self) -> PendingWork {
         PendingWork {

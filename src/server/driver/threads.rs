@@ -1,4 +1,5 @@
-//! Passes the results of the other threads to the parts that wait for them, and gives the executor its jobs.
+//! Dispatches the results of the worker threads to the components that wait for them, and starts
+//! executor jobs.
 
 use std::time::Duration;
 
@@ -50,8 +51,8 @@ impl Driver {
         }
     }
 
-    /// The process was paused, and with it the other threads. The pause doesn't count as time that
-    /// their work takes.
+    /// Restarts the worker threads' timers after the whole process was paused, so that the pause
+    /// isn't counted as time spent on their work.
     pub fn on_process_pause(&mut self, now: Time) {
         self.log.reset_timers(now);
         if self.replica.has_custom_machine() {
@@ -63,7 +64,8 @@ impl Driver {
 
 /// The executor.
 impl Driver {
-    /// Returns whether it has made progress, which may also be a refusal.
+    /// Starts the next executor job, if possible. Returns whether it made progress, which includes
+    /// rejecting a request.
     pub(super) fn start_job(&mut self) -> bool {
         let Driver {
             consensus, clients, log, replica, access, snapshots, execution, capacity, ..

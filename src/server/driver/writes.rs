@@ -1,4 +1,4 @@
-//! A write from its admission until it is an entry. `apply.rs` has the rest of its way.
+//! The write path from admission to the log append. It continues in `apply.rs`.
 
 use bytes::Bytes;
 use raft_consensus::RaftError;
@@ -13,7 +13,7 @@ use super::consensus::{Proposal, RaftHandle, Waiter};
 use super::execution::is_machine_overloaded;
 
 impl Driver {
-    /// Proposes a command, or lets it wait for the executor.
+    /// Proposes a command, or queues it for the executor.
     pub(super) fn handle_write(
         &mut self,
         waiter: Waiter,
@@ -33,7 +33,7 @@ impl Driver {
         self.propose_write(waiter, kind, command)
     }
 
-    /// Decides whether the cluster takes a command now. Returns the kind of its entry.
+    /// Checks whether the cluster can accept a command now. Returns the kind of its log entry.
     fn admit_write(&self, command: &[u8]) -> Result<EntryKind, RequestError> {
         let Driver {
             consensus,
@@ -82,19 +82,22 @@ impl Driver {
         Ok(())
     }
 
-    /// The core has given a proposal its place in the log. Its client now waits until that entry is applied.
+    /// Appends a proposal to which the core has assigned a log position. Its client then waits
+    /// until the entry is applied.
     pub(super) fn append_proposal(&mut self, seq: u64, header: EntryHeader) {
         let Proposal { waiter, payload, executed_at } = self.consensus.take_proposal(seq);
         self.append_entry(header, executed_at, &payload);
         let Some(mut waiter) = waiter else { return };
         if executed_at.is_some() {
-            // A slow execution may have used up the request's time. Its commit gets as much again.
+            // A slow execution may have used up the request's timeout, so restart the timeout for
+            // the commit.
             waiter.deadline = self.consensus.now() + waiter.deadline.since(waiter.received_at);
         }
         self.replica.register_waiter(header.id, waiter);
     }
 
-    /// The same for an entry that the core has made itself: a configuration, or the empty first entry of a term.
+    /// Appends an entry that the core has created itself: a configuration, or the no-op that starts
+    /// a term.
     pub(super) fn append_consensus_entry(
         &mut self,
         waiter: Option<Waiter>,
@@ -127,20 +130,20 @@ impl Driver {
                 &RequestError::from_raft_error(reason, &self.consensus),
             );
         } else {
-            // It was a checkpoint or a feature level. Both are proposed again later. The node asks for its
-            // other entries only when they will be accepted.
+            // The proposal was a checkpoint or a feature level change, both of which are retried
+            // later. The node proposes its other internal entries only when they will be accepted.
             self.replica.abandon_checkpoint(self.consensus.now());
             self.members.schedule_reconcile_later(self.consensus.now());
         }
     }
 }
 
-/// Unwraps a command that may become an entry only in a certain term. Such a one is for a program's own machine, so
-/// no job holds it back until a later term.
+/// Checks and unwraps a command that may only be appended in a specific term. Such commands are for
+/// custom state machines, so no executor job can delay them into a later term.
 pub(super) fn check_term(consensus: &RaftHandle, command: Bytes) -> Result<Bytes, RequestError> {
     let (Some(required), inner) = split_term_fence(&command) else { return Ok(command) };
     let (current, _) = consensus.raft().term_and_leader();
-    // A follower in an earlier term can't tell, and names its leader as usual.
+    // A follower in an earlier term can't decide, and redirects to its leader as usual.
     if current > required || (current < required && consensus.raft().leadership_term().is_some()) {
         return Err(RequestError::WrongTerm { expected: required, current });
     }

@@ -1,9 +1,10 @@
-//! What an operator does about a member that has lost its data.
+//! Advice for operators about a member that has lost its data.
 
 use raft_model::{Configuration, MemberInfo, NodeId};
 use raft_storage::Quarantine;
 
-/// The advice for the member `node`. `lost_nodes` has all members that are known to have lost their data.
+/// Returns the advice for member `node`. `lost_nodes` lists all members known to have lost their
+/// data.
 #[must_use]
 pub fn lost_member_advice(
     node: NodeId,
@@ -28,14 +29,14 @@ pub fn lost_member_advice(
     }
 }
 
-/// A node other than `node` that is joining or leaving.
+/// Returns a node other than `node` that is joining or leaving.
 pub(crate) fn other_changing_member(configuration: &Configuration, node: NodeId) -> Option<NodeId> {
     let is_changing = |info: &MemberInfo| info.standing.target_role() != Some(info.standing);
     let other = configuration.members().iter().find(|info| info.id != node && is_changing(info));
     other.map(|info| info.id)
 }
 
-/// The advice for a change of members that may never end.
+/// Returns the advice for a membership change that may never complete.
 #[must_use]
 pub fn unfinished_change_advice(node: NodeId) -> String {
     format!(
@@ -44,7 +45,7 @@ pub fn unfinished_change_advice(node: NodeId) -> String {
     )
 }
 
-/// What a folder that was set aside holds, and what to do with it.
+/// Describes what a quarantine directory contains and what to do with it.
 pub(crate) fn describe_quarantine(quarantine: &Quarantine) -> String {
     match quarantine {
         Quarantine::Directory(path) => format!(

@@ -1,4 +1,5 @@
-//! Remembers, for `health`, the processes that have claimed a member's number without being that member.
+//! Tracks processes that claim a member's node id without being that member, so that
+//! `raft-ctl health` can report them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,30 +7,34 @@ use std::time::Duration;
 use raft_model::{NodeId, Time};
 use raft_wire::HealthReason;
 
-/// How long a claim is reported. A refused process may exit at once, and return only after a pause.
+/// How long a conflict is reported. A rejected process may exit immediately and restart only after
+/// a delay.
 const CONFLICT_TTL: Duration = Duration::from_secs(30);
 
-/// A node of another cluster keeps running, and calls at least every 2 s.
+/// How long a conflict with a node of another cluster is reported. Such a node keeps running and
+/// dials at least every 2 s.
 const OTHER_CLUSTER_TTL: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum IdConflictKind {
-    /// It runs on a copy of the member's directory, or on an earlier one, while the member answers.
+    /// The process runs on a copy of the member's directory, or on an earlier directory, while the
+    /// member still responds.
     CopiedDirectory,
-    /// It has no data, and the member answers.
+    /// The process has no data, and the member still responds.
     EmptyDirectory,
-    /// It holds another history.
+    /// The process belongs to a cluster with a different history.
     OtherCluster,
 }
 
-/// The latest claim to each member's number, and when it ends.
+/// The latest conflict over each member's node id, with its expiry time.
 #[derive(Debug, Default)]
 pub(crate) struct IdConflicts {
     by_node: BTreeMap<NodeId, (HealthReason, Time)>,
 }
 
 impl IdConflicts {
-    /// Notes the claim of the process at `location`. Returns its description if it is new.
+    /// Records a conflict with the process at `location`. Returns its description if the conflict
+    /// is new.
     pub(crate) fn record(
         &mut self,
         now: Time,

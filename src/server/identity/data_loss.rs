@@ -1,12 +1,14 @@
-//! Whether a member still has what it has acknowledged.
+//! Detects whether a member has lost state that it has acknowledged.
 
 use raft_model::{Boot, Index, NodeId, Term};
 use raft_wire::KnownProgress;
 
-/// What follows a node's number wherever its loss is told. `raft-ctl explain` looks for it.
+/// The text that follows the node id in every data loss message. `raft-ctl explain` searches for
+/// it.
 pub const HAS_LOST_STATE: &str = "has lost durable state";
 
-/// What a member in `term`, whose log ends at `last_index`, has lost. A sound node never has, however old `known` is.
+/// Describes the state lost by a member that is in `term` and whose log ends at `last_index`.
+/// Always returns `None` for an intact node, no matter how stale `known` is.
 pub(crate) fn detect_lost_state(
     known: &KnownProgress,
     term: Term,
@@ -35,7 +37,8 @@ pub(crate) fn describe_data_loss(node: NodeId, detail: &str) -> String {
     format!("node {node} {HAS_LOST_STATE}: {detail}. An older copy of its directory was put back")
 }
 
-/// A lower boot proves no loss: a sound original has one beside its clone.
+/// Describes a boot count lower than the known one. This does not prove data loss: an intact
+/// original also has a lower count than its clone.
 pub(crate) fn describe_lower_boot(node: NodeId, known_boot: Boot, boot: Boot) -> String {
     format!(
         "node {node} was started {known_boot} times, and this directory knows of {boot}: it is an \

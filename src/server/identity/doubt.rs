@@ -1,8 +1,11 @@
-//! When a node counts towards quorums. This follows the recovery protocol of Viewstamped Replication.
+//! Decides when a node counts towards quorums, following the recovery protocol of Viewstamped
+//! Replication.
 //!
-//! After a start, a node abstains until each member has had the chance to object. After an objection it is *in doubt*,
-//! and abstains until the reports of its peers bound everything that it may have promised. It then *fences* itself: it
-//! takes the highest reported term, without a vote in it, and the best reported log as its election floor. The doubt
+//! After startup, a node *abstains* (counts towards no quorum) until each member has had the chance
+//! to object with evidence of a rollback or a clone. After an objection the node is *in doubt*, and
+//! abstains until its peers' state reports bound everything that it may have promised. It then
+//! *fences* itself: it adopts the highest reported term without voting in it, and makes the most
+//! up-to-date reported log its *election floor*, below which it votes for no candidate. The doubt
 //! ends when its own log reaches that floor.
 
 use std::time::Duration;
@@ -12,16 +15,17 @@ use raft_model::{Configuration, DoubtReason, Index, LogId, MemberInfo, NodeId, T
 
 use super::protection::{PeerVerdict, RollbackProtection};
 
-/// How long a silent member delays a node's start. A running member calls at least this often.
+/// How long an unresponsive member can delay this node's startup. A running member dials at least
+/// this often.
 const OBJECTION_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl RollbackProtection {
-    /// Abstains until `member` has answered, or has been silent for long.
+    /// Abstains until `member` responds or the objection timeout expires.
     pub fn await_member(&mut self, member: NodeId, now: Time) {
         self.awaited_members.insert(member, now + OBJECTION_TIMEOUT);
     }
 
-    /// `member` has answered, or is down.
+    /// Stops waiting for `member`, which has responded or is down.
     pub fn stop_awaiting(&mut self, member: NodeId) {
         self.awaited_members.remove(&member);
     }
@@ -42,7 +46,7 @@ impl RollbackProtection {
         self.provenance.doubt = Some(doubt);
         (self.needs_persist, self.is_fenced) = (true, false);
         self.extend_quorum_grace(raft);
-        // These reports may be older than the lost promises.
+        // The existing reports may predate the promises that were lost.
         self.peers.clear();
         raft.handle(self.now, Input::Abstain(true));
         PeerVerdict::Doubt(doubt, detail)
@@ -64,7 +68,8 @@ impl RollbackProtection {
         }
     }
 
-    /// Returns whether the doubt has ended.
+    /// Fences the node once enough peers have reported, and updates whether it abstains. Returns
+    /// whether the doubt has ended.
     pub(super) fn update_doubt(&mut self, raft: &mut Raft) -> bool {
         self.awaited_members.retain(|_, deadline| self.now < *deadline);
         if self.must_abstain()
@@ -93,7 +98,8 @@ impl RollbackProtection {
         has_recovered
     }
 
-    /// Drops a floor that the log has reached. Lowers one that no voter can reach, since a clone may have reported it.
+    /// Clears the election floor once the local log has reached it. Lowers a floor that no voter
+    /// can reach, since a clone may have reported it.
     fn lower_election_floor(&mut self, raft: &mut Raft) {
         let mut floor = self.provenance.election_floor;
         if floor > raft.last_log_id() && self.has_reports_from_all_voters(raft) {
@@ -108,7 +114,8 @@ impl RollbackProtection {
         raft.set_election_floor(floor);
     }
 
-    /// The end and the configuration of the most up-to-date log. An old image may know only former members.
+    /// Returns the last entry and the configuration of the most up-to-date known log. An old disk
+    /// image may list only former members.
     fn most_up_to_date_log<'a>(&'a self, raft: &'a Raft) -> (LogId, &'a Configuration) {
         let (_, local_configuration) = raft.configuration();
         match self
@@ -124,7 +131,8 @@ impl RollbackProtection {
         }
     }
 
-    /// The voters whose state is unknown. A voter on another branch has nothing that this node could fetch.
+    /// Returns the voters whose state is unknown. Forked voters are excluded, because they have
+    /// nothing that this node could fetch.
     pub(super) fn voters_without_report(&self, raft: &Raft) -> Vec<NodeId> {
         let members = self.most_up_to_date_log(raft).1.members().iter();
         let voters = members.filter(|info| info.standing.votes()).filter_map(MemberInfo::identity);
@@ -134,14 +142,15 @@ impl RollbackProtection {
     }
 
     fn has_reports_from_all_voters(&self, raft: &Raft) -> bool {
-        // The image may be from a time when this node was the only voter.
+        // The disk image may date from when this node was the only voter.
         !self.peers.is_empty()
             && self.most_up_to_date_log(raft).0.index >= self.provenance.fork_index
             && self.voters_without_report(raft).is_empty()
     }
 
-    /// Whether a quorum without this node serves in one term. It must include the leader, since only the leader is
-    /// sure to have every entry for which this node's lost acknowledgement was counted.
+    /// Returns whether a quorum that excludes this node is serving in a single term. The quorum
+    /// must include the leader, since only the leader is guaranteed to have every entry for which
+    /// this node's lost acknowledgement was counted.
     fn has_reports_from_serving_quorum(&self) -> bool {
         self.peers.values().filter(|peer| peer.is_leader && peer.is_serving).any(|leader| {
             let is_serving_in_term = |voter| {

@@ -1,25 +1,28 @@
-//! Recognises a node that was meant for another cluster, and has reached this one by a stale name or address.
+//! Detects a node that was meant for another cluster but reached this one through a stale host name
+//! or address.
 
 use raft_model::{ClusterId, Configuration, Hash128, Member, MemberInfo};
 use raft_ops::config::DEFAULT_NAME;
 use raft_wire::JoinRequest;
 
-/// What the cluster is called and where its nodes are, as a member knows it.
+/// The name and addresses of the local cluster, as known to this member.
 pub(crate) struct LocalClusterInfo<'a> {
     pub(crate) name: &'a str,
     /// The `ClusterId` of the member's raft.ini.
     pub(crate) configured_id: Option<ClusterId>,
-    /// The hashes of all addresses that its nodes have or had.
+    /// The hashes of all current and former node addresses.
     pub(crate) address_hashes: Vec<u64>,
 }
 
-/// Addresses are compared as they are written, since a name may lead anywhere for a while.
+/// Hashes an address as written, without resolving it, since a host name may temporarily resolve to
+/// any host.
 pub(crate) fn address_hash(address: &str) -> u64 {
     Hash128::new().bytes(address.to_ascii_lowercase().as_bytes()).finish() as u64
 }
 
-/// Whether `node`, or a member that it knows, appears in `other_config`. Two clusters with one `ClusterId` share no
-/// incarnation, so this tells them apart where a bootstrap entry isn't at hand.
+/// Returns whether `node`, or a member of `known_config`, appears in `other_config`. Two clusters
+/// with the same `ClusterId` share no incarnation, so this distinguishes them when the bootstrap
+/// entry is unavailable.
 #[must_use]
 pub fn shares_members(
     node: Member,
@@ -31,13 +34,14 @@ pub fn shares_members(
 }
 
 impl LocalClusterInfo<'_> {
-    /// Why an empty node with these addresses in its raft.ini is a stranger, and what admits it if it isn't.
+    /// Checks an empty node, given the hashes of the addresses in its raft.ini. If it appears to
+    /// belong to another cluster, returns the reason and how to admit it anyway.
     pub(crate) fn rejection_reason(
         &self,
         join_request: Option<JoinRequest>,
         address_hashes: &[u64],
     ) -> Option<&'static str> {
-        // A node that names an id joins no other cluster.
+        // A node that specifies a cluster id never joins a different cluster.
         let has_cluster_id =
             join_request.is_some_and(|join_request| join_request.cluster.is_some());
         if self.name != DEFAULT_NAME || has_cluster_id {

@@ -1,4 +1,5 @@
-//! Keeps the log's [`Lineage`] up to date, and keeps the messages of other branches away from the core.
+//! Fork detection: keeps the log's [`Lineage`] (its recent terms) up to date, and stops messages
+//! from peers with a forked log before they reach the Raft core.
 
 use raft_consensus::Raft;
 use raft_model::{Index, Lineage, LogId, MAX_MEMBERS, Member, Message, MessageBody, StartNumber};
@@ -7,7 +8,8 @@ use raft_wire::PeerState;
 use super::protection::{ForkedPeer, PeerVerdict, RECONNECT_WINDOW, RollbackProtection};
 
 impl RollbackProtection {
-    /// Judges a message before the core sees it. `start` and `state` are the latest from its connection.
+    /// Checks a message before it is passed to the core. `start` and `state` are the latest values
+    /// received on the sender's connection.
     pub fn on_message(
         &mut self,
         raft: &Raft,
@@ -27,7 +29,8 @@ impl RollbackProtection {
         let is_new_leader = would_follow && (self.leader != sender || !self.is_leader_checked);
         let is_vote_request =
             matches!(message.body, MessageBody::PreVote { .. } | MessageBody::Vote { .. });
-        // A leader of an earlier release has reported nothing since its hello. The core protects what it has committed.
+        // A leader running an earlier release has reported no state since its hello. The core
+        // protects the entries that it has committed.
         let is_state_stale =
             would_follow && state.is_legacy && (is_new_leader || !raft.has_committed_in_term());
         if !is_new_leader && !is_state_stale && !is_vote_request && message.term <= term {
@@ -56,7 +59,7 @@ impl RollbackProtection {
         self.provenance.lineage(raft.last_log_id())
     }
 
-    /// Fits the stored provenance to the log that a start has found.
+    /// Reconciles the stored provenance with the log found at startup.
     pub(super) fn restore_lineage(&mut self, raft: &Raft) {
         self.record_terms(raft);
         self.provenance.prune_to_log(raft.last_log_id());
@@ -95,7 +98,7 @@ impl RollbackProtection {
             log_lineage = log_lineage.with_leader(term, start);
         }
         self.needs_persist |= self.provenance.record_terms(&log_lineage);
-        // The new entries may be a snapshot that an earlier leader has sent.
+        // The new entries may come from a snapshot sent by an earlier leader.
         self.is_leader_checked = false;
     }
 
@@ -111,7 +114,8 @@ impl RollbackProtection {
     }
 }
 
-/// Where the message of the leader `start` contradicts the log with this lineage.
+/// Returns the index at which a leader's message contradicts the local lineage, if it does. `start`
+/// identifies the leader's process.
 fn find_fork_in_message(
     local_lineage: &Lineage,
     message: &Message,

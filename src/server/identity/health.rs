@@ -1,4 +1,5 @@
-//! What `health` says about a doubt or a fork.
+//! The problems that `raft-ctl health` reports for a node that is in doubt (may have lost
+//! acknowledged state) or whose log has forked from a peer's.
 
 use raft_consensus::Raft;
 use raft_model::DoubtReason;

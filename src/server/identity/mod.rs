@@ -1,14 +1,17 @@
-//! Who is this node, and whose history does it hold?
+//! Node identity: detects rolled-back data directories, cloned nodes, forked logs and nodes of
+//! other clusters.
 //!
-//! These are the rules, without I/O. The server applies them to each handshake, and `health` and `explain` report
-//! their results. docs/membership-protocol.md says why they are safe.
+//! This module contains only the rules and does no I/O. The server applies them to each handshake,
+//! and `raft-ctl health` and `raft-ctl explain` report the results. docs/membership-protocol.md
+//! explains why they are safe.
 //!
-//! - `loss`: whether a directory lacks what its node has acknowledged.
-//! - `protection`: what this node does about its peers' evidence, with `doubt`, `forks` and `health`.
-//! - `rejections`: when a node that its peers reject exits.
-//! - `strangers`: whether an empty node was meant for another cluster.
-//! - `claimants`: other processes that claim a member's number.
-//! - `remedy`: what an operator does about a member without its data.
+//! - `data_loss`: whether a data directory lacks state that its node has acknowledged.
+//! - `protection`: how this node acts on evidence from its peers, continued in `doubt`, `forks` and
+//!   `health`.
+//! - `rejections`: when a node exits because its peers reject it.
+//! - `foreign_nodes`: whether an empty node was meant for another cluster.
+//! - `conflicts`: other processes that claim a member's node id.
+//! - `advice`: what an operator should do about a member that has lost its data.
 
 pub(crate) mod advice;
 pub(crate) mod conflicts;

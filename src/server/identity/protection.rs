@@ -1,4 +1,9 @@
-//! One node's protection against rollbacks and clones: its state, and how it judges a peer's handshake.
+//! Protects a node against rolled-back data directories and clones: the protection state, and the
+//! checks on a peer's handshake.
+//!
+//! A node is *in doubt* from the first evidence that it has lost acknowledged state until it has
+//! caught up. Its *provenance* is the durable record of where its log comes from and what the log
+//! may lack. See docs/rollback-protocol.md.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -10,13 +15,16 @@ use raft_wire::{KnownProgress, PeerState};
 
 use super::data_loss::{describe_data_loss, detect_lost_state};
 
-/// How long a rejected handshake or a lost connection is remembered. A running peer calls at least every 2 s.
+/// How long a rejected handshake or a lost connection is remembered. A running peer dials at least
+/// every 2 s.
 pub(super) const RECONNECT_WINDOW: Duration = Duration::from_secs(5);
 
-/// Decides which peers a core may exchange messages with, and whether it counts towards quorums.
+/// Decides which peers the Raft core may exchange messages with, and whether this node counts
+/// towards quorums.
 ///
-/// The caller reports handshakes, states and messages, except those of a process that it rejects as a clone. It calls
-/// [`RollbackProtection::update`] before it carries out the core's outputs.
+/// The caller passes in all handshakes, peer states and messages, except those from a process that
+/// it rejects as a clone. It must call [`RollbackProtection::update`] before processing the core's
+/// outputs.
 #[derive(Clone, Debug)]
 pub struct RollbackProtection {
     pub(super) local_member: Member,
@@ -26,26 +34,27 @@ pub struct RollbackProtection {
     pub(super) provenance: Provenance,
     /// Whether the provenance has a change that must be durable before the next write.
     pub(super) needs_persist: bool,
-    /// The last term of the log when its terms were recorded.
+    /// The log's last term when its terms were last recorded in the provenance.
     pub(super) recorded_term: Option<Term>,
     /// The latest leader that this node has followed.
     pub(super) leader: Option<(Term, StartNumber)>,
-    /// Whether that leader's lineage was compared since the log's terms have changed.
+    /// Whether the lineage of `leader` has been checked since the log's terms last changed.
     pub(super) is_leader_checked: bool,
     /// The connected peers.
     pub(super) peers: BTreeMap<Member, PeerState>,
-    /// Until when a quorum that has lost a connection may just be reconnecting.
+    /// The end of the grace period during which a quorum that lost a connection may only be
+    /// reconnecting.
     quorum_grace_deadline: Time,
-    /// The peers on other branches.
+    /// The peers whose logs have forked from the local log.
     pub(super) forks: BTreeMap<Member, ForkedPeer>,
-    /// The members that haven't answered since the start, and until when the node waits for them.
+    /// The members that haven't responded since startup, each with the deadline for its response.
     pub(super) awaited_members: BTreeMap<NodeId, Time>,
-    /// Whether enough peers have reported their state since the doubt began.
+    /// Whether enough peers have reported their state since this node entered doubt.
     pub(super) is_fenced: bool,
     last_reported: Option<ReportedState>,
 }
 
-/// The values whose change makes a node report its state again.
+/// The part of the local state that triggers a new report to the peers when it changes.
 #[derive(Clone, Copy, PartialEq, Debug)]
 struct ReportedState {
     last_term: Term,
@@ -58,12 +67,12 @@ struct ReportedState {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ForkedPeer {
     pub(super) fork_index: Index,
-    /// `None` if it runs an earlier release, which doesn't tell.
+    /// `None` if the peer runs an earlier release, which doesn't report this.
     pub(super) is_serving: Option<bool>,
     pub(super) expires_at: Time,
 }
 
-/// What a peer's handshake says about this node.
+/// The evidence about this node in a peer's handshake.
 #[derive(Clone, Copy, Debug, Default)]
 #[non_exhaustive]
 pub struct PeerEvidence {
@@ -75,38 +84,40 @@ pub struct PeerEvidence {
     pub has_quorum_without_local: bool,
 }
 
-/// What a node must do about a peer.
+/// The action that this node must take on a peer's handshake, state or message.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum PeerVerdict {
-    /// Go on.
+    /// Continue normally.
     Accept,
-    /// Go on, but close all other connections to peers: the node is now in doubt, for this reason.
+    /// Continue, but close all other peer connections: this node is now in doubt for the given
+    /// reason.
     Doubt(DoubtReason, String),
     /// Reject the peer, which claims that this serving node has lost state.
     Dispute,
     /// Reject the peer, whose log differs from this index on.
     Fork(Index),
-    /// The same, and quarantine the log.
+    /// Reject the peer as for `Fork`, and quarantine the local log.
     Yield(Index),
     /// Restart, to discard what is still in flight from another leader of the same term.
     Restart,
 }
 
-/// What the caller must do before it carries out the core's outputs.
+/// The actions that the caller must take before processing the core's outputs.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct ProtectionUpdate {
-    /// Make this durable before any further write.
+    /// The provenance to make durable before any further write.
     pub provenance_to_persist: Option<Provenance>,
-    /// Send this to all peers before any further message.
+    /// The state to send to all peers before any further message.
     pub state_to_report: Option<PeerState>,
-    /// The doubt has ended.
+    /// Whether this update has ended the doubt.
     pub has_recovered: bool,
 }
 
 impl RollbackProtection {
-    /// For the process `start_number` of `local_member`, whose core was just created.
+    /// Creates the protection state for a newly created core. `start_number` identifies this
+    /// process of `local_member`.
     #[must_use]
     pub fn new(
         local_member: Member,
@@ -134,13 +145,14 @@ impl RollbackProtection {
         protection
     }
 
-    /// The provenance as of the last call. Its commit index changes without [`ProtectionUpdate::provenance_to_persist`].
+    /// Returns the provenance as of the last call. A change of only its commit index does not set
+    /// [`ProtectionUpdate::provenance_to_persist`].
     #[must_use]
     pub const fn provenance(&self) -> &Provenance {
         &self.provenance
     }
 
-    /// This node's state, for its peers.
+    /// Returns the state that this node reports to its peers.
     pub fn local_state(&mut self, raft: &Raft) -> PeerState {
         PeerState {
             term: raft.hard_state().term,
@@ -154,7 +166,7 @@ impl RollbackProtection {
         }
     }
 
-    /// Judges a hello or an answer, whether or not its sender accepts this node.
+    /// Checks a hello or a hello reply, whether or not its sender accepts this node.
     pub fn on_handshake(
         &mut self,
         now: Time,
@@ -174,11 +186,12 @@ impl RollbackProtection {
             }
             return PeerVerdict::Fork(fork_index);
         }
-        // The hello of an earlier release may not show its fork.
+        // A hello from an earlier release may not reveal the fork.
         if !state.is_legacy {
             self.forks.remove(&from);
         }
-        // The present log counts, so a delayed hello never accuses a node that has lost nothing.
+        // Compare against the current log, so that a delayed hello never implicates a node that has
+        // lost nothing.
         let loss =
             detect_lost_state(&evidence.progress, raft.hard_state().term, raft.last_log_id().index)
                 .filter(|_| self.provenance.doubt.is_none());
@@ -186,7 +199,7 @@ impl RollbackProtection {
             if loss.is_none() {
                 return PeerVerdict::Accept;
             }
-            // The next commit shows the peer a fork, or makes its claim obsolete.
+            // The next commit either reveals a fork to the peer or makes the peer's claim obsolete.
             raft.append_noop_if_idle();
             return PeerVerdict::Dispute;
         }
@@ -207,7 +220,7 @@ impl RollbackProtection {
         PeerVerdict::Accept
     }
 
-    /// Takes the state of a peer that has accepted this node.
+    /// Handles a state report from a peer that has accepted this node.
     pub fn on_peer_state(
         &mut self,
         raft: &mut Raft,
@@ -225,13 +238,13 @@ impl RollbackProtection {
         PeerVerdict::Accept
     }
 
-    /// The last connection to `peer` has ended.
+    /// Handles the loss of the last connection to `peer`.
     pub fn on_disconnect(&mut self, raft: &Raft, peer: Member) {
         self.extend_quorum_grace(raft);
         self.peers.remove(&peer);
     }
 
-    /// Applies what the inputs since the last call have changed.
+    /// Applies the effects of all inputs since the last call.
     pub fn update(&mut self, now: Time, raft: &mut Raft) -> ProtectionUpdate {
         self.now = now;
         self.update_provenance(raft);
@@ -253,7 +266,7 @@ impl RollbackProtection {
         }
     }
 
-    /// Whether what this node has seen `peer` acknowledge no longer matters, now that the peer has this state: it has
+    /// Returns whether `state` makes the recorded acknowledgements of `peer` obsolete: the peer has
     /// recovered, or has committed at least as much as this node holds.
     #[must_use]
     pub fn is_progress_obsolete(&self, raft: &Raft, peer: Member, state: &PeerState) -> bool {
@@ -261,7 +274,8 @@ impl RollbackProtection {
         has_recovered || state.is_serving && state.lineage.committed() >= raft.last_log_id()
     }
 
-    /// A node that serves, or catches up after its fence, trusts only its leader. So no other process can stop it.
+    /// Returns whether evidence from `peer` counts. A node that is serving, or catching up after
+    /// fencing itself, trusts only its leader, so that no other process can stop it.
     pub(crate) fn trusts_peer(&self, raft: &Raft, peer: NodeId) -> bool {
         let leader = raft.term_and_leader().1.filter(|_| self.is_serving(raft) || self.is_fenced);
         leader.is_none_or(|leader| leader.id == peer)
@@ -271,12 +285,13 @@ impl RollbackProtection {
         self.provenance.doubt.is_none() && raft.is_serving()
     }
 
-    /// Whether this node and its connected peers are a quorum, or were moments ago.
+    /// Returns whether this node and its connected peers form a quorum, or did within the grace
+    /// period.
     pub(crate) fn can_reach_quorum(&self, raft: &Raft) -> bool {
         self.now < self.quorum_grace_deadline || self.is_quorum_connected(raft)
     }
 
-    /// Call it before a connection ends.
+    /// Restarts the grace period if a quorum is connected. Must be called before a peer is removed.
     pub(super) fn extend_quorum_grace(&mut self, raft: &Raft) {
         if self.is_quorum_connected(raft) {
             self.quorum_grace_deadline = self.now + RECONNECT_WINDOW;
@@ -289,7 +304,8 @@ impl RollbackProtection {
         })
     }
 
-    /// Whether the connected process of `member` is in doubt, while `newcomer` serves together with another peer.
+    /// Returns whether `newcomer` may replace the connected process of `member`: that process is in
+    /// doubt, while `newcomer` is serving together with another peer.
     pub(crate) fn can_evict(&self, member: Member, newcomer: &PeerState) -> bool {
         let supports_newcomer = |peer: &PeerState| {
             peer.is_serving

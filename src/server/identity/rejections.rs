@@ -1,4 +1,5 @@
-//! What a node does when peers reject it as removed, as replaced, or as the clone of a running process.
+//! Decides what a node does when peers reject it as removed, as replaced, or as a clone of a
+//! running process.
 
 use std::collections::BTreeMap;
 
@@ -7,31 +8,32 @@ use raft_wire::MemberState;
 
 use super::protection::RECONNECT_WINDOW;
 
-/// What follows from a rejection.
+/// The action to take after a rejection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum RejectionAction {
-    /// A leader, or further voters, will decide.
+    /// Wait for a leader or more voters to decide.
     Wait,
-    /// Quarantine the directory, and apply with an empty one.
+    /// Quarantine the data directory, and request to join with an empty one.
     Quarantine,
     Exit,
 }
 
-/// A peer's rejection, and this node's circumstances.
+/// A peer's rejection, with the local state needed to evaluate it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RejectionContext<'a> {
     pub(crate) rejected_by: NodeId,
     pub(crate) member_state: Option<MemberState>,
-    /// Whether this one rejection counts as much as those of a majority.
+    /// Whether this rejection alone counts as much as rejections from a majority.
     pub(crate) is_decisive: bool,
     pub(crate) auto_join: bool,
     pub(crate) voters: &'a [NodeId],
 }
 
-/// The peers that want this node to exit.
+/// Tracks the peers that want this node to exit.
 #[derive(Debug, Default)]
 pub(crate) struct RejectionTracker {
-    /// Until when each has vouched that another process answers under this node's number.
+    /// The rejecting peers. If a peer has reported that another process responds under this node's
+    /// id, the value is the expiry time of that report.
     by_peer: BTreeMap<NodeId, Option<Time>>,
 }
 

@@ -1,15 +1,15 @@
-//! Writes the node's log events, each with its role and its term. docs/monitoring.md lists them.
+//! Writes the node's log events, each tagged with the current role and term. docs/monitoring.md
+//! lists the events.
 //!
-//! The rate of an event that repeats is [limited](repeats). Its detail `repeated` says how many
-//! were suppressed. The limiter is asked in one of two ways:
+//! Repeated events are [rate-limited](rate_limit), and their `repeated` field counts the suppressed
+//! occurrences. The limiter has two methods:
 //!
-//! - `allow` returns that number if the event may be logged now.
-//! - `route` also returns the *target* to write the event with. A repeat that stays out of the log may get
-//!   [`RECORDER_TARGET`], and then goes only to the files of events that `raft-ctl explain` reads.
-//!
-//! This journal has nothing to do with the store's journal of old values.
+//! - `allow` returns that count if the event may be logged now.
+//! - `route` also returns the log *target* to use. A suppressed event may get the target
+//!   [`RECORDER_TARGET`], and then goes only to the recorder, whose event files `raft-ctl explain`
+//!   reads.
 
-/// Like [`log::log!`], with the journal's term and role as the first details.
+/// Like [`log::log!`], but adds the logger's term and role as the first fields.
 macro_rules! event {
     ($journal:ident, $target:expr, $level:expr, $($key:ident = $value:expr),+; $name:literal) => {
         log::log!(
@@ -40,40 +40,42 @@ use self::rate_limit::{EventRateLimiter, REPEAT_INTERVAL};
 use crate::driver::NodeEvent;
 use crate::io_trait::ThreadTime;
 
-/// How long a node waits before it logs which nodes are missing. Nodes that are started together
-/// find each other in less.
+/// How long a node waits before logging which nodes are missing. Nodes that start together find
+/// each other sooner.
 const MISSING_NODES_LOG_DELAY: Duration = Duration::from_secs(2);
 
-/// How long an election may lack votes before that is logged. A normal election takes less.
+/// How long an election may lack votes before a warning is logged. A normal election finishes
+/// sooner.
 const MISSING_VOTES_LOG_DELAY: Duration = Duration::from_secs(3);
 
-/// Writes the log events.
+/// Formats and rate-limits the node's log events.
 #[derive(Debug, Default)]
 pub(crate) struct EventLogger {
-    /// The term and the role that each event shows. The core's events update them.
+    /// The term and role attached to each event. Events from the Raft core update them.
     term: Term,
     role: &'static str,
-    /// This node's settings. `raft-ctl explain` compares them with those of the others.
+    /// This node's timing settings. `raft-ctl explain` compares them across nodes.
     heartbeat_interval: Duration,
     election_timeout: Duration,
     /// Limits the rate of most events.
     limiter: EventRateLimiter,
-    /// Counts events that unknown nodes and clients cause. They are counted apart, so that any
-    /// number of them can't suppress the node's own.
+    /// Limits events caused by unknown nodes and clients. The limiter is separate so that a flood
+    /// of such events can't suppress the node's own events.
     untrusted_limiter: EventRateLimiter,
-    /// Counts stalls of this node and silences of others. Nothing else can suppress them.
+    /// Limits events about local stalls and silent peers, so that no other events can suppress
+    /// them.
     stall_limiter: EventRateLimiter,
-    /// Counts reads of all keys, by user and host.
+    /// Limits events about reads of all keys, per user and host.
     key_read_limiter: EventRateLimiter,
     /// The longest sync since `slow_sync` was last logged.
     slowest_sync: Duration,
-    /// The nodes that this one waits for to form a cluster, as of the last attempt to log them.
+    /// The nodes still needed to bootstrap the cluster, as of the last attempt to log them.
     missing_nodes: Vec<MissingNode>,
-    /// When it began to wait for them.
+    /// When this node started waiting for the missing nodes.
     waiting_since: Option<Time>,
-    /// When that was last logged.
+    /// When the missing nodes were last logged.
     waiting_logged_at: Option<Time>,
-    /// When the present election began to lack votes.
+    /// Since when the current election has lacked votes.
     votes_missing_since: Option<Time>,
 }
 
@@ -82,7 +84,7 @@ impl EventLogger {
         EventLogger { role: "forming", ..EventLogger::default() }
     }
 
-    /// The node is in a cluster and starts as a follower.
+    /// Records that the node has a cluster and is starting as a follower.
     pub(crate) fn set_follower(&mut self, term: Term, config: &Config) {
         self.heartbeat_interval = config.cluster.heartbeat_interval;
         self.election_timeout = config.cluster.election_timeout;
@@ -90,13 +92,13 @@ impl EventLogger {
         self.role = "follower";
     }
 
-    /// The node repairs its log before it takes part.
+    /// Records that the node is repairing its log before it participates in the cluster.
     pub(crate) fn set_repairing(&mut self, term: Term) {
         self.term = term;
         self.role = "repairing";
     }
 
-    /// The role that the events show, and the term.
+    /// Returns the role and term attached to events.
     pub(crate) const fn role_and_term(&self) -> (&'static str, Term) {
         (self.role, self.term)
     }
@@ -121,7 +123,7 @@ impl EventLogger {
         event!(self, NODE, Info, address = address.to_string(); "listening");
     }
 
-    /// Logs what the driver reports.
+    /// Logs an event reported by the driver.
     pub(crate) fn log_node_event(&mut self, now: Time, node_event: &NodeEvent) {
         match node_event {
             NodeEvent::Raft(event) => self.log_raft_event(now, event),
@@ -181,7 +183,7 @@ impl EventLogger {
                 event!(self, NODE, Info, applied = applied, entries = entries; "replaying")
             }
             NodeEvent::ReplayFinished { entries } => {
-                // The node's clock starts when its data is read.
+                // The node's clock starts once its data has been read.
                 let elapsed = now.since(Time::ZERO).as_secs_f64();
                 event!(self, NODE, Info, entries = entries, seconds = elapsed; "caught_up")
             }
@@ -206,7 +208,8 @@ impl EventLogger {
         self.slowest_sync = self.slowest_sync.max(elapsed);
         let route = self.stall_limiter.route(now, "slow_sync", &duration_bucket(elapsed), STORAGE);
         let Some((target, suppressed)) = route else { return };
-        // A line of the log stands for the suppressed ones, too. The record has each by itself.
+        // A log line also covers the suppressed events, whereas the recorder gets each event
+        // individually.
         let longest = match target {
             RECORDER_TARGET => elapsed,
             _ => std::mem::take(&mut self.slowest_sync),
@@ -237,7 +240,7 @@ impl EventLogger {
             repeated = suppressed; "slow_machine");
     }
 
-    /// Logs that a connection has ended or couldn't be made.
+    /// Logs that a connection was closed or couldn't be established.
     pub(crate) fn log_connection_dropped(
         &mut self,
         level: Level,
@@ -252,15 +255,15 @@ impl EventLogger {
             &disconnect_key(remote, node, reason),
         ) {
             Some(suppressed) => (WIRE, suppressed),
-            // A repeat about a node is still recorded, since that node may have been connected
-            // in between. If it wasn't, the recorder drops the repeat.
+            // A repeated event about a node is still recorded, since the node may have
+            // reconnected in between. If it hasn't, the recorder drops the event.
             None if node.is_some() => (RECORDER_TARGET, 0),
             None => return,
         };
         self.write_connection_dropped(route, level, remote, node, reason);
     }
 
-    /// Logs that this node has refused an incoming connection.
+    /// Logs that this node has rejected an inbound connection.
     pub(crate) fn log_connection_rejected(
         &mut self,
         level: Level,
@@ -284,14 +287,13 @@ impl EventLogger {
         reason: &str,
     ) {
         let address = remote.map_or_else(|| format_remote(None, node), |remote| remote.to_string());
-        // 0 stands for a program that is no node.
+        // 0 means that the remote side is not a node.
         let node = node.map_or(0, NodeId::number);
         event!(self, target, level, peer = node, address = address, reason = reason, repeated = suppressed;
             "connection_dropped");
     }
 
-    /// Logs that the event loop didn't turn for a while, and what its thread did in that time, if
-    /// that is known.
+    /// Logs that the event loop was paused, and how its thread spent that time, if known.
     pub(crate) fn log_process_pause(
         &mut self,
         now: Time,
@@ -306,22 +308,22 @@ impl EventLogger {
             waited_seconds = wait_seconds, repeated = suppressed; "was_away");
     }
 
-    /// Logs that the wall clock was set, by this many seconds. `raft-ctl explain` corrects times by
-    /// that, so a correction soon after a mistake is logged, too.
+    /// Logs that the wall clock was stepped by `step_seconds`. `raft-ctl explain` adjusts
+    /// timestamps by each step, so a correction soon after a wrong step is logged too.
     pub(crate) fn log_clock_step(&mut self, now: Time, step_seconds: f64) {
         let route = self.limiter.route(now, "clock_set", &format!("{step_seconds:.0}"), NODE);
         let Some((target, suppressed)) = route else { return };
         event!(self, target, Warn, by_seconds = step_seconds, repeated = suppressed; "clock_set");
     }
 
-    /// Logs that the node has turned a client away, because it has as many as it may have.
+    /// Logs that a client was rejected because the node has reached its connection limit.
     pub(crate) fn log_clients_full(&mut self, now: Time) {
         if let Some(suppressed) = self.limiter.allow(now, "clients_full", self.role) {
             event!(self, WIRE, Warn, repeated = suppressed; "clients_full");
         }
     }
 
-    /// Logs that the system has no descriptor or memory for another connection.
+    /// Logs that the OS has no file descriptor or memory left for another connection.
     pub(crate) fn log_accept_failed(&mut self, now: Time, reason: &str) {
         if let Some(suppressed) = self.limiter.allow(now, "accept_failed", self.role) {
             event!(self, WIRE, Warn, reason = reason, repeated = suppressed; "accept_failed");
@@ -338,8 +340,9 @@ impl EventLogger {
             direction = direction; "connected");
     }
 
-    /// Logs which nodes a node without a cluster waits for: after a first delay, when it changes,
-    /// and every ten seconds. A node that `is_joining` waits to be added to an existing cluster.
+    /// Logs the nodes that a node without a cluster is waiting for: after an initial delay, when
+    /// the list changes, and every ten seconds. `is_joining` means that the node is waiting to be
+    /// added to an existing cluster.
     pub(crate) fn log_missing_nodes(
         &mut self,
         now: Time,
@@ -365,15 +368,17 @@ impl EventLogger {
             "a member of the cluster that sends the bootstrap entry".to_owned()
         };
         self.missing_nodes = missing_nodes;
-        // Even a changed text is limited in rate: if two nodes refuse each other, the reason alternates
-        // with each attempt to connect. It may quote any caller's hello, so it counts as a stranger's.
+        // Even a changed message is rate-limited: if two nodes reject each other, the reason
+        // alternates with each connection attempt. The reason may quote any inbound hello, so it
+        // counts as untrusted.
         if self.untrusted_limiter.allow(now, "waiting", &detail).is_some() || is_due {
             self.waiting_logged_at = Some(now);
             self.info(if is_joining { "waiting_to_join" } else { "waiting_to_form" }, &detail);
         }
     }
 
-    /// Logs why no leader can be elected, if that lasts, and then every ten seconds.
+    /// Logs why no leader can be elected, once the condition has persisted and then every ten
+    /// seconds.
     pub(crate) fn log_missing_votes(&mut self, now: Time, reason: Option<&str>) {
         let Some(reason) = reason else {
             self.votes_missing_since = None;
@@ -387,7 +392,7 @@ impl EventLogger {
         }
     }
 
-    /// When [`EventLogger::log_missing_nodes`] has to be called again.
+    /// Returns when [`EventLogger::log_missing_nodes`] must be called again.
     pub(crate) fn missing_nodes_deadline(&self) -> Option<Time> {
         let first_deadline = self.waiting_since.map(|since| since + MISSING_NODES_LOG_DELAY);
         self.waiting_logged_at.map(|logged_at| logged_at + REPEAT_INTERVAL).or(first_deadline)
@@ -402,7 +407,7 @@ impl EventLogger {
             }
             Event::LeaderChanged { leader, term } => {
                 self.term = *term;
-                // Whatever has caused this change may cause the next one.
+                // The cause of this leader change may also cause the next one.
                 self.stall_limiter.reset_recorded_counts();
                 match leader.map(|leader| leader.id.number()) {
                     None => info!(target: RAFT, term = term.0, role = self.role; "leader_lost"),
@@ -462,13 +467,14 @@ fn format_members(configuration: &Configuration) -> String {
     members.collect::<Vec<_>>().join(", ")
 }
 
-/// The number of binary digits of a time in milliseconds. Times that differ by more than a factor
-/// of two are logged separately, so that a long one isn't hidden by a short one before it.
+/// Returns the bit length of a duration in milliseconds, as a rate limit key. Durations that differ
+/// by more than a factor of two are limited separately, so that a short one doesn't hide a later
+/// long one.
 fn duration_bucket(duration: Duration) -> String {
     (u128::BITS - duration.as_millis().leading_zeros()).to_string()
 }
 
-/// The other side of a connection. Without the port, since that differs each time.
+/// Formats the remote side of a connection. Omits the port, which differs for each connection.
 fn format_remote(remote: Option<SocketAddr>, node: Option<NodeId>) -> String {
     match (node, remote) {
         (Some(node), _) => format!("node {node}"),
@@ -477,7 +483,7 @@ fn format_remote(remote: Option<SocketAddr>, node: Option<NodeId>) -> String {
     }
 }
 
-/// Ends of connections count as repeats if this is the same.
+/// Returns the rate limit key for a dropped connection.
 fn disconnect_key(remote: Option<SocketAddr>, node: Option<NodeId>, reason: &str) -> String {
     format!("{} {reason}", format_remote(remote, node))
 }

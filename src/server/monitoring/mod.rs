@@ -1,4 +1,4 @@
-//! What a node tells operators: its log events, and its HTTP port.
+//! Monitoring interfaces for operators: the event log and the HTTP endpoints.
 
 pub(super) mod event_log;
 pub(super) mod http;

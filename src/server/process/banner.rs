@@ -1,4 +1,4 @@
-//! The banner that a node prints when it has started.
+//! The banner that a node prints at startup.
 
 use std::fmt::Write;
 use std::net::SocketAddr;
@@ -12,7 +12,7 @@ use raft_ops::daemon::{LogFormat, LogHandle, RECORDER_TARGET};
 
 use crate::data::directory::pluralize;
 
-/// Settings that make it possible to lose acknowledged writes.
+/// Returns a warning for each setting that can lose acknowledged writes.
 pub fn durability_warnings(config: &Config) -> Vec<&'static str> {
     let mut warnings = Vec::new();
     if config.cluster.storage_class == StorageClass::Memory {
@@ -24,8 +24,8 @@ pub fn durability_warnings(config: &Config) -> Vec<&'static str> {
     warnings
 }
 
-/// Who may connect. Users and their permissions don't matter here: without TLS, an attacker can also
-/// pretend to be a node, and nodes need no permission.
+/// Describes who may connect. User permissions are irrelevant here: without TLS, an attacker can
+/// also impersonate a node, and nodes need no permissions.
 const fn security_summary(mode: TlsMode) -> &'static str {
     match mode {
         TlsMode::Off => "no TLS: anyone who can reach this port can read and change all data",
@@ -36,13 +36,13 @@ const fn security_summary(mode: TlsMode) -> &'static str {
     }
 }
 
-/// What a node says about itself when it has started.
+/// The summary that a node prints about itself at startup.
 pub struct StartupBanner {
-    /// Its number and label.
+    /// The node's id and label.
     pub(super) node: String,
     pub(super) configuration: String,
     pub(super) cluster: String,
-    /// `None` until the cluster has formed.
+    /// `None` until the cluster has been bootstrapped.
     pub(super) cluster_id: Option<ClusterId>,
     pub(super) incarnation: Incarnation,
     pub(super) boot: Boot,
@@ -53,16 +53,17 @@ pub struct StartupBanner {
     /// The address on which the node listens, or the first of several.
     pub listen_address: SocketAddr,
     pub(super) tls: TlsMode,
-    /// What recovery found, in one line for each fact, and how long it took.
+    /// What recovery found, one line per fact.
     pub(super) recovery_notes: Vec<String>,
     pub(super) recovery_time: Duration,
-    /// How many entries of the log the node has yet to apply.
+    /// The number of log entries that the node has yet to apply.
     pub(super) replay_entries: u64,
     pub(super) warnings: Vec<&'static str>,
 }
 
 impl StartupBanner {
-    /// Writes the banner to the log. If it is text, the event is only recorded.
+    /// Writes the banner to the log. With the text format, the structured event goes only to the
+    /// recorder.
     pub fn print(&self, log: &LogHandle) {
         match log.format() {
             LogFormat::Text => {
@@ -77,7 +78,7 @@ impl StartupBanner {
         }
     }
 
-    /// Writes the banner in one line, for a node of `--all` whose events aren't shown.
+    /// Writes a one-line banner, for a node started by `--all` whose events aren't displayed.
     pub fn print_brief(&self, log: &LogHandle) {
         let data = match &self.directory {
             Some(directory) => format!("data in {}", directory.display()),
@@ -87,7 +88,7 @@ impl StartupBanner {
         self.log(RECORDER_TARGET);
     }
 
-    /// The banner as text for people, without the warnings.
+    /// Formats the banner as human-readable text, without the warnings.
     fn to_text(&self) -> String {
         let mut text = format!("raft {}  node {}\n", env!("CARGO_PKG_VERSION"), self.node);
         let mut write_line = |name: &str, value: &str| {
@@ -118,7 +119,7 @@ impl StartupBanner {
         text
     }
 
-    /// The banner as a log event for programs.
+    /// Logs the banner as a structured event.
     pub fn log(&self, target: &str) {
         let StartupBanner { cluster, configuration, .. } = self;
         let directory = self.directory.as_ref().map(|path| path.display().to_string());

@@ -1,4 +1,5 @@
-//! The files of a running node's `[Tls]`: loading them, and noticing when they change.
+//! Loads the certificate files configured in `[Tls]`, and watches them for changes while the node
+//! runs.
 
 use std::sync::mpsc::{Receiver, channel};
 use std::thread;
@@ -17,11 +18,12 @@ use crate::exit::ExitReason;
 /// How often the node checks whether the files have changed.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Loads the files of node `local_id` of the cluster `name`. `None` if it doesn't use TLS.
+/// Loads the TLS credentials of node `local_id` in the cluster `name`. Returns `None` if TLS is
+/// off.
 ///
 /// # Errors
 ///
-/// Says which file is wrong, and what to do.
+/// Returns a message that names the invalid file and how to fix it.
 pub(super) fn load_credentials(
     settings: &config::TlsConfig,
     name: &str,
@@ -38,11 +40,12 @@ pub(super) fn load_credentials(
     credentials.map(Some).map_err(|error| error.to_string())
 }
 
-/// How node `local_id` connects to others as a client, before it can be a member.
+/// Returns the authentication with which this node connects to its peers as a client, before it can
+/// act as a member.
 ///
 /// # Errors
 ///
-/// Says which file is wrong, and what to do.
+/// Returns a message that names the invalid file and how to fix it.
 pub(super) fn client_auth(
     settings: &config::TlsConfig,
     local_id: NodeId,
@@ -55,28 +58,29 @@ pub(super) fn client_auth(
     }
 }
 
-/// The credentials in the files, or why they can't be used.
+/// The loaded credentials, or the reason why the files can't be used.
 type LoadResult = Result<Option<Credentials>, String>;
 
-/// What a look at the files has found, if that is new.
+/// Receives the outcome of a background check: the updated watcher, and the load result if it is
+/// new.
 pub(super) type CertificateCheck = Receiver<(CertificateWatcher, Option<LoadResult>)>;
 
-/// Notices when the files change.
+/// Detects changes to the certificate files.
 #[derive(Clone, Debug)]
 pub(super) struct CertificateWatcher {
     pub(super) settings: config::TlsConfig,
     files: TlsFiles,
-    /// The stamp of the files that were loaded last.
+    /// The file timestamps at the last successful load.
     loaded_timestamps: FileTimestamps,
-    /// The stamp at the latest look.
+    /// The file timestamps at the latest check.
     latest_timestamps: FileTimestamps,
-    /// Why the files with that stamp couldn't be loaded.
+    /// Why the files with the latest timestamps couldn't be loaded.
     pub(super) load_error: Option<String>,
     next_check: Time,
 }
 
 impl CertificateWatcher {
-    /// Call this before the files are loaded, so that no later change is missed.
+    /// Creates a watcher. Call this before loading the files, so that no later change is missed.
     pub(super) fn new(
         settings: config::TlsConfig,
         local_id: NodeId,
@@ -96,7 +100,7 @@ impl CertificateWatcher {
         }
     }
 
-    /// Whether it is time for the next look.
+    /// Returns whether a check is due, and if so schedules the next one.
     pub(super) fn poll_check_timer(&mut self, now: Time) -> bool {
         let is_due = self.settings.mode != TlsMode::Off && now >= self.next_check;
         if is_due {
@@ -105,8 +109,8 @@ impl CertificateWatcher {
         is_due
     }
 
-    /// Looks at the files on a thread of its own, and loads them if they have changed. If no thread
-    /// can be started, the next look follows later.
+    /// Checks the files on a separate thread, and loads them if they have changed. If the thread
+    /// can't be spawned, this check is skipped.
     pub(super) fn spawn_check(
         &self,
         cluster_name: String,
@@ -121,15 +125,15 @@ impl CertificateWatcher {
                     .map_err(|error| format!("{error}. The node keeps using the previous files"))
             });
             let new_result = result.filter(|result| watcher.record_load_result(result));
-            // After a reload, nobody waits for this any more.
+            // A configuration reload drops the receiver.
             let _ = sender.send((watcher, new_result));
         };
         let thread = thread::Builder::new().name("certificates".to_owned()).spawn(check);
         thread.is_ok().then_some(receiver)
     }
 
-    /// Whether the files must be loaded again. They may be replaced one after the other, so a change
-    /// counts when nothing has changed since the look before.
+    /// Returns whether the files must be reloaded. They may be replaced one at a time, so a change
+    /// counts only once the timestamps are the same in two consecutive checks.
     fn poll_changed(&mut self) -> bool {
         let timestamps = self.files.timestamps();
         let is_stable =
@@ -140,8 +144,9 @@ impl CertificateWatcher {
         is_stable && self.latest_timestamps != self.loaded_timestamps
     }
 
-    /// Notes the result of loading the files. Returns whether it is new. After a failure, the next
-    /// look loads them again: the reason may pass without a change, as too many open files do.
+    /// Records the result of loading the files, and returns whether the result is new. After a
+    /// failure the next check retries, because an error such as too many open files can clear
+    /// without a file change.
     fn record_load_result(&mut self, result: &LoadResult) -> bool {
         let load_error = result.as_ref().err().cloned();
         if load_error.is_none() {

@@ -1,4 +1,5 @@
-//! Stops a node whose data directory was deleted or replaced, and tells it what is set aside there.
+//! Watches the data directory: stops the node if the directory is deleted or replaced, and reports
+//! the quarantined data in it.
 
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
@@ -14,7 +15,8 @@ use crate::exit::ExitReason;
 /// How often the directory is checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A thread that checks the directory, since the event loop never waits for a disk.
+/// A handle to the thread that checks the directory, since the event loop must never block on the
+/// disk.
 pub(super) struct DirectoryWatcher {
     status_rx: Receiver<DirectoryStatus>,
     /// The thread exits when this is dropped.
@@ -22,12 +24,11 @@ pub(super) struct DirectoryWatcher {
 }
 
 enum DirectoryStatus {
+    /// The directory is in place, and contains this quarantined data.
     Present(Vec<Quarantine>),
-    /// `is_replaced` if another data directory has taken its place, as when a volume is mounted late.
-    Missing {
-        path: PathBuf,
-        is_replaced: bool,
-    },
+    /// `path` is gone. `is_replaced` is set if another data directory has taken its place, as when
+    /// a volume is mounted late.
+    Missing { path: PathBuf, is_replaced: bool },
 }
 
 impl DirectoryWatcher {
@@ -44,7 +45,8 @@ impl DirectoryWatcher {
                 }
                 None => Quarantine::list(&RealDisk, &directory).map(DirectoryStatus::Present),
             };
-            // The next write reports a disk that has failed, and sending fails only if the node has stopped.
+            // Both errors can be ignored: the next write reports a failed disk, and sending fails
+            // only if the node has stopped.
             let _ = status.map(|status| status_tx.send(status));
         };
         check();
@@ -58,8 +60,9 @@ impl DirectoryWatcher {
         Ok(DirectoryWatcher { status_rx, _stop_tx: stop_tx })
     }
 
-    /// Returns the folders that are set aside, if they were listed again. Fails once a file is missing. systemd doesn't
-    /// restart a refused node: with empty directories, nodes would form a new cluster.
+    /// Returns the quarantined directories if a new listing is available. Fails once a file is
+    /// missing. systemd doesn't restart a node that exits as rejected, because nodes with empty
+    /// directories would bootstrap a new cluster.
     pub(super) fn check(&self, auto_join: bool) -> Result<Option<Vec<Quarantine>>, ExitReason> {
         let path = match self.status_rx.try_recv() {
             Err(_) => return Ok(None),

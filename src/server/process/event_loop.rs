@@ -1,5 +1,4 @@
-//! The event loop: runs a node's server with the operating system's sockets, clocks and signals,
-//! and with the disk threads.
+//! The event loop: drives a node's server with real sockets, clocks, signals and disk threads.
 
 use std::env;
 use std::fs::File;
@@ -41,23 +40,23 @@ const LISTENER: Token = Token(0);
 const WAKER: Token = Token(1);
 const SIGNALS: Token = Token(2);
 
-/// The most events that one turn takes from the system.
+/// The maximum number of readiness events per loop iteration.
 const MAX_EVENTS: usize = 1024;
 
 const PANIC_MESSAGE: &str =
     "the node or its state machine has panicked; what was acknowledged is on disk";
 
-/// What the node reads again after SIGHUP.
+/// The state needed to reload the configuration on SIGHUP.
 pub(super) struct ReloadState {
     pub(super) config_path: PathBuf,
     pub(super) overrides: Overrides,
     pub(super) local_id: NodeId,
-    /// The address for monitoring that the node was started with. Only a restart changes it.
+    /// The monitoring address that the node was started with. Changing it requires a restart.
     pub(super) http_address: Option<Address>,
-    /// How many nodes share the memory of the machine.
+    /// The number of nodes that share the host's memory.
     pub(super) nodes_on_host: u64,
     pub(super) certificate_watcher: CertificateWatcher,
-    /// The thread that is looking at the files of `tls`, if there is one.
+    /// The background check of the certificate files, if one is running.
     pub(super) certificate_check: Option<CertificateCheck>,
 }
 
@@ -68,7 +67,7 @@ pub(super) struct EventLoop {
     pub(super) directory_watcher: Option<DirectoryWatcher>,
 }
 
-/// What the event loop waits for, and what it needs to handle signals.
+/// The event sources of the loop, and the state that it needs to handle signals.
 pub(super) struct LoopResources {
     poll: Poll,
     http: HttpServer,
@@ -77,30 +76,29 @@ pub(super) struct LoopResources {
     reload: ReloadState,
     memory_monitor: MemorySampler,
     service_manager: ServiceManager,
-    /// The role and the term that the service manager knows.
+    /// The role and term last reported to the service manager.
     notified_role: Option<(&'static str, Term)>,
-    /// The last applied entry that an embedding program knows.
+    /// The applied index last reported to the embedding application.
     notified_applied: Index,
     /// Whether standard error is a terminal.
     is_terminal: bool,
 }
 
-/// The operating system, as the server uses it.
+/// The server's I/O interface, implemented with the real operating system.
 pub(super) struct SystemIo {
-    /// When the node started, as the time since the machine booted. [`Io::now`] counts from
-    /// here.
+    /// The node's start time, measured from host boot. [`Io::now`] counts from here.
     origin: Duration,
     registry: Registry,
     listeners: Vec<TcpListener>,
     report_sender: ReportSender,
     threads: Option<WorkerThreads>,
     recorder: EventRecorder,
-    /// The file that says what the event loop's thread has done.
+    /// The scheduler statistics of the event loop thread.
     schedstat_file: Option<File>,
 }
 
-/// Creates what the event loop waits for, and the operating system as the server uses it. `http` is
-/// the port for monitoring.
+/// Creates the loop's event sources and the server's I/O interface. Moves the monitoring server
+/// `http` to the new poll instance.
 pub(super) fn create_resources(
     (mut listeners, http): (Vec<TcpListener>, HttpServer),
     mut signals: Signals,
@@ -147,13 +145,15 @@ impl EventLoop {
         let mut events = Events::with_capacity(MAX_EVENTS);
         self.resources.service_manager.notify_ready();
         self.notify_service_manager();
-        // Signals that came during the start may have been read already, and then cause no event.
+        // Signals that arrived during startup may already have been read, in which case they
+        // trigger no event.
         let mut result = self.handle_signals();
         let exit = loop {
             if let Err(exit) = result {
                 break exit;
             }
-            // Only in another program's process: our own hook aborts first.
+            // A panic unwinds to here only in an embedding application. The standalone node's panic
+            // hook aborts first.
             let iteration = catch_unwind(AssertUnwindSafe(|| self.run_iteration(&mut events)));
             result = iteration.unwrap_or_else(|_| Err(ExitReason::Panic(PANIC_MESSAGE.to_owned())));
         };
@@ -167,7 +167,8 @@ impl EventLoop {
             }
             return exit;
         }
-        // The process goes on, and may open the directory again. A stuck disk would never let go.
+        // The process keeps running and may reopen the directory, so wait for the threads. With a
+        // stalled disk they would never finish.
         let threads = self.server.io().threads.take();
         if let Some(threads) = threads
             && !matches!(exit, ExitReason::DiskStalled(_))
@@ -177,14 +178,14 @@ impl EventLoop {
         exit
     }
 
-    /// Lets go of a program's own machine, so that it is dropped before the process ends. A job may still hold it,
-    /// and gets the rest of `ShutdownTimeout`.
+    /// Drops the server, so that a custom state machine is dropped before the process exits. A job
+    /// may still hold the state machine, and gets the rest of `ShutdownTimeout` to finish.
     fn drop_custom_machine(self) {
         let timeout = self.server.config().cluster.shutdown_timeout;
         let elapsed = self.server.shutdown_elapsed().unwrap_or_default();
         let deadline = time_since_boot() + timeout.saturating_sub(elapsed);
         drop(self.server);
-        // The channel closes when the last thread has ended.
+        // The channel closes when the last thread has exited.
         while self
             .resources
             .reports
@@ -193,13 +194,14 @@ impl EventLoop {
         {}
     }
 
-    /// Waits until an event arrives or a deadline is due, and lets the server handle it.
+    /// Waits for an event or a deadline, and lets the server handle it.
     fn run_iteration(&mut self, events: &mut Events) -> Result<(), ExitReason> {
         let certificate_timeout = (self.resources.reload.certificate_watcher.settings.mode
             != TlsMode::Off)
             .then_some(CHECK_INTERVAL);
         let http_timeout = self.resources.http.timeout(self.server.now);
-        // A pause is noticed only if it lasts beyond the wait. One that can cost a leader must be.
+        // A process pause is detected only if it outlasts the poll timeout, and any pause long
+        // enough to cause a leader change must be detected.
         let max_sleep = Some(self.server.config().cluster.election_timeout / 4);
         let timeouts = [
             self.server.poll_timeout(),
@@ -264,14 +266,14 @@ impl EventLoop {
         }
     }
 
-    /// Tells the service manager that the event loop runs, and the node's role when it changes.
+    /// Notifies the service manager that the event loop is alive, and of any role change.
     fn notify_service_manager(&mut self) {
         let manager = &mut self.resources.service_manager;
         let (role, term) = self.server.logger.role_and_term();
         if self.resources.notified_role.replace((role, term)) != Some((role, term)) {
             self.resources.signals.notify_role(role == "leader", term);
-            // A node that restores a backup stores all of it on the event loop when its cluster
-            // forms. The watchdog must not interrupt that.
+            // A node that restores a backup writes the entire backup on the event loop during
+            // bootstrap. The watchdog must not interrupt that.
             manager.set_watchdog_enabled(self.server.driver().is_some());
             manager.set_status(&match self.server.driver() {
                 Some(_) => format!("{} in term {term}", role.replace('_', "-")),
@@ -291,8 +293,8 @@ impl EventLoop {
                     None => {
                         self.resources.service_manager.notify_stopping();
                         if self.resources.is_terminal {
-                            // Through the log thread: writing to a terminal that is stopped or
-                            // gone would block or end the node.
+                            // Print through the logging thread: writing to a stopped or closed
+                            // terminal would block or kill the node.
                             log::info!(
                                 target: TERMINAL_TARGET, "SHUTTING DOWN, PLEASE WAIT FOR FULL STOP"
                             );
@@ -313,12 +315,11 @@ impl EventLoop {
         Ok(())
     }
 
-    /// Reads the configuration and the files of TLS again. They take effect together, or not at
-    /// all.
+    /// Reloads the configuration and the TLS files. They take effect together or not at all.
     fn reload(&mut self) {
         let ReloadState { config_path, overrides, local_id, http_address, nodes_on_host, .. } =
             &self.resources.reload;
-        // A reload doesn't change the name.
+        // A reload doesn't change the cluster name.
         let cluster_name = &self.server.config().cluster.name;
         let loaded = config::load(config_path, overrides, env::vars_os());
         let format_errors = |errors: Diagnostics| {
@@ -358,8 +359,8 @@ impl EventLoop {
         }
     }
 
-    /// Warns if the node's certificate ends soon, and loads the files of TLS again if they have
-    /// changed. A thread does the reading, since the event loop never waits for a disk.
+    /// Warns if the node's certificate expires soon, and reloads the TLS files if they have
+    /// changed. A separate thread reads them, since the event loop must never block on the disk.
     fn check_certificates(&mut self) {
         let ReloadState { local_id, certificate_watcher, certificate_check, .. } =
             &mut self.resources.reload;
@@ -367,7 +368,7 @@ impl EventLoop {
             && !matches!(received, Err(TryRecvError::Empty))
         {
             *certificate_check = None;
-            // The thread may have failed; then the next look follows.
+            // If the thread failed, wait for the next check.
             let Ok((watcher, load_result)) = received else { return };
             *certificate_watcher = watcher;
             match load_result {
@@ -391,8 +392,8 @@ impl EventLoop {
     }
 }
 
-/// The time since the machine booted. This clock also runs while the machine is suspended, so a
-/// leader that wakes up knows that its lease has expired.
+/// Returns the time since the host booted. This clock keeps running while the host is suspended, so
+/// a leader that resumes knows that its lease has expired.
 fn time_since_boot() -> Duration {
     let time = clock_gettime(ClockId::Boottime);
     Duration::try_from(time).unwrap_or_default()
@@ -462,7 +463,7 @@ impl Io for SystemIo {
 
     fn accept(&mut self) -> io::Result<(TcpStream, SocketAddr)> {
         for _ in 0..self.listeners.len() {
-            // The listeners take turns, so that a busy one can't starve the others.
+            // Accept round-robin, so that a busy listener can't starve the others.
             self.listeners.rotate_left(1);
             match self.listeners.last().map(TcpListener::accept) {
                 Some(Err(error)) if error.kind() == io::ErrorKind::WouldBlock => {}

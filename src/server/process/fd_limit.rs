@@ -1,4 +1,4 @@
-//! How many of the process's file descriptors clients may use.
+//! Limits how many of the process's file descriptors clients may use.
 
 use raft_ops::config::ClientConfig;
 use raft_ops::daemon;
@@ -6,14 +6,14 @@ use raft_ops::daemon;
 use crate::monitoring::http::MAX_CONNECTIONS;
 use crate::shell::MAX_EXTRA_CONNECTIONS;
 
-/// The descriptors that the node needs besides accepted connections: for log and snapshot files,
-/// its own calls, and polling. A generous number, since the node exits if it can't open a file.
+/// The file descriptors needed besides accepted connections: for log and snapshot files, outbound
+/// connections and polling. The number is generous, since the node exits if it can't open a file.
 const INTERNAL_FDS: u64 = 128;
 
-/// The descriptors that clients must leave to the node.
+/// The file descriptors that are unavailable to clients.
 const RESERVED_FDS: u64 = (MAX_EXTRA_CONNECTIONS + MAX_CONNECTIONS) as u64 + INTERNAL_FDS;
 
-/// Lowers `MaxConnections` to what the limit allows, and returns a warning if it did.
+/// Lowers `MaxConnections` to fit the open file limit. Returns a warning if it was lowered.
 pub(super) fn clamp_max_connections(config: &mut ClientConfig) -> Option<String> {
     daemon::cap_max_clients("MaxConnections", &mut config.max_connections, RESERVED_FDS)
 }

@@ -1,8 +1,8 @@
-//! Looks for a node's data in the directories next to its own.
+//! Searches the siblings of an empty data directory for the node's data.
 //!
-//! A data directory is named after the node's number. If a generated raft.ini gives the host
-//! another number than before, the node starts with an empty directory, and the others refuse it as
-//! a node that has lost its data.
+//! A data directory is named after the node id. If a generated raft.ini assigns the host a
+//! different id than before, the node starts with an empty directory, and its peers reject it for
+//! having lost its data.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -16,11 +16,11 @@ use crate::bootstrap::BootstrapMode;
 use crate::exit::ExitReason;
 use crate::monitoring::event_log::EventLogger;
 
-/// How many entries of the parent directory are searched at most. One with more than this is hardly
-/// meant for data directories.
+/// The maximum number of entries searched in the parent directory. A larger directory is unlikely
+/// to be meant for data directories.
 const MAX_ENTRIES: usize = 1000;
 
-/// Whether `directory` holds a node's data. If it can't be read, the answer is yes.
+/// Returns whether `directory` holds a node's data. An unreadable directory is assumed to.
 #[must_use]
 pub fn holds_data(directory: &Path) -> bool {
     let opened = Inspector::open(RealDisk, directory);
@@ -45,16 +45,17 @@ impl MisplacedDataSearch {
             .then(|| MisplacedDataSearch { config: options.config.clone(), node })
     }
 
-    /// Warns before the start if the data that was found isn't where another node of this host
-    /// keeps its own. Without the warning, a whole cluster might form again without its data, and
-    /// nobody would notice.
+    /// Warns at startup if data is found anywhere but in the directory of another node on this
+    /// host. Without the warning, a whole cluster could bootstrap again without its data and nobody
+    /// would notice.
     pub(super) fn warn_if_found(&self) {
         if let Some(candidate) = self.find(|candidate| !self.belongs_to_colocated_node(candidate)) {
             EventLogger::new().error("data_elsewhere", &self.describe(&candidate));
         }
     }
 
-    /// Adds to a refusal where the node's data may be.
+    /// If the node exits because it was rejected, appends the likely location of its data to the
+    /// message.
     pub(super) fn annotate_exit(&self, exit: ExitReason) -> ExitReason {
         // After any other exit the disk isn't searched, because it may be stalled.
         let ExitReason::Rejected(text) = exit else { return exit };
@@ -76,20 +77,20 @@ impl MisplacedDataSearch {
             let owner = unused_directory_owner(&directory)?;
             Some(CandidateDirectory { directory, owner })
         });
-        // A directory with this node's own number is the likeliest.
+        // Prefer a directory that holds data for this node's id.
         candidate.filter(predicate).min_by_key(|candidate| {
             (candidate.owner != self.node.id, candidate.owner, candidate.directory.clone())
         })
     }
 
-    /// Whether the data is where another node of this host keeps it.
+    /// Returns whether `candidate` is the configured directory of another node on this host.
     fn belongs_to_colocated_node(&self, candidate: &CandidateDirectory) -> bool {
         let Some(other) = self.config.node_by_id(candidate.owner) else { return false };
         let directory = self.config.data_directory(other);
         other.host == self.node.host && directory.file_name() == candidate.directory.file_name()
     }
 
-    /// Says what was found, and what to do if it is this node's data.
+    /// Describes the directory that was found, and what to do if it holds this node's data.
     fn describe(&self, CandidateDirectory { directory, owner }: &CandidateDirectory) -> String {
         let (directory, local_id, label) = (directory.display(), self.node.id, &self.node.label);
         if *owner == local_id {
@@ -106,13 +107,14 @@ impl MisplacedDataSearch {
     }
 }
 
-/// A data directory of a node in a cluster, which no process uses.
+/// A cluster member's data directory that no process is using.
 struct CandidateDirectory {
     directory: PathBuf,
     owner: NodeId,
 }
 
-/// The node whose log is in `directory`, if it is in a cluster and no process uses the directory.
+/// Returns the node whose log is in `directory`, provided that the node has a cluster and no
+/// process is using the directory.
 fn unused_directory_owner(directory: &Path) -> Option<NodeId> {
     let inspector = Inspector::open(RealDisk, directory).ok()?;
     let identity = inspector.metadata().ok()?.identity;

@@ -1,4 +1,4 @@
-//! The node as a process: its start, its event loop, and its threads, signals and files.
+//! The node as an OS process: startup, the event loop, threads, signals and files.
 
 pub(super) mod banner;
 pub(super) mod certificates;

@@ -1,4 +1,5 @@
-//! Signals, which are kept from the beginning of the process until the event loop handles them.
+//! Buffers signals from process start until the event loop handles them. An embedded node has a
+//! stop socket and callbacks instead of signals.
 
 use std::io;
 use std::mem;
@@ -11,14 +12,15 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 use crate::exit::ExitReason;
 
-/// Keeps SIGTERM, SIGINT and SIGHUP for the node. Without it, they would end the process.
+/// Catches and buffers SIGTERM, SIGINT and SIGHUP, which would otherwise terminate the process.
 pub struct Signals {
     source: SignalSource,
     /// Signals that were read before the event loop ran.
     pending: Vec<i32>,
 }
 
-/// What the event loop calls in the program around an embedded node. `embedded::Options` describes them.
+/// Callbacks from the event loop into the embedding application. `embedded::Options` documents
+/// them.
 pub struct EmbeddedHooks {
     pub on_leadership: Box<dyn FnMut(bool, Term) + Send>,
     pub on_applied: Box<dyn FnMut(Index) + Send>,
@@ -26,33 +28,35 @@ pub struct EmbeddedHooks {
 }
 
 enum SignalSource {
-    /// The node has the process to itself.
+    /// The node owns the process.
     Process(signal_hook_mio::v1_0::Signals),
-    /// The process belongs to another program, which keeps its signals.
+    /// The process belongs to an embedding application, which handles signals itself.
     Embedded {
-        /// The program closes the other end to stop the node. That counts as one SIGTERM, and
-        /// leaves `None` here.
+        /// The application closes the other end to stop the node. That counts as one SIGTERM, and
+        /// sets this field to `None`.
         stop_socket: Option<UnixStream>,
         hooks: EmbeddedHooks,
-        /// Where the program wants the node's metrics. It writes a byte to `stop` after each.
+        /// The response channels of metrics requests. The application writes a byte to
+        /// `stop_socket` after each request.
         metrics_requests: Receiver<Sender<String>>,
     },
 }
 
 impl Signals {
-    /// Begins to keep signals. A program should do this before anything that takes time, such as
-    /// reading a configuration with host names that must be looked up.
+    /// Installs the signal handlers. Call this before any slow work, such as loading a
+    /// configuration whose host names must be resolved.
     ///
     /// # Errors
     ///
-    /// The system refuses it.
+    /// Fails if the OS can't install the handlers.
     pub fn install() -> Result<Signals, ExitReason> {
         let signals = signal_hook_mio::v1_0::Signals::new([SIGTERM, SIGINT, SIGHUP]);
         let signals = signals.map_err(|error| ExitReason::System { resource: "signals", error })?;
         Ok(Signals { source: SignalSource::Process(signals), pending: Vec::new() })
     }
 
-    /// For a node in another program's process, which stops when the other end of `stop` closes.
+    /// Creates the signal source of an embedded node, which stops when the other end of
+    /// `stop_socket` is closed.
     pub fn embedded(
         stop: UnixStream,
         hooks: EmbeddedHooks,
@@ -62,12 +66,12 @@ impl Signals {
         Signals { source, pending: Vec::new() }
     }
 
-    /// Whether the node may change what the whole process shares.
+    /// Returns whether the node may change process-wide state.
     pub(super) const fn owns_process(&self) -> bool {
         matches!(self.source, SignalSource::Process(_))
     }
 
-    /// Tells the program around an embedded node whether it leads.
+    /// Notifies the embedding application whether the node is the leader.
     pub(super) fn notify_role(&mut self, is_leader: bool, term: Term) {
         if let SignalSource::Embedded { hooks, .. } = &mut self.source {
             (hooks.on_leadership)(is_leader, term);
@@ -78,14 +82,14 @@ impl Signals {
         self.notify_role(false, term);
     }
 
-    /// Tells that program that further entries are applied.
+    /// Notifies the embedding application that the applied index has advanced.
     pub(super) fn notify_applied(&mut self, index: Index) {
         if let SignalSource::Embedded { hooks, .. } = &mut self.source {
             (hooks.on_applied)(index);
         }
     }
 
-    /// The lines that the program adds to the node's metrics.
+    /// Returns the metric lines added by the embedding application.
     pub(super) fn custom_metrics(&self) -> String {
         match &self.source {
             SignalSource::Embedded { hooks, .. } => (hooks.custom_metrics)(),
@@ -93,22 +97,23 @@ impl Signals {
         }
     }
 
-    /// Gives the program around an embedded node the metrics, if it has asked for them.
+    /// Responds to the embedding application's pending metrics requests.
     pub(super) fn serve_metrics_requests(&self, render_page: impl FnOnce() -> String) {
         let SignalSource::Embedded { metrics_requests, .. } = &self.source else { return };
-        // Collected first, so that a caller who asks again at once can't hold up the turn.
+        // Collect first, so that a caller that immediately sends another request can't stall the
+        // loop iteration.
         let requests: Vec<Sender<String>> = metrics_requests.try_iter().collect();
         if requests.is_empty() {
             return;
         }
         let page = render_page();
         for request in requests {
-            // The caller waits for it, so this doesn't fail.
+            // The caller is waiting for the response, so this doesn't fail.
             let _ = request.send(page.clone());
         }
     }
 
-    /// Wakes the event loop when a signal arrives.
+    /// Registers the source, so that a signal wakes the event loop.
     pub(super) fn register(&mut self, registry: &Registry, token: Token) -> io::Result<()> {
         match &mut self.source {
             SignalSource::Process(signals) => registry.register(signals, token, Interest::READABLE),
@@ -119,7 +124,7 @@ impl Signals {
         }
     }
 
-    /// Whether a signal has told the process to stop. The event loop still gets that signal.
+    /// Returns whether a stop signal has arrived, without consuming it.
     pub(super) fn has_stop_signal(&mut self) -> bool {
         self.read_pending();
         self.pending.iter().any(|signal| matches!(*signal, SIGTERM | SIGINT))
@@ -136,7 +141,8 @@ impl Signals {
             SignalSource::Process(signals) => self.pending.extend(signals.pending()),
             SignalSource::Embedded { stop_socket, .. } => {
                 let Some(stream) = stop_socket else { return };
-                // The bytes mean nothing. The socket doesn't block, so this succeeds only at the end of the stream.
+                // The bytes only serve as wakeups. The socket is non-blocking, so the copy succeeds
+                // only at EOF.
                 let is_closed = io::copy(stream, &mut io::sink()).is_ok();
                 if is_closed {
                     *stop_socket = None;

@@ -1,4 +1,4 @@
-//! Starting a node.
+//! Node startup: binds the ports, opens or repairs the data directory, and runs the event loop.
 
 use std::io;
 use std::net::SocketAddr;
@@ -34,56 +34,57 @@ use crate::memory;
 use crate::monitoring::http::HttpServer;
 use crate::shell::Server;
 
-/// What a node needs to start.
+/// Everything needed to start a node.
 pub struct StartOptions {
     pub machine_type: MachineType,
-    /// The checked configuration.
+    /// The validated configuration.
     pub config: Config,
-    /// The settings of encrypted connections.
+    /// The TLS settings.
     pub tls: config::TlsConfig,
-    /// The node of the configuration that this process runs.
+    /// The id of the configured node that this process runs.
     pub local_id: NodeId,
-    /// The address at which it answers HTTP, if it does.
+    /// The address of the HTTP monitoring server, if enabled.
     pub http_address: Option<Address>,
-    /// The most memory that it may take, in bytes, if the configuration gives it.
+    /// The memory limit in bytes, if configured.
     pub max_memory: Option<u64>,
-    /// How long Lua may compute for the scripts of a call.
+    /// The time limit for the Lua scripts of one request.
     pub max_script_time: Duration,
     /// Whether empty nodes become members without an operator.
     pub auto_join: bool,
-    /// Whether it may form a cluster if it is empty.
+    /// Whether the node may bootstrap a cluster if its data directory is empty.
     pub can_bootstrap: bool,
-    /// The feature level at which it holds the cluster, if it does.
+    /// The cap that this node places on the cluster's feature level, if any.
     pub max_feature_level: Option<u32>,
-    /// When it misses the continuous backup.
+    /// The age at which the continuous backup counts as overdue.
     pub max_archive_age: config::MaxArchiveAge,
-    /// Its priority as a leader.
+    /// The node's leadership priority.
     pub priority: u16,
-    /// How many nodes, with this one, share the memory of the machine if no limit is given.
+    /// The number of nodes, including this one, that share the host's memory if no limit is
+    /// configured.
     pub nodes_on_host: u64,
-    /// The file of the configuration. It is read again after SIGHUP.
+    /// The configuration file, which is reloaded on SIGHUP.
     pub config_path: PathBuf,
-    /// The settings that override the file, also when it is read again.
+    /// Settings that override the file, including on reload.
     pub overrides: Overrides,
     /// What the node does if its data directory is empty.
     pub bootstrap_mode: BootstrapMode,
-    /// The snapshot file that a new cluster is to begin with.
+    /// The snapshot file from which a new cluster is restored.
     pub restore_path: Option<PathBuf>,
-    /// Whether the node exits if its log is damaged, although other nodes could repair it.
+    /// Whether the node exits on a corrupt log instead of repairing it from its peers.
     pub no_repair: bool,
-    /// Whether all clients may do everything, whatever the cluster's permissions are.
+    /// Whether all clients have full access, regardless of the cluster's permissions.
     pub ignore_permissions: bool,
-    /// Whether standard error is a terminal. Then the node says there that it is shutting down.
+    /// Whether standard error is a terminal. If so, the node prints a shutdown notice there.
     pub is_terminal: bool,
-    /// Keeps the node's events, also in its data directory.
+    /// Retains the node's events, in memory and in the data directory.
     pub recorder: EventRecorder,
     /// Called once, when the data directory is open and the address is bound.
     pub on_started: Box<dyn FnOnce(&StartupBanner)>,
 }
 
 impl StartOptions {
-    /// Node `local_id` of the configuration that was loaded from `config_path` with these overrides, as
-    /// `raft` starts it without further flags.
+    /// Returns the options with which `raft` starts node `local_id` when given no further flags.
+    /// `loaded` must come from `config_path` with `overrides` applied.
     #[must_use]
     pub fn new(
         machine_type: MachineType,
@@ -119,7 +120,7 @@ impl StartOptions {
     }
 }
 
-/// The node with this number or label. The error lists those that there are.
+/// Finds a node by id or label. The error lists all configured nodes.
 pub fn find_node<'a>(config: &'a Config, name: &str) -> Result<&'a NodeConfig, String> {
     config.node(name).ok_or_else(|| {
         let nodes: Vec<String> =
@@ -128,14 +129,14 @@ pub fn find_node<'a>(config: &'a Config, name: &str) -> Result<&'a NodeConfig, S
     })
 }
 
-/// Why `--form` needs a random cluster id: two quorums may form at the same time, and only their
-/// ids distinguish them.
+/// `--form` needs a random cluster id: two quorums may bootstrap concurrently, and only their
+/// cluster ids distinguish them.
 const FORM_WITH_CLUSTER_ID_ERROR: &str = "--form doesn't work with a fixed ClusterId: nothing was \
                                           started. Remove ClusterId from raft.ini, or start \
                                           without --form and let the cluster form when all nodes \
                                           are up";
 
-/// With `AutoJoin`, the same command line runs after each loss of a directory.
+/// With `AutoJoin`, the same command line runs again whenever a data directory is lost.
 const FORM_WITH_AUTO_JOIN_ERROR: &str = "--form doesn't work with AutoJoin, because a majority \
                                          that has lost its data would form a second cluster: \
                                          nothing was started. Start without --form, and let the \
@@ -143,8 +144,8 @@ const FORM_WITH_AUTO_JOIN_ERROR: &str = "--form doesn't work with AutoJoin, beca
 
 /// Runs the node until it stops, and returns the reason.
 ///
-/// The caller should then end the process with [`ExitReason::code`] soon: a thread may still be waiting
-/// for a stalled disk.
+/// The caller should then promptly exit the process with [`ExitReason::code`], because a thread may
+/// still be blocked on a stalled disk.
 #[must_use]
 pub fn run(options: StartOptions) -> ExitReason {
     match Signals::install() {
@@ -153,7 +154,7 @@ pub fn run(options: StartOptions) -> ExitReason {
     }
 }
 
-/// Runs the node like [`run`], with signals that were kept since before the configuration was read.
+/// Like [`run`], but with signal handlers that were installed before the configuration was loaded.
 #[must_use]
 pub fn run_with_signals(options: StartOptions, signals: Signals) -> ExitReason {
     let is_persistent = options.config.cluster.storage_class == StorageClass::File;
@@ -173,7 +174,7 @@ pub fn run_with_signals(options: StartOptions, signals: Signals) -> ExitReason {
         None => exit,
     };
     if let (ExitReason::Corrupt(_), Some(directory)) = (&exit, &directory) {
-        // The node may not have got so far as to open it, and has yet to record its end.
+        // The node may have failed before opening the directory, and has yet to record its exit.
         persist_events_in(directory, &recorder);
     }
     match (exit, directory) {
@@ -188,13 +189,13 @@ pub fn run_with_signals(options: StartOptions, signals: Signals) -> ExitReason {
     }
 }
 
-/// Keeps the node's events in its data directory.
+/// Makes the recorder persist the node's events in the data directory.
 fn persist_events_in(directory: &Path, recorder: &EventRecorder) {
     recorder.persist_to(EVENT_FILES.map(|name| directory.join(name)));
 }
 
-/// Says where the data directory is. If a node with a relative `DataDirectory` is started from
-/// another working directory, it finds an empty one there.
+/// Describes the location of the data directory. A node with a relative `DataDirectory` finds an
+/// empty directory if it is started from a different working directory.
 fn describe_data_directory(directory: &Path, is_relative: bool) -> String {
     let description = format!("The node's data directory is {}", directory.display());
     if is_relative {
@@ -207,7 +208,8 @@ fn describe_data_directory(directory: &Path, is_relative: bool) -> String {
     }
 }
 
-/// Sets the snapshots and a machine on disk aside, since they contain the state that differs from the other nodes'.
+/// Quarantines the snapshots and invalidates an on-disk state machine, since they contain state
+/// that has diverged from the other nodes.
 fn quarantine_diverged_state(
     mut text: String,
     directory: &Path,
@@ -257,7 +259,7 @@ fn build_event_loop(
         options.local_id,
     )
     .map_err(|text| ExitReason::Configuration(format!("{text}. Nothing was started")))?;
-    // First what may fail without a trace: opening a data directory creates or changes it.
+    // Run the steps without side effects first: opening a data directory creates or modifies it.
     let bind_address = node.listen_address();
     let bound_sockets = bind(&bind_address, &mut signals)?;
     let (opened, http) = open_with_http(&options, &node, &mut signals, &mut service_manager)?;
@@ -330,7 +332,7 @@ fn build_event_loop(
     Ok(EventLoop { resources, server, directory_watcher })
 }
 
-/// Opens the data directory, and answers HTTP from before that.
+/// Opens the data directory while already serving HTTP.
 fn open_with_http(
     options: &StartOptions,
     node: &NodeConfig,
@@ -349,7 +351,8 @@ fn open_with_http(
     Ok((opened, http))
 }
 
-/// Binds the addresses of a host and port. It doesn't listen yet, since it couldn't answer.
+/// Binds the socket addresses of a host and port. Doesn't listen yet, since the node couldn't
+/// respond.
 fn bind(configured_address: &Address, signals: &mut Signals) -> Result<Vec<Socket>, ExitReason> {
     let host = configured_address.host.as_str();
     let log_lookup_error = |error: &io::Error| {
@@ -378,7 +381,7 @@ fn bind(configured_address: &Address, signals: &mut Signals) -> Result<Vec<Socke
     Ok(bound_sockets)
 }
 
-/// Starts to listen on the sockets of a host and port.
+/// Starts listening on the bound sockets.
 fn listen(
     configured_address: &Address,
     bound_sockets: Vec<Socket>,
@@ -388,8 +391,8 @@ fn listen(
     Ok(sockets::listen(bound_sockets).map_err(listen_error)?.into_iter().unzip())
 }
 
-/// Listens for monitoring, if it has an address. If that fails, the node runs without it, since
-/// clients need the data more than monitoring.
+/// Listens on the monitoring address, if one is configured. On failure the node runs without HTTP,
+/// since serving clients matters more than monitoring.
 fn listen_for_http(
     configured_address: Option<&Address>,
     signals: &mut Signals,
@@ -409,11 +412,11 @@ fn listen_for_http(
     }
 }
 
-/// How many segments one start repairs at most.
+/// The maximum number of segments repaired during one startup.
 const MAX_REPAIRS: usize = 64;
 
-/// Opens the data directory. Repairs a damaged log with the help of the other nodes, unless
-/// `--no-repair` was given, as long as each repair makes progress.
+/// Opens the data directory. Unless `--no-repair` was given, repairs a corrupt log from the other
+/// nodes for as long as each repair makes progress.
 fn open_or_repair(
     start_options: &StartOptions,
     node: &NodeConfig,
@@ -441,7 +444,8 @@ fn open_or_repair(
         }
         activity.set_repairing();
         manager.set_status("repairing its data with the help of the other nodes");
-        // The repair may wait for the other nodes without limit, and the host's boot must not.
+        // The repair may wait for the other nodes indefinitely, which must not block the host's
+        // boot.
         manager.set_watchdog_enabled(false);
         manager.notify_ready();
         let repairer = StartupRepair {
@@ -452,7 +456,7 @@ fn open_or_repair(
             directory: absolute_data_path(&start_options.config, node),
             options: open_options(&start_options.config, node, (rand::random(), rand::random())),
             is_stop_requested: &mut || {
-                // Sends again what the service manager had no room for.
+                // Retry notifications that the service manager had no buffer space for.
                 manager.feed_watchdog();
                 signals.has_stop_signal()
             },

@@ -1,5 +1,6 @@
-//! Shows how far the start is, before there is an event loop: a thread answers HTTP and logs the progress while
-//! the node reads or repairs its data. The event loop then takes the port over, with its connections.
+//! Reports startup progress before the event loop exists. A thread serves HTTP and logs progress
+//! while the node reads or repairs its data. The event loop then takes over the HTTP server and its
+//! connections.
 
 use std::fs;
 use std::io;
@@ -15,13 +16,13 @@ use raft_model::log_target;
 
 use crate::monitoring::http::{HttpServer, MAX_CONNECTIONS, respond_during_startup};
 
-/// Wakes the thread when the work is done.
+/// The token that wakes the monitor thread when the work is done.
 const DONE: Token = Token(0);
 
-/// A start that takes longer is logged at this interval.
+/// The interval at which a slow startup logs its progress.
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 
-/// What the starting node does. The work sets it, and the monitor's thread shows it.
+/// The current startup activity. The startup code sets it, and the monitor thread reports it.
 #[derive(Debug, Default)]
 pub(super) struct StartupActivity {
     is_repairing: AtomicBool,
@@ -41,7 +42,7 @@ impl StartupActivity {
     }
 }
 
-/// Wakes the thread when it is dropped, so also if the work panics.
+/// Wakes the monitor thread on drop, even if the work panics.
 struct WakeOnDrop<'a>(&'a Waker);
 
 impl Drop for WakeOnDrop<'_> {
@@ -50,8 +51,8 @@ impl Drop for WakeOnDrop<'_> {
     }
 }
 
-/// Does `work` on this thread, while another one answers HTTP on `listeners`. Returns the result of the work,
-/// and the port.
+/// Runs `work` on this thread while another thread serves HTTP on `listeners`. Returns the result
+/// of `work` and the HTTP server.
 pub(super) fn run_monitored<T>(
     listeners: Vec<TcpListener>,
     work: impl FnOnce(&StartupActivity) -> T,
@@ -77,7 +78,7 @@ struct StartupMonitor<'a> {
     poll: Poll,
     http: HttpServer,
     activity: &'a StartupActivity,
-    /// How many bytes the process had read before the work began.
+    /// The number of bytes that the process had read before the work started.
     initial_bytes_read: Option<u64>,
 }
 
@@ -96,7 +97,7 @@ impl StartupMonitor<'_> {
             });
             if next_report <= now {
                 next_report = now + REPORT_INTERVAL;
-                // A repair logs its own progress, and may wait for other nodes without limit.
+                // A repair logs its own progress, and may wait for other nodes indefinitely.
                 if !activity.is_repairing() {
                     let seconds = started_at.elapsed().as_secs();
                     log::info!(target: log_target::NODE, bytes = bytes_read_so_far(), seconds; "reading_data");
@@ -121,7 +122,7 @@ impl StartupMonitor<'_> {
     }
 }
 
-/// What the node does, as the end of a sentence.
+/// Describes the activity as a phrase that follows "the node".
 fn describe_activity(activity: &StartupActivity, read_bytes: Option<u64>) -> String {
     if activity.is_repairing() {
         return "repairs its data with the help of the other nodes".to_owned();
@@ -132,7 +133,7 @@ fn describe_activity(activity: &StartupActivity, read_bytes: Option<u64>) -> Str
     }
 }
 
-/// How many bytes the process has read, if the kernel counts that.
+/// Returns the number of bytes that the process has read, if the kernel tracks it.
 fn bytes_read() -> Option<u64> {
     let counters = fs::read_to_string("/proc/self/io").ok()?;
     counters.lines().find_map(|line| line.strip_prefix("rchar: ")?.parse().ok())

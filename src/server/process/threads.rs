@@ -1,6 +1,6 @@
-//! The threads beside the event loop: the log thread, the file thread for long work on the disk,
-//! the executor thread, the snapshot thread for a program's own machine, and one thread for each DNS
-//! lookup, since a lookup may block for long.
+//! The event loop's worker threads: the log thread, the file thread for slow disk work, the
+//! executor thread, the snapshot thread for a custom state machine, and one thread per DNS lookup,
+//! since a lookup may block for a long time.
 
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -26,15 +26,15 @@ pub(crate) struct ReportSender {
 }
 
 impl ReportSender {
-    /// Returns whether the event loop still runs.
+    /// Sends a report. Returns whether the event loop is still running.
     fn send(&self, report: WorkerReport) -> bool {
-        // The waker fails only if the event loop has ended.
+        // The waker fails only if the event loop has exited.
         self.reports.send(report).is_ok() && self.waker.wake().is_ok()
     }
 }
 
-/// The log, file, executor and snapshot threads. Each gets one piece of work at a time. Sending fails only if
-/// the event loop no longer reads the thread's reports.
+/// The log, file, executor and snapshot threads. Each gets one work item at a time. Sending fails
+/// only if the event loop no longer reads the thread's reports.
 pub(crate) struct WorkerThreads {
     pub(super) log_tx: Sender<LogWork>,
     pub(super) file_tx: Sender<FileWork>,
@@ -44,7 +44,7 @@ pub(crate) struct WorkerThreads {
 }
 
 impl WorkerThreads {
-    /// Starts the threads. They end when this value is dropped and their work is finished.
+    /// Spawns the threads. They exit once this value is dropped and their work is finished.
     pub(crate) fn start(
         workers: DiskWorkers,
         report_sender: ReportSender,
@@ -83,13 +83,13 @@ impl WorkerThreads {
         // Each thread exits when its channel is closed.
         drop((self.log_tx, self.file_tx, self.executor_tx, self.snapshot_tx));
         for thread in self.handles {
-            // A panic on one of them has ended the process, so there is no error to handle.
+            // A panic on a worker thread aborts the process, so there is no error to handle.
             let _ = thread.join();
         }
     }
 }
 
-/// Starts a thread that runs the jobs that are sent to it.
+/// Spawns a thread that runs the jobs sent to it.
 fn spawn_job_thread(
     name: &str,
     to_report: fn(JobReport) -> WorkerReport,
@@ -108,8 +108,8 @@ fn spawn_job_thread(
     Ok((job_tx, thread))
 }
 
-/// Starts a thread that the node can't do without. A panic on it ends the process, even in builds
-/// where panics unwind. Otherwise the other threads would wait for it forever.
+/// Spawns a thread that the node can't run without. A panic on it aborts the process, even in
+/// builds where panics unwind. Otherwise the other threads would wait for it forever.
 fn spawn_critical_thread(
     name: &str,
     body: impl FnOnce() + Send + 'static,
@@ -129,8 +129,8 @@ fn spawn_critical_thread(
     thread::Builder::new().name(name.to_owned()).spawn(guarded)
 }
 
-/// Resolves the address of a node to connect to. Returns an IP address at once. A host name is
-/// looked up on a thread, and the answer arrives as a [`WorkerReport::Resolved`].
+/// Resolves the address of a dial target. An IP address is returned immediately. A host name is
+/// resolved on a separate thread, and the result arrives as a [`WorkerReport::Resolved`].
 pub(crate) fn resolve_address(
     target: DialTarget,
     address: &Address,
@@ -160,7 +160,7 @@ mod tests {
 
     use super::*;
 
-    /// Set in the process that panics.
+    /// Set in the child process, which panics.
     const CHILD_ENV_VAR: &str = "RAFT_TEST_PANICS";
 
     #[test]

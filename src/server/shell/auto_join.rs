@@ -1,6 +1,7 @@
-//! `AutoJoin` in the handshake. A node with an empty directory *applies* in each hello. Members refuse it
-//! as they do any stranger, but the leader also begins to add it. Once that is committed, the node is
-//! admitted, and gets the bootstrap entry.
+//! `AutoJoin` handling in the handshake. A node with an empty directory includes a join request in
+//! each hello, which makes it an *applicant*. Members reject it like any unknown node, but the
+//! leader also starts adding it. Once that membership change is committed, the node is admitted and
+//! receives the bootstrap entry.
 
 use raft_model::Member;
 use raft_ops::config::Address;
@@ -16,7 +17,7 @@ use crate::driver::{DataLoss, JoiningNode};
 use crate::io_trait::Io;
 
 impl<O: Io> Server<O> {
-    /// Applies to the leader that a member has named in its refusal.
+    /// Dials the leader that a member named in its rejection.
     pub(super) fn dial_leader_hint(&mut self, id: ConnectionId) {
         if let Some(connection) = self.connections.get(id)
             && let Some((leader, address)) = connection.reader.leader()
@@ -32,8 +33,8 @@ impl<O: Io> Server<O> {
         }
     }
 
-    /// Refuses an applicant whose addition may still be undone by another leader. A node that has the
-    /// bootstrap entry no longer applies, so it would then be left outside.
+    /// Rejects an applicant whose addition could still be undone by another leader. A node that has
+    /// the bootstrap entry stops sending join requests, so it would then never become a member.
     pub(super) fn check_addition_is_committed(
         &self,
         id: ConnectionId,
@@ -51,8 +52,8 @@ impl<O: Io> Server<O> {
         Ok(())
     }
 
-    /// Acts on a refusal if it concerns an empty node that isn't a member. If that node applies, the text
-    /// of the refusal says how its application stands.
+    /// Handles the rejection of an empty node that isn't a member, and ignores other rejections. If
+    /// the node sent a join request, updates the rejection text with the status of that request.
     pub(super) fn on_empty_node_rejected(
         &mut self,
         id: ConnectionId,
@@ -64,7 +65,7 @@ impl<O: Io> Server<O> {
         let NodePhase::Serving(serving) = &mut self.phase else { return };
         let Some(member) = peer_info.member.filter(|_| peer_info.cluster.is_none()) else { return };
         let (_, configuration) = serving.driver.raft().configuration();
-        // The handshake gives these two reasons only to a node that has passed its other checks.
+        // The handshake uses these two codes only for a node that has passed all other checks.
         match rejection.code {
             _ if configuration.was_removed(member) => return,
             HelloRejection::WIPED
@@ -100,7 +101,7 @@ impl<O: Io> Server<O> {
         applicant: &JoiningNode<'_>,
         join_request: JoinRequest,
     ) -> Result<(), String> {
-        // If there is a certificate, the handshake has checked that it is this node's.
+        // If there is a certificate, the handshake has verified that it belongs to the applicant.
         if self.tls.lacks_certificate(self.connections.get(id)) {
             return Err(
                 "it must show its certificate: set [Tls] Mode = prefer or require".to_owned()

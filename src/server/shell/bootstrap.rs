@@ -1,4 +1,5 @@
-//! Bootstrapping a cluster, offering its bootstrap entry, and giving it up for another one.
+//! Cluster bootstrap: creates the bootstrap entry (the first log entry), offers it to other nodes,
+//! and abandons it if a competing entry takes precedence.
 
 use std::mem;
 
@@ -18,8 +19,8 @@ use crate::exit::ExitReason;
 use crate::io_trait::Io;
 
 impl<O: Io> Server<O> {
-    /// Bootstraps the cluster if it is this node's turn to do so. Otherwise logs which nodes it
-    /// waits for.
+    /// Bootstraps the cluster if this node is due to do so. Otherwise logs which nodes it is
+    /// waiting for.
     pub(super) fn maybe_bootstrap(&mut self) -> Result<(), ExitReason> {
         let NodePhase::Bootstrapping(state) = &self.phase else { return Ok(()) };
         let (wall_time, random) = (self.io.wall_time(), self.io.random());
@@ -52,14 +53,14 @@ impl<O: Io> Server<O> {
         self.logger.log_missing_votes(self.now, reason.as_deref());
     }
 
-    /// Stores the bootstrap entry and begins to serve. `epoch` is the cluster's present epoch.
+    /// Stores the bootstrap entry and starts serving. `epoch` is the cluster's current epoch.
     fn store_bootstrap(
         &mut self,
         offer: &BootstrapEntry,
         epoch: Epoch,
         is_bootstrapper: bool,
     ) -> Result<(), ExitReason> {
-        // Before the entry is stored, so that no crash can hide it.
+        // Log this before storing the entry, so that a crash can't hide it.
         if self.join_policy.is_requesting_join(&self.phase) {
             let at = self.system_time();
             self.join_policy.report_auto_join(&mut self.logger, offer.bootstrap(), at);
@@ -75,14 +76,14 @@ impl<O: Io> Server<O> {
         if let NodePhase::Serving(serving) = &mut self.phase {
             serving.driver.set_initial_members_level(level);
         }
-        // A directory that has run before may be a copy from before the cluster formed.
+        // A previously used directory may be a copy from before the cluster was bootstrapped.
         if !is_bootstrapper && self.handshake.local_node().boot > Boot(1) {
             self.await_objections();
         }
         Ok(())
     }
 
-    /// Offers the bootstrap entry to a node that is in no cluster or in another one.
+    /// Offers the bootstrap entry to a node that has no cluster or a different one.
     pub(super) fn offer_bootstrap(&mut self, id: ConnectionId) {
         let Some(bootstrap) = self.driver().map(|driver| driver.bootstrap().clone()) else {
             return;
@@ -90,7 +91,7 @@ impl<O: Io> Server<O> {
         self.send(id, |out| encode_bootstrap(&bootstrap, out));
     }
 
-    /// Handles an offered bootstrap entry, or the answer to this node's offer.
+    /// Handles an offered bootstrap entry, or the reply to this node's offer.
     pub(super) fn handle_bootstrap_frame(
         &mut self,
         id: ConnectionId,
@@ -103,7 +104,7 @@ impl<O: Io> Server<O> {
                 let reply = self.handle_bootstrap_offer(id, offer)?;
                 self.send(id, |out| reply.encode(out));
                 if matches!(reply, BootstrapReply::Stored { .. }) && !is_probe {
-                    // Both sides connect again, now as members.
+                    // Both sides reconnect, now as members.
                     self.close_after_sending(id);
                 }
                 Ok(())
@@ -151,7 +152,7 @@ impl<O: Io> Server<O> {
                     return Ok(BootstrapReply::Refused { text });
                 }
                 self.logger.info("founding_accepted", &format!("cluster {cluster}"));
-                // The other node may have been in no cluster when it sent its hello.
+                // The peer may have had no cluster yet when it sent its hello.
                 let epoch = epoch.max(offer.bootstrap().epoch);
                 self.store_bootstrap(&offer, epoch, false)?;
                 self.reconnect_as_member(id);
@@ -188,8 +189,8 @@ impl<O: Io> Server<O> {
         }
     }
 
-    /// After an election, closes the connections to nodes of other bootstrap entries. The new hello
-    /// shows them the later term, for which they may give up their own.
+    /// After an election, closes the connections to nodes with a different bootstrap entry. The
+    /// next hello reports the higher term, which may make them abandon their entry.
     pub(super) fn announce_election(&mut self) {
         let NodePhase::Serving(serving) = &mut self.phase else { return };
         let (_, last) = serving.driver.raft().on_disk_position();
@@ -204,9 +205,10 @@ impl<O: Io> Server<O> {
         }
     }
 
-    /// Gives up this node's bootstrap entry for another one, once the disk threads are idle.
+    /// Abandons this node's bootstrap entry for a competing one, once the disk threads are idle.
     pub(super) fn maybe_rebootstrap(&mut self) {
-        // Its log may be closed already. It meets the rival again after its next start.
+        // The log may already be closed. The node will see the competing entry again after a
+        // restart.
         if self.is_stopping() {
             return;
         }
@@ -277,9 +279,9 @@ impl<O: Io> Server<O> {
         }
     }
 
-    /// Closes the connections to all nodes, so that they get a hello of a member. `except` has an
-    /// answer to send first. Nodes that haven't answered yet are included: their answer would be
-    /// meant for a node without a cluster.
+    /// Closes all peer connections, so that the peers receive a new hello from this node as a
+    /// member. Skips `except`, which must send a reply first. Includes peers that haven't replied
+    /// yet, since their reply would be addressed to a node without a cluster.
     fn reconnect_as_member(&mut self, except: ConnectionId) {
         let has_sent_hello =
             |stage| matches!(stage, ConnectionStage::HelloSent(_) | ConnectionStage::Peer { .. });

@@ -1,4 +1,4 @@
-//! Opens connections: calls the other nodes, and accepts peers and clients.
+//! Opens connections: dials the other nodes, and accepts peers and clients.
 
 use std::io;
 use std::net::SocketAddr;
@@ -17,12 +17,12 @@ use crate::connections::dialer::AddressSource;
 use crate::driver::DriverInput;
 use crate::io_trait::Io;
 
-/// How long the node waits when it has run out of file descriptors or memory.
+/// The delay before accepting again after running out of file descriptors or memory.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 impl<O: Io> Server<O> {
-    /// Calls the nodes of raft.ini and the address given with `--join`. That is how a cluster
-    /// forms, and how a new node finds an existing one.
+    /// Dials the nodes in raft.ini and the `--join` address. This is how nodes find each other for
+    /// bootstrap, and how a new node finds an existing cluster.
     pub(super) fn dial_configured_nodes(&mut self) {
         for node in self.settings.config().nodes.iter().filter(|node| node.id != self.local_id) {
             self.dialer.set_address(
@@ -44,10 +44,12 @@ impl<O: Io> Server<O> {
         }
     }
 
-    /// Calls the members of a new configuration, at their addresses there and in raft.ini.
+    /// Dials the members of a new configuration, at both their addresses in that configuration and
+    /// those in raft.ini.
     ///
-    /// The other nodes of raft.ini may have been added while this one was away. They are called too
-    /// while they may not know its address: if it isn't a member, or is listed at another one.
+    /// Other nodes in raft.ini may have become members while this node was offline. They are also
+    /// dialed as long as they may not know this node's address, that is, while it isn't a member or
+    /// is listed with a different address.
     pub(super) fn dial_members(&mut self) {
         let NodePhase::Serving(serving) = &self.phase else { return };
         let (index, configuration) = serving.driver.raft().configuration();
@@ -79,7 +81,7 @@ impl<O: Io> Server<O> {
             .retain(|target| target.node_id().is_some_and(|id| is_listed(id) || !is_discoverable));
     }
 
-    /// Notes the address that member `id` gives in its hello.
+    /// Records the address that member `id` advertised in its hello.
     pub(super) fn record_advertised_address(&mut self, id: NodeId, address: &str) {
         if let Ok(address) = address.parse()
             && self.dialer.address(DialTarget::Node(id)).is_some()
@@ -88,8 +90,8 @@ impl<O: Io> Server<O> {
         }
     }
 
-    /// Another node reports its leader. If there is no connection to that leader, this node calls
-    /// it: it may be missing from this node's configuration and unable to call this node.
+    /// Handles a peer's report of its leader, and dials that leader if it isn't connected. The
+    /// leader may be missing from this node's configuration and unable to dial this node.
     pub(super) fn on_leader_hint(&mut self, leader: Member, address: &str) {
         if let Ok(address) = address.parse()
             && leader.id != self.local_id
@@ -128,16 +130,17 @@ impl<O: Io> Server<O> {
         }
     }
 
-    /// The last connection to a member has ended. If it is the leader, a call shows at once whether
-    /// its port is closed.
+    /// Called when the last connection to `member` has closed. If the member is the leader, an
+    /// immediate redial reveals whether its port is closed.
     pub(super) fn redial_if_leader(&mut self, member: Member) {
         if self.driver().is_some_and(|driver| driver.raft().term_and_leader().1 == Some(member)) {
             self.dialer.dial_urgently(DialTarget::Node(member.id), self.now);
         }
     }
 
-    /// Tells the driver if a call has failed because nothing listens where the node did before. A
-    /// refusal at another address says nothing about its process.
+    /// Notifies the driver if a dial failed because nothing listens at the address where the node
+    /// was last reached. A refused connection at any other address proves nothing about the node's
+    /// process.
     pub(super) fn detect_closed_port(
         &mut self,
         target: DialTarget,
@@ -146,7 +149,7 @@ impl<O: Io> Server<O> {
     ) {
         let is_closed = error.kind() == io::ErrorKind::ConnectionRefused;
         let Some(node) = target.node_id().filter(|_| is_closed) else { return };
-        // A name may still lead to where the node was before.
+        // A host name may still resolve to the node's previous address.
         if self
             .dialer
             .address(target)
@@ -184,7 +187,7 @@ impl<O: Io> Server<O> {
         Some(id)
     }
 
-    /// Accepts connections until none is waiting or the turn has accepted enough.
+    /// Accepts connections until none is pending or the per-iteration limit is reached.
     pub(super) fn accept_connections(&mut self) {
         for _ in 0..MAX_ACCEPTS_PER_ITERATION {
             if !self.listener.is_ready() || self.tls.is_busy() {
@@ -218,8 +221,8 @@ impl<O: Io> Server<O> {
                 }
                 Err(error) if is_connection_error(&error) => {}
                 Err(error) => {
-                    // The listener stays ready, and no event would say when descriptors or memory
-                    // are available again. So the node tries again after a while.
+                    // The listener stays ready, and no event signals that file descriptors or
+                    // memory are available again, so retry after a delay.
                     self.listener.set_ready(false);
                     self.deadlines.set(TimerKind::AcceptRetry, self.now + ACCEPT_BACKOFF);
                     self.logger.log_accept_failed(self.now, &error.to_string());
@@ -231,7 +234,7 @@ impl<O: Io> Server<O> {
     }
 }
 
-/// Whether accept has failed because of the new connection, not because of the listener.
+/// Returns whether an `accept` error concerns only the new connection rather than the listener.
 fn is_connection_error(error: &io::Error) -> bool {
     matches!(
         error.kind(),

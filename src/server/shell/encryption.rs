@@ -1,4 +1,4 @@
-//! Applies TLS settings to open connections, and handles failures of TLS.
+//! Applies TLS settings to open connections, and handles TLS errors.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,10 +15,10 @@ use crate::connections::connection::{ConnectionId, ConnectionStage, DialTarget};
 use crate::connections::transport::Transport;
 use crate::io_trait::Io;
 
-/// The most certificates that one turn verifies again after the credentials have changed.
+/// The maximum number of certificates reverified per loop iteration after the credentials change.
 const MAX_VERIFICATIONS_PER_ITERATION: usize = 16;
 
-/// How long a node is called without TLS because it didn't speak it, until TLS is tried again.
+/// How long a plaintext fallback connection is used before TLS is tried again.
 const TLS_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 impl<O: Io> Server<O> {
@@ -33,11 +33,11 @@ impl<O: Io> Server<O> {
         }
     }
 
-    /// Whether the node may change to this mode now.
+    /// Checks whether the node can switch to `mode` now.
     ///
     /// # Errors
     ///
-    /// Says which nodes are still connected without TLS.
+    /// Returns a message listing the nodes that are still connected without TLS.
     pub fn check_tls_mode(&self, mode: TlsMode) -> Result<(), String> {
         if mode != TlsMode::Require {
             return Ok(());
@@ -66,11 +66,10 @@ impl<O: Io> Server<O> {
         ))
     }
 
-    /// Uses these settings from now on. Without `credentials`, no connection uses TLS.
+    /// Applies new TLS settings. Without `credentials`, no connection uses TLS.
     ///
-    /// Connections go on with the certificates that they began with, if those are still accepted.
-    /// Connections that this node has made to others are replaced where the new mode wants another
-    /// kind.
+    /// Existing connections keep their original certificates as long as those are still accepted.
+    /// Outbound connections are replaced if the new mode requires a different transport.
     pub fn set_tls(&mut self, mode: TlsMode, credentials: Option<Credentials>) {
         self.tls.configure(mode, credentials, &self.connections, &mut self.logger);
         let wants_tls = self.tls.is_outbound_enabled();
@@ -88,7 +87,7 @@ impl<O: Io> Server<O> {
                 {
                     rejected.push(*id)
                 }
-                // The next call verifies the other node with the new credentials.
+                // The next dial verifies the peer with the new credentials.
                 ConnectionStage::HelloSent(_) if connection.transport.is_handshaking() => {
                     handshaking.push(*id)
                 }
@@ -101,7 +100,7 @@ impl<O: Io> Server<O> {
         for id in rejected {
             let text = "this node now accepts only TLS connections with a certificate or a token";
             self.send(id, |out| encode_goodbye(text, out));
-            // Only few connections wait for their last frames.
+            // Write now, because only a limited number of closing connections may wait to flush.
             if let Some(connection) = self.connections.get_mut(id) {
                 let _ = connection.write();
             }
@@ -110,16 +109,16 @@ impl<O: Io> Server<O> {
         self.check_certificate_expiry();
     }
 
-    /// Notes to try TLS again later, if this node has called another one without it although the
-    /// mode prefers it.
+    /// Schedules a TLS retry if this outbound connection is plaintext although the mode prefers
+    /// TLS.
     pub(super) fn schedule_tls_upgrade(&mut self, id: ConnectionId) {
         if self.connections.get(id).is_some_and(|connection| self.tls.should_upgrade(connection)) {
             self.deadlines.set(TimerKind::TlsUpgrade(id), self.now + TLS_RETRY_INTERVAL);
         }
     }
 
-    /// Calls a node again that was called without TLS. The present connection stays in use until the
-    /// new one is complete.
+    /// Redials a peer that was dialed without TLS. The current connection stays in use until the
+    /// new one is established.
     pub(super) fn redial_with_tls(&mut self, id: ConnectionId) {
         if let Some(ConnectionStage::Peer { member, .. }) =
             self.connections.get(id).map(|connection| connection.stage)
@@ -129,7 +128,8 @@ impl<O: Io> Server<O> {
         }
     }
 
-    /// The node that this one calls with `id`, and the connection that an earlier call has made.
+    /// Returns the target that connection `id` is dialing, and the previous outbound connection to
+    /// that target.
     pub(super) fn previous_outbound_connection(
         &self,
         id: ConnectionId,
@@ -144,7 +144,7 @@ impl<O: Io> Server<O> {
         Some((target, *previous))
     }
 
-    /// Closes a connection that has failed in TLS. The other side learns the reason.
+    /// Closes a connection after a TLS error, and sends the reason to the remote side.
     pub(super) fn on_tls_error(&mut self, id: ConnectionId, error: &TlsError) {
         let reason = error.to_string();
         let can_fall_back = *error == TlsError::NoTls && self.tls.mode() == TlsMode::Prefer;
@@ -170,14 +170,15 @@ impl<O: Io> Server<O> {
             }
             return self.close_after_sending(id);
         }
-        // If the socket doesn't take the last bytes now, the other side only sees the end.
+        // If the socket doesn't accept the final bytes now, the remote side only sees the
+        // connection close.
         let _ = connection.write();
         self.close(id, &reason);
     }
 
-    /// Disconnects the clients whose token couldn't be checked.
-    /// Call this before the node gets any data: until it has applied the users,
-    /// it would serve them.
+    /// Disconnects the clients whose tokens couldn't be verified. Call this before the node
+    /// receives any data, because it would serve those clients until it has applied the user
+    /// entries.
     pub(super) fn close_unverified_clients(&mut self) {
         let connections = self.connections.iter();
         let unverified = connections
@@ -191,8 +192,8 @@ impl<O: Io> Server<O> {
         }
     }
 
-    /// Verifies some certificates again after the credentials have changed, and closes the
-    /// connections whose certificate was revoked, or has a CA or a name that is no longer trusted.
+    /// Reverifies a batch of certificates after the credentials have changed. Closes each
+    /// connection whose certificate was revoked, or whose CA or name is no longer trusted.
     pub(super) fn reverify_certificates(&mut self) {
         for _ in 0..MAX_VERIFICATIONS_PER_ITERATION {
             let Some(id) = self.tls.next_to_reverify() else { return };
@@ -203,7 +204,7 @@ impl<O: Io> Server<O> {
             {
                 let (reason, remote) = (error.to_string(), connection.remote_addr);
                 if let ConnectionStage::Client(_) = connection.stage {
-                    // That a client is gone is otherwise no event of its own.
+                    // A client disconnect otherwise causes no warning.
                     self.logger.log_connection_rejected(
                         Level::Warn,
                         self.now,
@@ -217,7 +218,8 @@ impl<O: Io> Server<O> {
         }
     }
 
-    /// Warns if a certificate of the node or of a connected client ends soon. Call this now and then.
+    /// Warns if the certificate of this node or of a connected client expires soon. Call this
+    /// periodically.
     pub fn check_certificate_expiry(&mut self) {
         let now = self.system_time();
         self.tls.check_client_certificates(&self.connections, &mut self.logger, now);
@@ -226,14 +228,14 @@ impl<O: Io> Server<O> {
         }
     }
 
-    /// Notes why the changed files can't be loaded, or that nothing is wrong with them.
+    /// Records why the changed certificate files can't be loaded. `None` clears the error.
     pub fn set_certificate_load_error(&mut self, error: Option<String>) {
         if self.tls.set_load_error(error) {
             self.report_certificate_warnings();
         }
     }
 
-    /// Gives the driver the warnings about certificates, which `health` shows.
+    /// Passes the certificate warnings to the driver, for `raft-ctl health`.
     pub(super) fn report_certificate_warnings(&mut self) {
         for input in self.tls.health_inputs() {
             self.notify_driver(input);

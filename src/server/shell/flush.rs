@@ -1,4 +1,4 @@
-//! Writing to the connections, once in each turn.
+//! Flushes queued data to the connections, once per loop iteration.
 
 use bytes::BytesMut;
 
@@ -9,19 +9,19 @@ use crate::connections::connection::{ConnectionId, ConnectionStage};
 use crate::driver::DriverInput;
 use crate::io_trait::Io;
 
-/// The data that waits to be written to a connection.
+/// The amount of data queued for one connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SendQueueStats {
-    /// Whether the other side is a node, not a client or unknown.
+    /// Whether the remote side is a node, as opposed to a client or an unidentified connection.
     pub is_node: bool,
-    /// Bytes that are sent before all entries.
+    /// Bytes that are sent ahead of any queued log entries.
     pub urgent_bytes: usize,
     /// Bytes of entries and their headers.
     pub entry_bytes: usize,
 }
 
 impl<O: Io> Server<O> {
-    /// The waiting data of each connection.
+    /// Returns the send queue sizes of each connection.
     pub fn send_queue_stats(&self) -> impl Iterator<Item = SendQueueStats> {
         self.connections.values().map(|connection| SendQueueStats {
             is_node: connection.stage.is_peer(),
@@ -30,7 +30,7 @@ impl<O: Io> Server<O> {
         })
     }
 
-    /// Queues the whole frames that `encode` appends, to be sent before all entries.
+    /// Queues the complete frames that `encode` appends, ahead of any queued log entries.
     pub(super) fn send(&mut self, id: ConnectionId, encode: impl FnOnce(&mut BytesMut)) {
         let frames = self.connections.encode(encode);
         let Some(connection) = self.connections.get_mut(id) else { return };
@@ -39,7 +39,7 @@ impl<O: Io> Server<O> {
         self.connections.mark_dirty(id);
     }
 
-    /// Writes to all connections with waiting data.
+    /// Writes to all connections that have queued data.
     pub(super) fn flush_all(&mut self) {
         self.flush_matching(|_| true);
     }
@@ -58,7 +58,7 @@ impl<O: Io> Server<O> {
         self.connections.requeue_dirty(dirty);
     }
 
-    /// Writes once. Returns whether more can be written at once.
+    /// Performs one write. Returns whether more can be written without blocking.
     fn flush_connection(&mut self, id: ConnectionId) -> bool {
         let Some(connection) = self.connections.get_mut(id) else { return false };
         connection.is_dirty = false;

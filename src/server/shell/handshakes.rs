@@ -1,4 +1,5 @@
-//! Handshakes in both directions, and what follows from their result.
+//! Inbound and outbound handshakes. The dialing side sends a *hello*, and the accepting side
+//! replies by admitting or rejecting it.
 
 use std::net::SocketAddr;
 
@@ -25,21 +26,22 @@ use crate::driver::{ClientIdentity, Driver, DriverInput};
 use crate::exit::ExitReason;
 use crate::io_trait::Io;
 
-/// The most connections to other nodes: two for each member that a cluster may have, and as many
-/// again for nodes that are joining or leaving.
+/// The maximum number of peer connections: two for each possible member, and as many again for
+/// nodes that are joining or leaving.
 pub(super) const MAX_PEER_CONNECTIONS: usize = 4 * MAX_MEMBERS as usize;
 
-/// Why an earlier connection is closed.
+/// The close reason for a superseded connection. `raft-ctl explain` matches this text.
 const REPLACED_REASON: &str = "a newer connection to the same node replaces it";
 
 impl<O: Io> Server<O> {
-    /// Sends the hello once a connection is established, or closes it if that has failed.
+    /// Sends the hello once an outbound connection is established, or closes the connection if
+    /// connecting failed.
     pub(super) fn finish_connect(&mut self, id: ConnectionId) {
         let Some(connection) = self.connections.get_mut(id) else { return };
         let ConnectionStage::Connecting(target) = connection.stage else { return };
         match self.io.is_connected(&connection.stream) {
             Ok(true) => {}
-            // The event came too early; another one follows.
+            // The event was premature; another one will follow.
             Ok(false) => return,
             Err(error) => {
                 let remote = connection.remote_addr;
@@ -60,7 +62,8 @@ impl<O: Io> Server<O> {
         self.send(id, |out| hello.encode_with_tags(&tags, out));
     }
 
-    /// Tells the other nodes of a change in the hello with new calls, which replace the connections to them.
+    /// Announces a change in this node's hello by redialing its peers. The new connections replace
+    /// the existing ones.
     pub(super) fn redo_handshakes(&mut self, reason: &str) {
         let mut outdated = Vec::new();
         for (id, connection) in self.connections.iter() {
@@ -68,9 +71,9 @@ impl<O: Io> Server<O> {
                 ConnectionStage::Peer { member, is_outbound: true, .. } => {
                     self.dialer.redial(DialTarget::Node(member.id), self.now);
                 }
-                // Its hello has the old value.
+                // The hello already sent on this connection has the old value.
                 ConnectionStage::HelloSent(_) => outdated.push(*id),
-                // This node can't call that one, which calls again and gets a new answer.
+                // This node can't dial the peer. The peer will redial and get a new reply.
                 ConnectionStage::Peer { member, .. }
                     if self.links.connections_to(member).count() == 1 =>
                 {
@@ -113,13 +116,13 @@ impl<O: Io> Server<O> {
         Ok((relation, identity))
     }
 
-    /// What both directions check first, once the other node is authenticated.
+    /// Runs the first checks on an authenticated peer, for both inbound and outbound connections.
     fn check_peer(&mut self, id: ConnectionId, peer_info: &PeerInfo) -> Result<(), HandshakeError> {
         self.check_machine_type(id)?;
         self.check_peer_identity(id, peer_info)
     }
 
-    /// Answers the hello of a node or client.
+    /// Replies to the hello of a node or client.
     pub(super) fn handle_hello(
         &mut self,
         id: ConnectionId,
@@ -132,7 +135,8 @@ impl<O: Io> Server<O> {
             if rejection.code.is_guard() {
                 tags.identity.member_state = member_state;
             }
-            // The leader decides what becomes of the node, whose raft.ini may lack it or be outdated.
+            // Name the leader, which decides what happens to the rejected node. That node's
+            // raft.ini may omit the leader or be outdated.
             let driver = self
                 .driver()
                 .filter(|_| rejection.code.is_guard() || rejection.code == HelloRejection::FORKED);
@@ -141,7 +145,7 @@ impl<O: Io> Server<O> {
         }
         let local_state = self.phase.local_state(self.is_stopping());
         let mut reply = self.handshake.build_reply(hello, &local_state, result.as_ref().err());
-        // Nothing that an unidentified sender says is believed, and it learns nothing.
+        // An unauthenticated sender is not trusted, and learns nothing about this node.
         let is_unauthenticated =
             matches!(&result, Err(error) if error.code == HelloRejection::AUTHENTICATION);
         if result.is_ok() {
@@ -166,11 +170,12 @@ impl<O: Io> Server<O> {
         Ok(())
     }
 
-    /// What this node says in a hello or an answer beside its [`PeerInfo`].
+    /// Returns the tags that accompany this node's [`PeerInfo`] in a hello or a hello reply.
     fn handshake_tags(&mut self, kind: ConnectionKind, recipient: Option<Member>) -> HelloTags {
         let state_machine = self.machine_type.name.map(str::to_owned);
         if kind != ConnectionKind::Peer {
-            // A cluster in memory is expected to form again, and its clients to go on with it.
+            // An in-memory cluster is expected to bootstrap again, and its clients to keep using
+            // it.
             let history =
                 self.phase.history().filter(|_| !self.handshake.local_node().is_in_memory);
             let identity = IdentityTags { history, ..IdentityTags::default() };
@@ -194,7 +199,7 @@ impl<O: Io> Server<O> {
         }
     }
 
-    /// Refuses a node that runs another state machine.
+    /// Rejects a node that runs a different state machine.
     fn check_machine_type(&self, id: ConnectionId) -> Result<(), HandshakeError> {
         let peer_machine =
             self.connections.get(id).and_then(|connection| connection.reader.state_machine());
@@ -210,7 +215,7 @@ impl<O: Io> Server<O> {
         Err(reject(HelloRejection::WRONG_MACHINE, text))
     }
 
-    /// Admits a node, or a client that has proved this identity.
+    /// Admits a node, or a client that has authenticated as `identity`.
     fn admit(
         &mut self,
         id: ConnectionId,
@@ -237,7 +242,7 @@ impl<O: Io> Server<O> {
         self.notify_driver(DriverInput::ClientsFull(is_over_limit));
     }
 
-    /// Disconnects the clients of other clusters. The node has admitted them while it was in none.
+    /// Disconnects the clients of other clusters, which the node admitted while it had no cluster.
     pub(super) fn close_foreign_clients(&mut self, cluster: ClusterId, history: HistoryId) {
         for id in self.connections.ids_in_stage(|stage| matches!(stage, ConnectionStage::Client(_)))
         {
@@ -254,7 +259,7 @@ impl<O: Io> Server<O> {
         }
     }
 
-    /// Tells the driver about a client that was admitted.
+    /// Registers an admitted client with the driver.
     pub(super) fn register_client(&mut self, id: ConnectionId) {
         let Some(connection) = self.connections.get(id) else { return };
         let client = client_id(id);
@@ -266,7 +271,7 @@ impl<O: Io> Server<O> {
         self.notify_driver(DriverInput::ClientAuthenticated { client, identity, address });
     }
 
-    /// Tells the driver that a caller's certificate or token was refused.
+    /// Notifies the driver that the certificate or token of an inbound connection was rejected.
     pub(super) fn report_failed_login(&mut self, remote: SocketAddr, reason: &str) {
         let actor = AuditActor { address: remote.to_string(), ..AuditActor::default() };
         let record =
@@ -278,6 +283,7 @@ impl<O: Io> Server<O> {
         let node = hello.party.member.map(|member| member.id);
         let remote = self.connections.get(id).map(|connection| connection.remote_addr);
         let code_name = rejection.code.name().unwrap_or("refused");
+        // The recorder and `raft-ctl explain` match the start of this text.
         let reason = format!("refused, {code_name}: {}", rejection.message);
         let level = rejection_log_level(rejection.code);
         self.logger.log_connection_rejected(level, self.now, remote, node, &reason);
@@ -292,7 +298,7 @@ impl<O: Io> Server<O> {
         self.close_after_sending(id);
     }
 
-    /// Handles another node's answer to this node's hello.
+    /// Handles a peer's reply to this node's hello.
     pub(super) fn handle_hello_reply(
         &mut self,
         id: ConnectionId,
@@ -312,7 +318,8 @@ impl<O: Io> Server<O> {
                     .previous_outbound_connection(id)
                     .filter(|_| relation == PeerRelation::Bootstrapping);
                 self.on_peer_connected(id, member, true, relation, &reply.party);
-                // Between members, the links replace it.
+                // Between members, adding the new link has already replaced the previous
+                // connection.
                 if let Some((_, previous)) = previous {
                     self.close_with_level(Level::Debug, previous, REPLACED_REASON);
                 }
@@ -323,6 +330,7 @@ impl<O: Io> Server<O> {
                 let shares_history = self.shares_history(id, &reply.party);
                 let HandshakeError { code, message, .. } = rejection;
                 let code_name = code.name().unwrap_or("refused");
+                // `raft-ctl explain` matches the start of this text.
                 let reason = format!("this node refuses the other one, {code_name}: {message}");
                 self.close_with_level(rejection_log_level(code), id, &reason);
                 if shares_history && code != HelloRejection::AUTHENTICATION {
@@ -333,7 +341,7 @@ impl<O: Io> Server<O> {
         Ok(())
     }
 
-    /// Checks the node that has accepted this node's call.
+    /// Checks a peer that has accepted this node's hello.
     fn check_hello_reply(
         &mut self,
         id: ConnectionId,
@@ -366,9 +374,10 @@ impl<O: Io> Server<O> {
         let is_authenticated =
             self.authenticator(id).authenticate_outbound(reply.party.member).is_ok();
         let shares_history = self.shares_history(id, &reply.party);
-        // A member's objection counts also if it has answered at the former address of another.
+        // A member's objection counts even if it responded at another member's former address.
         let expected =
             target.node_id().filter(|_| self.same_cluster_member(id, &reply.party).is_none());
+        // A guard rejection tells this node to stop, because it could break an earlier promise.
         let mut is_guard_rejection = self.handshake.is_safety_rejection(expected, reply);
         let tags = self
             .connections
@@ -379,7 +388,7 @@ impl<O: Io> Server<O> {
         if let Some(member) =
             self.same_cluster_member(id, &reply.party).filter(|_| is_authenticated)
         {
-            // The verdict of a clone, or of a node on another branch, doesn't count.
+            // A rejection from a clone, or from a node with a forked log, doesn't count.
             let result = self.check_incumbent(id, member, reply.party.start).and_then(|()| {
                 self.on_member_response(member.id, Some(code));
                 self.check_evidence(id, (member, &reply.party), Some(code))
@@ -390,7 +399,7 @@ impl<O: Io> Server<O> {
             self.dial_leader_hint(id);
         }
         if let (HelloRejection::CONTESTED, Some(connection)) = (code, self.connections.get(id)) {
-            // That ends within an election timeout, so the pauses stay short.
+            // The conflict is resolved within an election timeout, so keep the backoff short.
             self.dialer.on_accepted(target, connection.remote_addr);
         }
         let code_name = code.name().unwrap_or("refused");
@@ -402,9 +411,9 @@ impl<O: Io> Server<O> {
         if is_guard_rejection { self.on_guard_rejection(reply, &tags) } else { Ok(()) }
     }
 
-    /// Stops a node that a later epoch was begun without. Together with others like it, it could be
-    /// a majority of the old epoch. While it has a leader it keeps serving: then the majority
-    /// wasn't lost, and only an operator can decide which side stays.
+    /// Stops this node if a later epoch was started without it, since such nodes could together
+    /// form a majority of the old epoch. A node that has a leader keeps serving: in that case the
+    /// majority wasn't lost, and only an operator can decide which side to keep.
     fn stop_if_superseded(&mut self, peer_info: &PeerInfo) -> Result<(), ExitReason> {
         let local_state = self.phase.local_state(self.is_stopping());
         let NodePhase::Serving(serving) = &self.phase else { return Ok(()) };
@@ -427,7 +436,7 @@ impl<O: Io> Server<O> {
         )))
     }
 
-    /// A handshake with another node is complete.
+    /// Handles a completed handshake with a peer.
     fn on_peer_connected(
         &mut self,
         id: ConnectionId,
@@ -478,7 +487,7 @@ impl<O: Io> Server<O> {
         self.campaign_if_bootstrapper();
     }
 
-    /// A connection to another node has ended.
+    /// Handles the closing of a peer connection.
     pub(super) fn on_peer_disconnected(&mut self, id: ConnectionId, member: Member, reason: &str) {
         self.dialer.on_closed(id, self.now);
         self.record_missing_node(Some(member.id), reason);
@@ -488,7 +497,8 @@ impl<O: Io> Server<O> {
             Some(None) => {
                 if let NodePhase::Serving(serving) = &mut self.phase {
                     serving.protection.on_disconnect(serving.driver.raft(), member);
-                    // A leader's next heartbeat would tell what the member has acknowledged, but it may send none.
+                    // Record the member's acknowledged progress now. The leader's next heartbeat
+                    // would report it, but may never be sent.
                     let raft = serving.driver.raft();
                     let (term, _) = raft.term_and_leader();
                     let (_, members) = raft.configuration();
@@ -512,7 +522,8 @@ fn peer_connected_input(
     DriverInput::PeerConnected { peer, boot, address, max_feature_level, max_memory }
 }
 
-/// A node that shuts down and a hello that must be repeated are no reason for a warning.
+/// Returns the log level for a rejection. Neither a shutdown nor a hello that must be retried
+/// warrants a warning.
 fn rejection_log_level(code: HelloRejection) -> Level {
     match code {
         HelloRejection::STOPPING => Level::Info,

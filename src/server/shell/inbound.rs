@@ -1,4 +1,4 @@
-//! Reading from the connections, within budgets, and handling the frames.
+//! Reads from the connections within per-iteration budgets, and dispatches the received frames.
 
 use std::io;
 
@@ -22,24 +22,25 @@ use crate::exit::ExitReason;
 use crate::identity::PeerVerdict;
 use crate::io_trait::Io;
 
-/// The most bytes that one turn reads from one connection.
+/// The maximum number of bytes read from one connection per loop iteration.
 const CONNECTION_READ_BUDGET: usize = 256 << 10;
 
-/// The most bytes that one turn reads from clients and new connections. The last read may exceed
-/// it.
+/// The maximum number of bytes read from all clients and new connections per loop iteration. The
+/// last read may exceed it.
 const ITERATION_READ_BUDGET: usize = 4 << 20;
 
-/// While the node is in no cluster: how many bytes of replies may wait for a client before no more
-/// of its requests are taken.
+/// While the node has no cluster, it stops reading a client's requests once this many reply bytes
+/// are queued.
 const MAX_PRE_BOOTSTRAP_REPLY_BYTES: usize = 64 << 10;
 
-/// The most clients beyond `MaxConnections`, so that an operator, or a node that repairs its log, still gets through.
-/// They may ask about the cluster, but not read or write its data.
+/// The maximum number of clients beyond `MaxConnections`, so that an operator, or a node repairing
+/// its log, can still connect. These clients may query the cluster's status, but not read or write
+/// its data.
 pub(super) const MAX_OVER_LIMIT_CLIENTS: usize = 16;
 
 impl<O: Io> Server<O> {
-    /// Reads from all ready connections. Other nodes come first, so that a flood of requests can't
-    /// separate a leader from its followers. Clients that had no turn are first in the next one.
+    /// Reads from all ready connections. Peers come first, so that a flood of requests can't cut a
+    /// leader off from its followers. Clients that were skipped come first in the next iteration.
     pub(super) fn read_ready_connections(&mut self) -> Result<(), ExitReason> {
         let mut ready = self.connections.take_ready();
         for id in &ready {
@@ -65,8 +66,8 @@ impl<O: Io> Server<O> {
         Ok(())
     }
 
-    /// Leaves a new connection for the next turn if this one has taken enough steps of TLS
-    /// handshakes.
+    /// Defers a new connection to the next iteration if the TLS handshake budget is exhausted.
+    /// Returns whether it was deferred.
     fn defer_handshake_if_busy(&mut self, id: ConnectionId) -> bool {
         let Some(connection) = self.connections.get_mut(id) else { return false };
         let is_deferred = connection.transport.is_handshaking() && self.tls.is_busy();
@@ -77,7 +78,7 @@ impl<O: Io> Server<O> {
         is_deferred
     }
 
-    /// Reads from paused clients again if their replies were read.
+    /// Resumes reading from paused clients that have consumed their replies.
     pub(super) fn resume_paused_clients(&mut self) {
         self.connections.resume(|id, connection| match &self.phase {
             NodePhase::Serving(serving) => !serving.driver.can_accept_requests(client_id(id)),
@@ -85,14 +86,14 @@ impl<O: Io> Server<O> {
         });
     }
 
-    /// Reads from a connection until it would block or the budget is used up. Returns the number of
-    /// bytes.
+    /// Reads from a connection until it would block or `max_bytes` is reached. Returns the number
+    /// of bytes read.
     fn read_connection(&mut self, id: ConnectionId, max_bytes: usize) -> Result<usize, ExitReason> {
         let Some(connection) = self.connections.get_mut(id) else { return Ok(0) };
         connection.is_ready = false;
         self.budget.start_client();
         let mut remaining = max_bytes;
-        // First the frames that are still in the buffer.
+        // Process the buffered frames before reading more.
         while self.process_frames(id)? {
             let Some(connection) = self.connections.get_mut(id) else { break };
             if !connection.is_readable || matches!(connection.stage, ConnectionStage::Connecting(_))
@@ -115,7 +116,8 @@ impl<O: Io> Server<O> {
                 if was_in_handshake {
                     self.tls.count_handshake_step();
                 }
-                // The other side may need an answer, or now take what has waited for the handshake.
+                // TLS may need to send a response, or data queued during the handshake may now be
+                // sendable.
                 if !connection.is_flushed() {
                     self.connections.mark_dirty(id);
                 }
@@ -134,7 +136,7 @@ impl<O: Io> Server<O> {
             match fill_result.end {
                 FillStopReason::Budget | FillStopReason::Blocked => {}
                 FillStopReason::Closed => {
-                    // If some frames must wait, the end of the stream is read again after them.
+                    // If some frames must wait, EOF is read again after they have been processed.
                     if self.process_frames(id)? {
                         self.on_eof(id);
                     }
@@ -215,7 +217,7 @@ impl<O: Io> Server<O> {
                 },
             };
             match close_reason {
-                // Nodes that prefer TLS try it every ten seconds, if this one uses none.
+                // If this node has TLS off, peers that prefer TLS retry it every ten seconds.
                 ConnectionClosedError::Goodbye(_)
                 | ConnectionClosedError::Wire(WireError::Foreign(ForeignProtocol::Tls(_))) => {
                     self.close_with_level(Level::Info, id, &close_reason.to_string());
@@ -226,8 +228,8 @@ impl<O: Io> Server<O> {
         }
     }
 
-    /// Handles a node's frames, up to one about a bootstrap entry or another node's leader, which
-    /// it returns.
+    /// Processes a peer's frames. Stops at a bootstrap frame or a leader hint, and returns that
+    /// frame.
     fn process_peer_frames(
         &mut self,
         id: ConnectionId,
@@ -287,8 +289,8 @@ impl<O: Io> Server<O> {
         Ok(None)
     }
 
-    /// Handles a client's requests, as long as the client reads its replies and the turn's budget
-    /// lasts. Returns whether both still hold.
+    /// Processes a client's requests as long as the client consumes its replies and the iteration's
+    /// budget lasts. Returns whether both conditions still hold.
     pub(super) fn process_client_frames(
         &mut self,
         id: ConnectionId,
@@ -324,7 +326,8 @@ impl<O: Io> Server<O> {
         Ok(false)
     }
 
-    /// Handles a client's requests while the node is in no cluster, within the same bounds.
+    /// Processes a client's requests while the node has no cluster, under the same conditions as
+    /// `process_client_frames`.
     fn process_frames_before_bootstrap(
         &mut self,
         id: ConnectionId,
@@ -355,19 +358,20 @@ impl<O: Io> Server<O> {
         }
     }
 
-    /// Whether the node has `MaxConnections` clients, without those beyond the limit.
+    /// Returns whether the node has `MaxConnections` clients, not counting over-limit clients.
     pub(super) fn is_at_client_limit(&self) -> bool {
         self.connections.count_clients(false) as u64
             >= self.settings.config().client.max_connections
     }
 
-    /// Whether another client is admitted, within the limit or beyond it.
+    /// Returns whether another client can be admitted, either normally or as an over-limit client.
     pub(super) fn can_admit_client(&self) -> bool {
         !self.is_at_client_limit() || self.connections.count_clients(true) < MAX_OVER_LIMIT_CLIENTS
     }
 
-    /// A client beyond the limit wants to read or write. It may if another client has disconnected;
-    /// otherwise it is refused and disconnected. Returns whether more may be read from it.
+    /// Handles a read or write from an over-limit client. The request is accepted if another client
+    /// has since disconnected. Otherwise it is rejected and the client is disconnected. Returns
+    /// whether more may be read from the client.
     pub(super) fn handle_over_limit_request(
         &mut self,
         id: ConnectionId,
@@ -380,8 +384,8 @@ impl<O: Io> Server<O> {
                 RequestError::TooManyClients { max: self.settings.config().client.max_connections };
             self.send(id, |out| {
                 error.encode(request.id, out);
-                // Both are sent together. Otherwise the client might send another request into the
-                // closing connection, and not know its outcome.
+                // Send the rejection and the goodbye together. Otherwise the client might send
+                // another request on the closing connection, and never learn its outcome.
                 encode_goodbye("it has too many clients", out);
             });
             self.close_after_sending(id);
@@ -403,10 +407,11 @@ pub(super) const fn client_id(id: ConnectionId) -> ClientId {
 /// Why a connection must be closed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ConnectionClosedError {
-    /// The other side has violated the protocol.
+    /// The remote side has violated the protocol.
     #[error(transparent)]
     Wire(#[from] WireError),
-    /// The other side has said that it closes the connection.
+    /// The remote side has announced that it is closing the connection. `raft-ctl explain` matches
+    /// this text.
     #[error("the other side says: {0}")]
     Goodbye(String),
 }

@@ -1,15 +1,17 @@
-//! The server around a node's driver: it owns the connections, does the handshakes, forms the
-//! cluster, and carries out what the driver asks for.
+//! The shell: the I/O layer around a node's driver. It owns the connections, performs handshakes,
+//! bootstraps the cluster, and processes the driver's outputs.
 //!
-//! It reaches sockets, clocks and threads only through [`Io`], so the simulator runs it too. A
-//! turn is:
+//! It accesses sockets, clocks and threads only through [`Io`], so the simulator can run it too.
+//! One event loop iteration consists of:
 //!
 //! 1. [`Server::start_iteration`];
-//! 2. [`Server::on_readiness`], [`Server::handle_report`] and [`Server::on_listener_ready`] for each event;
-//! 3. [`Server::finish_iteration`], which reads the streams, each within a budget, tells the driver the
-//!    time, carries out its outputs, and writes to the streams.
+//! 2. [`Server::on_readiness`], [`Server::handle_report`] or [`Server::on_listener_ready`] for each
+//!    event;
+//! 3. [`Server::finish_iteration`], which reads each stream within a budget, advances the driver's
+//!    clock, processes its outputs, and writes to the streams.
 //!
-//! The state is in the [`parts`]. Only the files beside this one see the whole [`Server`].
+//! The state lives in [`parts`]. Only the files in this directory have access to the whole
+//! [`Server`].
 
 mod parts;
 
@@ -59,19 +61,20 @@ use crate::exit::ExitReason;
 use crate::io_trait::{Io, Readiness, WorkerReport};
 use crate::monitoring::event_log::EventLogger;
 
-/// The most connections that don't count towards `MaxConnections`, which limits only clients.
+/// The maximum number of connections that don't count towards `MaxConnections`, which limits only
+/// clients.
 pub(super) const MAX_EXTRA_CONNECTIONS: usize = MAX_PEER_CONNECTIONS
     + MAX_OVER_LIMIT_CLIENTS
     + MAX_PENDING_HANDSHAKES
     + MAX_CLOSING_CONNECTIONS;
 
-/// How long a connection may take until the handshake is complete.
+/// The time limit for completing a handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long a connection with waiting data may go without accepting any of it.
+/// How long a connection with queued data may go without write progress.
 const WRITE_STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A node without its operating system: everything around the driver.
+/// Everything around a node's driver, independent of the operating system.
 pub struct Server<O: Io> {
     pub(super) io: O,
     pub(super) now: Time,
@@ -91,13 +94,13 @@ pub struct Server<O: Io> {
     links: PeerLinks,
     handshake: Handshaker,
     tls: TlsState,
-    /// When the node began to shut down.
+    /// When the node started shutting down.
     stopping_since: Option<Time>,
 }
 
 impl<O: Io> Server<O> {
-    /// Creates the server of node `local_id`, whose data directory is open as `store`. `mode` says what
-    /// it does if the directory is empty.
+    /// Creates the server for node `local_id` with the opened data directory `store`. `mode`
+    /// determines what the node does if the directory is empty.
     pub fn new(
         mut io: O,
         config: Config,
@@ -151,7 +154,7 @@ impl<O: Io> Server<O> {
         }
     }
 
-    /// Starts to call the other nodes, and to serve if the directory holds a log.
+    /// Starts dialing the other nodes, and starts serving if the directory holds a log.
     pub fn start(&mut self, store: DataDirectory) -> Result<(), ExitReason> {
         self.now = self.io.now();
         self.dial_configured_nodes();
@@ -181,12 +184,12 @@ impl<O: Io> Server<O> {
         }
     }
 
-    /// The operating system, or what the simulator puts in its place.
+    /// Returns the I/O interface, real or simulated.
     pub const fn io(&mut self) -> &mut O {
         &mut self.io
     }
 
-    /// The node's driver, once it is a member of a cluster.
+    /// Returns the driver, which exists once the node is a cluster member.
     #[must_use]
     pub fn driver(&self) -> Option<&Driver> {
         self.phase.driver()
@@ -208,14 +211,14 @@ impl<O: Io> Server<O> {
         UNIX_EPOCH + Duration::from_nanos(self.io.wall_time().0)
     }
 
-    /// Gives the driver an input, if there is a driver.
+    /// Passes an input to the driver, if there is one.
     fn notify_driver(&mut self, input: DriverInput) {
         if let NodePhase::Serving(serving) = &mut self.phase {
             serving.driver.handle(self.now, input);
         }
     }
 
-    /// Begins a turn. `poll_timeout` is the last result of [`Server::poll_timeout`].
+    /// Starts a loop iteration. `poll_timeout` is the last result of [`Server::poll_timeout`].
     pub fn start_iteration(&mut self, poll_timeout: Option<Duration>) {
         let pause_threshold = self.settings.config().cluster.election_timeout / 2;
         let Server { clock_monitor, io, phase, logger, .. } = self;
@@ -223,20 +226,21 @@ impl<O: Io> Server<O> {
         self.handshake.set_time(self.now);
     }
 
-    /// Notes that a connection may be waiting to be accepted.
+    /// Records that a connection may be waiting to be accepted.
     pub const fn on_listener_ready(&mut self) {
         self.listener.set_ready(true);
     }
 
-    /// Ends the turn, after all its events were noted: reads, handles timeouts, and writes.
+    /// Finishes the iteration after all its events have been passed in: reads, handles timeouts,
+    /// and writes.
     pub fn finish_iteration(&mut self) -> Result<(), ExitReason> {
         self.tls.start_iteration();
         self.reverify_certificates();
-        // First the hellos: they free places for connections that haven't sent one.
+        // Read before accepting: each hello frees a slot for another pending handshake.
         self.read_ready_connections()?;
         self.accept_connections();
-        // After a suspension, timeouts wait until the next turn, so that the node first reads what
-        // has arrived. Otherwise it would take its own absence for the silence of the others.
+        // After a process pause, defer timeouts to the next iteration, so that the node first reads
+        // what has arrived. Otherwise it would mistake its own pause for silence from its peers.
         if !self.clock_monitor.was_paused() {
             self.handle_timeouts()?;
         }
@@ -251,7 +255,7 @@ impl<O: Io> Server<O> {
         self.check_pending_exit()
     }
 
-    /// How long to wait for events. Zero if there is work left.
+    /// Returns how long to wait for events, which is zero if work remains.
     pub fn poll_timeout(&mut self) -> Option<Duration> {
         if self.connections.has_work() || self.tls.has_work() || self.listener.is_ready() {
             return Some(Duration::ZERO);
@@ -266,7 +270,7 @@ impl<O: Io> Server<O> {
         Some(deadlines.since(self.io.now()))
     }
 
-    /// Notes what has happened to a stream.
+    /// Handles a readiness event for a connection.
     pub fn on_readiness(&mut self, id: ConnectionId, readiness: Readiness) {
         let Some(connection) = self.connections.get_mut(id) else { return };
         connection.is_writable |= readiness.writable;
@@ -285,6 +289,7 @@ impl<O: Io> Server<O> {
         }
     }
 
+    /// Handles a result from a worker thread.
     pub fn handle_report(&mut self, report: WorkerReport) -> Result<(), ExitReason> {
         match report {
             WorkerReport::Log(result, elapsed) => self.handle_log_report(result, elapsed)?,
@@ -306,7 +311,7 @@ impl<O: Io> Server<O> {
         Ok(())
     }
 
-    /// Does what is due at this time.
+    /// Handles expired timers and runs the periodic checks.
     fn handle_timeouts(&mut self) -> Result<(), ExitReason> {
         while let Some(timer) = self.deadlines.pop_expired(self.now) {
             match timer {

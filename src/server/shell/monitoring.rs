@@ -1,4 +1,5 @@
-//! What the node reports about itself: on its HTTP port, to clients, and while it is in no cluster.
+//! Status reporting: the data behind the HTTP endpoints, responses to admin requests, and replies
+//! while the node has no cluster.
 
 use std::cmp::Reverse;
 use std::fmt::Write;
@@ -19,11 +20,11 @@ use crate::driver::{ClientId, DriverInput, RequestError};
 use crate::io_trait::Io;
 use crate::monitoring::http::MonitoringView;
 
-/// The most clients that an answer lists.
+/// The maximum number of clients listed in a response.
 const MAX_LISTED_CLIENTS: usize = 20;
 
 impl<O: Io> Server<O> {
-    /// Why new clients should use another node for now, if there is a reason.
+    /// Returns why new clients should use another node for now, or `None` if this node is ready.
     pub(crate) fn not_ready_reason(&self) -> Option<String> {
         self.tls.certificate_not_ready_reason(self.system_time()).or_else(|| match &self.phase {
             _ if self.is_stopping() => Some("the node is shutting down".to_owned()),
@@ -32,7 +33,7 @@ impl<O: Io> Server<O> {
         })
     }
 
-    /// The node as monitoring shows it.
+    /// Collects the node state for the metrics pages.
     pub(crate) fn monitoring_view(&self, custom_metrics: String) -> MonitoringView<'_> {
         let driver = self.driver();
         let validity = self.tls.credentials().map(Credentials::validity);
@@ -89,15 +90,15 @@ impl<O: Io> Server<O> {
         bytes.into()
     }
 
-    /// What a benchmark must know to describe its result.
+    /// Formats the settings that a benchmark needs to describe its results.
     fn format_benchmark_settings(&self) -> String {
         let debug_build = u8::from(cfg!(debug_assertions));
         let lease_reads = u8::from(self.settings.config().cluster.lease_reads);
         format!("debug_build={debug_build}\nlease_reads={lease_reads}\n")
     }
 
-    /// How many requests were answered, then the clients with the highest load since this was last
-    /// called, except for the one that asks. docs/wire-protocol.md describes the lines.
+    /// Formats the request totals, followed by the clients with the highest load since the last
+    /// call, excluding `requester`. docs/wire-protocol.md describes the format.
     fn format_client_stats(&mut self, requester: ClientId) -> String {
         let NodePhase::Serving(serving) = &mut self.phase else { return String::new() };
         let metrics = serving.driver.metrics();
@@ -135,8 +136,8 @@ impl<O: Io> Server<O> {
         lines
     }
 
-    /// Answers a request while the node is in no cluster. Only `ping`, `status` and `events` succeed,
-    /// and `events` not with a token that the node can't check.
+    /// Replies to a request while the node has no cluster. Only `ping`, `status` and `events`
+    /// succeed, and `events` is rejected for a token that the node can't verify.
     pub(super) fn reply_before_bootstrap(&mut self, id: ConnectionId, request: &Request) -> Reply {
         let is_verified = self
             .connections
@@ -157,7 +158,7 @@ impl<O: Io> Server<O> {
         Reply { id: request.id, body }
     }
 
-    /// The answer to a query for the node's events, and to no other one.
+    /// Responds to a query for the node's events. Returns `None` for any other query.
     fn handle_events_query(&mut self, query: &[u8]) -> Option<ReplyBody> {
         let admin_request = AdminRequest::decode(query).ok()?;
         matches!(admin_request, AdminRequest::Events { .. }).then_some(())?;

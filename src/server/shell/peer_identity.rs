@@ -1,8 +1,9 @@
-//! Checks who another node claims to be: whether it holds this history, and whether another process has its seat.
+//! Verifies the identity that a peer claims: whether it shares this cluster's history (the same
+//! bootstrap entry), and whether another process is already connected as that member.
 //!
-//! A restarted member and a clone send the same hello. So the process that is connected gets a *probe*. It stays if
-//! it answers, and is disconnected if it is silent for an election timeout. The probe is an offer of the bootstrap
-//! entry, which a member has already.
+//! A restarted member and a clone send the same hello, so the already connected process (the
+//! *incumbent*) is sent a *probe*. It stays if it responds, and is disconnected if it is silent for
+//! an election timeout. The probe is an offer of the bootstrap entry, which a member already has.
 
 use raft_model::{Member, NodeId, StartNumber};
 use raft_wire::{HelloRejection, MemberState, PeerInfo};
@@ -18,17 +19,18 @@ use crate::identity::data_loss::{describe_data_loss, detect_lost_state};
 use crate::identity::foreign_nodes::{LocalClusterInfo, address_hash};
 use crate::io_trait::Io;
 
-/// Whether another process is connected under the number of a node that calls.
+/// Whether another process is already connected with the node id of a newly connecting peer.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum IncumbentStatus {
     Absent,
     ProbePending,
-    /// It has answered since that node's start.
+    /// The incumbent has responded to a probe since the new peer started.
     Alive,
 }
 
 impl<O: Io> Server<O> {
-    /// Whether the other side has this cluster's id and bootstrap entry. Earlier versions tell only the id.
+    /// Returns whether the remote side has this cluster's id and bootstrap entry. Earlier versions
+    /// send only the id.
     pub(super) fn shares_history(&self, id: ConnectionId, peer_info: &PeerInfo) -> bool {
         let NodePhase::Serving(serving) = &self.phase else { return false };
         let peer_history = self.connections.identity_tags(id).and_then(|tags| tags.history);
@@ -36,7 +38,7 @@ impl<O: Io> Server<O> {
             && peer_history.is_none_or(|peer_history| peer_history.hash == serving.history.hash)
     }
 
-    /// The other side, if it is another node of this history and epoch.
+    /// Returns the remote member if it is another node with the same history and epoch.
     pub(super) fn same_cluster_member(
         &self,
         id: ConnectionId,
@@ -48,7 +50,7 @@ impl<O: Io> Server<O> {
         peer_info.member.filter(|member| is_same_cluster && member.id != self.local_id)
     }
 
-    /// Refuses a node or client of another cluster with the same `ClusterId`.
+    /// Rejects a node or client of a different cluster that has the same `ClusterId`.
     pub(super) fn check_history(
         &self,
         id: ConnectionId,
@@ -66,7 +68,8 @@ impl<O: Io> Server<O> {
         Err(reject(HelloRejection::WRONG_CLUSTER, text))
     }
 
-    /// The checks of another node that come before the handshake's own, which would remember its start.
+    /// Runs the peer checks that must precede the handshake's own checks, which would record the
+    /// peer's start number.
     pub(super) fn check_peer_identity(
         &mut self,
         id: ConnectionId,
@@ -99,7 +102,8 @@ impl<O: Io> Server<O> {
         member: Member,
         start: StartNumber,
     ) -> Result<(), HandshakeError> {
-        // A clone that has reached this node first must not keep it from a leader that the others follow.
+        // A clone that connected first must not cut this node off from a leader that the other
+        // nodes follow.
         if let NodePhase::Serving(serving) = &self.phase
             && self
                 .connections
@@ -129,7 +133,8 @@ impl<O: Io> Server<O> {
         Err(reject(code, text))
     }
 
-    /// Probes the chosen members on all connections that don't lead to the process `newcomer`.
+    /// Probes the members that match `predicate`, on all connections except those to the process
+    /// `newcomer`.
     fn probe_incumbents(
         &mut self,
         newcomer: StartNumber,
@@ -157,7 +162,7 @@ impl<O: Io> Server<O> {
         status
     }
 
-    /// Takes the answer to an offer of the bootstrap entry. Returns whether that was a probe.
+    /// Handles the reply to a bootstrap offer. Returns whether the offer was a probe.
     pub(super) fn handle_probe_reply(&mut self, id: ConnectionId) -> bool {
         let Some(connection) = self.connections.get_mut(id) else { return false };
         self.deadlines.remove(TimerKind::Probe(id));
@@ -165,6 +170,7 @@ impl<O: Io> Server<O> {
         connection.outlived_rival.is_some()
     }
 
+    /// Rejects an empty node that was meant for another cluster.
     fn check_not_foreign(
         &self,
         id: ConnectionId,
@@ -200,7 +206,8 @@ impl<O: Io> Server<O> {
         Err(reject(HelloRejection::WRONG_CLUSTER, text))
     }
 
-    /// Notes for `health` that a node was refused with `code`. Returns the state of the seat that it has claimed.
+    /// Records for `raft-ctl health` that a peer was rejected with `code`. Returns the state of the
+    /// member that the peer claimed to be.
     pub(super) fn record_rejected_peer(
         &mut self,
         id: ConnectionId,
@@ -237,7 +244,7 @@ impl<O: Io> Server<O> {
             peer_info.term,
             peer_info.last.index,
         );
-        // A node of a later release than 0.10 reports its loss itself, and recovers.
+        // Releases after 0.10 report their own data loss, and recover from it.
         let tags = self.connections.identity_tags(id)?;
         let is_regressed = tags.is_regressed || tags.state.is_none() && loss.is_some();
         let NodePhase::Serving(serving) = &mut self.phase else { return None };
@@ -260,7 +267,8 @@ impl<O: Io> Server<O> {
     ) {
         let NodePhase::Serving(serving) = &mut self.phase else { return };
         let Some(connection) = self.connections.get(id) else { return };
-        // A clone has the original's raft.ini, so only its connection may show where it is.
+        // A clone has the original's raft.ini, so only the connection's source address can reveal
+        // its location.
         let location =
             format!("at {} (connected from {})", peer_info.address, connection.remote_addr.ip());
         if let Some(reason) = serving.driver.record_claimant(self.now, node, kind, &location) {

@@ -1,4 +1,5 @@
-//! Acts when peers reject this node as removed, replaced or cloned: see [`crate::identity::rejections`].
+//! Handles peers rejecting this node as removed, replaced or cloned. The rules are in
+//! [`crate::identity::rejections`].
 
 use raft_model::Index;
 use raft_storage::QuarantineReason;
@@ -12,7 +13,8 @@ use crate::identity::rejections::{RejectionAction, RejectionContext};
 use crate::io_trait::Io;
 
 impl<O: Io> Server<O> {
-    /// A node of a cluster has refused this one with a guard.
+    /// Handles a *guard* rejection, with which a member demands that this node stop because it
+    /// could break an earlier promise.
     pub(super) fn on_guard_rejection(
         &mut self,
         reply: &HelloReply,
@@ -79,10 +81,10 @@ impl<O: Io> Server<O> {
         Ok(())
     }
 
-    /// Whether this node follows a leader but isn't in the configuration that it knows. Then a
-    /// newer configuration lists it, and the nodes that refuse this one may not know it yet: they
-    /// may know its number with an earlier incarnation, or may have left long ago. A node that
-    /// still refuses it later will say so again.
+    /// Returns whether this node follows a leader but is missing from its own latest configuration.
+    /// In that case a newer configuration lists it, which the rejecting peers may not have seen:
+    /// they may associate its id with an earlier incarnation, or may have left long ago. A peer
+    /// whose rejection still applies will repeat it later.
     fn is_not_listed_yet(&self) -> bool {
         let NodePhase::Serving(serving) = &self.phase else { return false };
         let (_, configuration) = serving.driver.raft().configuration();
@@ -90,9 +92,9 @@ impl<O: Io> Server<O> {
         configuration.member(local_member).is_none() && !configuration.was_removed(local_member)
     }
 
-    /// Whether this node is in a configuration that is newer than the one at `index`. Who judges by
-    /// the older one may know an earlier incarnation of this node, and is about to learn of the
-    /// newer one.
+    /// Returns whether this node is a member of a configuration newer than the one at `index`. A
+    /// peer that still uses the older configuration may know an earlier incarnation of this node,
+    /// and will soon receive the newer one.
     fn is_in_newer_configuration(&self, index: Index) -> bool {
         let NodePhase::Serving(serving) = &self.phase else { return false };
         let (local_index, configuration) = serving.driver.raft().configuration();

@@ -1,4 +1,5 @@
-//! Changes of settings and of the values that this node advertises: each reaches its part, the driver and the peers.
+//! Runtime changes to settings and advertised values. Each change is propagated to the shell's
+//! state, the driver and the peers.
 
 use std::time::Duration;
 
@@ -11,11 +12,12 @@ use super::parts::timers::TimerKind;
 use crate::driver::{Driver, DriverInput};
 use crate::io_trait::Io;
 
-/// How often the log repeats that permissions are ignored: the option is easily forgotten.
+/// How often the warning about ignored permissions is repeated, since the option is easily
+/// forgotten.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(600);
 
 impl<O: Io> Server<O> {
-    /// Sets how long Lua may compute for the scripts of a call.
+    /// Sets the time limit for the Lua scripts of one request.
     pub(crate) fn set_max_script_time(&mut self, limit: Duration) {
         self.settings.set_max_script_time(limit);
         let limits = self.settings.limits();
@@ -31,9 +33,9 @@ impl<O: Io> Server<O> {
         }
     }
 
-    /// Applies the changes of a configuration that was read again, as far as they need no restart.
-    /// `other_needs_restart` says whether a setting has changed that needs one and isn't in [`Config`].
-    /// Returns whether the configuration took effect.
+    /// Applies the parts of a reloaded configuration that need no restart. `other_needs_restart`
+    /// indicates that a setting outside [`Config`] has changed and requires a restart. Returns
+    /// whether the configuration took effect.
     pub fn reload(&mut self, new_config: Config, other_needs_restart: bool) -> bool {
         let Some(node) = new_config.node_by_id(self.local_id).cloned() else {
             let text =
@@ -90,7 +92,7 @@ impl<O: Io> Server<O> {
         });
     }
 
-    /// Tells the other nodes if the priority has changed, or whether this node is fit to lead.
+    /// Notifies the peers if this node's priority or its fitness to lead has changed.
     pub(super) fn update_advertised_priority(&mut self) {
         let is_fit_to_lead = self.driver().is_none_or(Driver::is_eligible_leader);
         if self.priority.update(self.now, is_fit_to_lead) {
@@ -98,7 +100,7 @@ impl<O: Io> Server<O> {
         }
     }
 
-    /// Sets `MaxFeatureLevel`, and tells the other nodes, since any of them may lead.
+    /// Sets `MaxFeatureLevel` and notifies all peers, since any of them may become the leader.
     pub fn set_max_feature_level(&mut self, level: Option<u32>) {
         if !self.settings.set_max_feature_level(level) {
             return;
@@ -107,7 +109,7 @@ impl<O: Io> Server<O> {
         self.redo_handshakes("MaxFeatureLevel has changed");
     }
 
-    /// Call this whenever the node enters another phase.
+    /// Records this node's feature levels. Call this on every phase change.
     pub(super) fn record_local_feature_levels(&mut self) {
         let local_node = self.handshake.local_node();
         self.record_feature_levels(
@@ -117,7 +119,8 @@ impl<O: Io> Server<O> {
         );
     }
 
-    /// Passes a node's levels on to whatever chooses the cluster's: the bootstrap or the driver.
+    /// Passes a node's feature levels to the component that chooses the cluster's level: the
+    /// bootstrap logic or the driver.
     pub(super) fn record_feature_levels(
         &mut self,
         member: Member,
@@ -131,8 +134,8 @@ impl<O: Io> Server<O> {
         self.notify_driver(DriverInput::MaxFeatureLevel { node: member.id, level: max_level });
     }
 
-    /// Lets all clients of this node do everything, whatever the cluster's permissions are. This is
-    /// for an operator who is locked out. Call it before [`Server::start`].
+    /// Gives all clients of this node full access, regardless of the cluster's permissions. This is
+    /// meant for an operator who is locked out. Call it before [`Server::start`].
     pub fn ignore_permissions(&mut self) {
         self.settings.ignore_permissions();
         self.warn_of_ignored_permissions();
@@ -145,8 +148,8 @@ impl<O: Io> Server<O> {
         self.logger.warn("permissions_ignored", detail);
     }
 
-    /// Takes in whether the process may open too few files for `MaxConnections` clients. If so,
-    /// `warning` says how many may connect.
+    /// Records whether the open file limit is too low for `MaxConnections` clients. If so,
+    /// `warning` states how many can connect.
     pub(crate) fn set_fd_limit_warning(&mut self, warning: Option<&str>) {
         if let Some(warning) = warning {
             self.logger.warn("few_descriptors", warning);
@@ -155,20 +158,20 @@ impl<O: Io> Server<O> {
         self.report_fd_limit();
     }
 
-    /// Tells the driver how many clients may connect, if the limit of open files decides that.
+    /// Reports the client limit to the driver if it is imposed by the open file limit.
     pub(super) fn report_fd_limit(&mut self) {
         let max_clients = self.settings.fd_client_limit();
         self.notify_driver(DriverInput::DescriptorLimit(max_clients));
     }
 
-    /// Sets how many bytes of memory the node may take.
+    /// Sets the node's memory limit, in bytes.
     pub fn set_max_memory(&mut self, limit: Option<u64>) {
         if self.settings.set_max_memory(limit) {
             self.announce_memory_limit();
         }
     }
 
-    /// Takes in how many bytes of memory the process takes.
+    /// Records the memory usage of the process.
     pub(crate) fn record_memory_usage(&mut self, used_bytes: u64) {
         if let NodePhase::Serving(serving) = &mut self.phase {
             serving.driver.record_memory_usage(used_bytes);
@@ -178,7 +181,7 @@ impl<O: Io> Server<O> {
         }
     }
 
-    /// Tells the driver and the other nodes how much memory the node may take.
+    /// Announces the node's memory limit to the driver and the peers.
     fn announce_memory_limit(&mut self) {
         self.redo_handshakes("the limit of the memory has changed");
         let limits = self.settings.limits();

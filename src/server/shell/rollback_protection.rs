@@ -1,4 +1,8 @@
-//! Connects the [`RollbackProtection`](crate::identity::RollbackProtection) to the handshakes, the peers and the disk.
+//! Connects [`RollbackProtection`](crate::identity::RollbackProtection) to the handshakes, the peer
+//! connections and the disk.
+//!
+//! A node is *in doubt* after evidence that it may have lost acknowledged state. See
+//! docs/rollback-protocol.md.
 
 use std::time::Duration;
 
@@ -19,14 +23,16 @@ use crate::identity::data_loss::describe_data_loss;
 use crate::identity::{PeerEvidence, PeerVerdict};
 use crate::io_trait::Io;
 
-/// How soon the commit index is written, so that it survives a crash of the process.
+/// The delay before the commit index is written, so that it survives a process crash.
 const COMMIT_WRITE_DELAY: Duration = Duration::from_millis(50);
 
-/// How soon after that it is synced. A sync for each commit would double the latency of a write.
+/// The delay between writing the commit index and syncing it. Syncing on every commit would double
+/// the write latency.
 const COMMIT_SYNC_DELAY: Duration = Duration::from_secs(1);
 
 impl<O: Io> Server<O> {
-    /// What this node tells the node `recipient`, which may not be known yet, about both of them.
+    /// Returns the handshake tags that describe this node and what it knows about `recipient`,
+    /// which may still be unknown.
     pub(super) fn identity_tags(&mut self, recipient: Option<Member>) -> IdentityTags {
         let address_hashes =
             self.join_policy.configured_address_hashes(&self.phase, self.settings.config());
@@ -49,7 +55,8 @@ impl<O: Io> Server<O> {
         }
     }
 
-    /// Begins with a directory that has run before, and so may be a copy.
+    /// Abstains until the other members have had the chance to object. Called for a previously used
+    /// directory, which may be a copy.
     pub(super) fn await_objections(&mut self) {
         let NodePhase::Serving(serving) = &mut self.phase else { return };
         let (_, configuration) = serving.driver.raft().configuration();
@@ -69,7 +76,8 @@ impl<O: Io> Server<O> {
         self.update_protection();
     }
 
-    /// `member` has answered this node's call with this refusal, or its port is closed.
+    /// Handles a dial to `member` that ended with `rejection`, or with `None` if the member's port
+    /// is closed.
     pub(super) fn on_member_response(&mut self, member: NodeId, rejection: Option<HelloRejection>) {
         let NodePhase::Serving(serving) = &mut self.phase else { return };
         if rejection != Some(HelloRejection::CONTESTED) {
@@ -79,7 +87,8 @@ impl<O: Io> Server<O> {
         }
     }
 
-    /// Judges the hello or answer of `peer`, which is authenticated and no clone. `rejection` is its verdict on this node.
+    /// Evaluates the hello or hello reply of `peer`, which is authenticated and not a clone.
+    /// `rejection` is set if the peer has rejected this node.
     pub(super) fn check_evidence(
         &mut self,
         id: ConnectionId,
@@ -100,13 +109,13 @@ impl<O: Io> Server<O> {
             {
                 true
             }
-            // Releases up to 0.9 send no evidence with their verdict.
+            // Releases up to 0.9 send no evidence with their rejection.
             Some(HelloRejection::CLONE | HelloRejection::REGRESSED)
                 if reported_progress.is_none() =>
             {
                 true
             }
-            // Another incarnation has this node's number.
+            // Another incarnation has this node's id.
             Some(HelloRejection::REMOVED)
                 if self.join_policy.auto_join() && tags.member_state.is_some() =>
             {
@@ -128,7 +137,7 @@ impl<O: Io> Server<O> {
         let verdict =
             protection.on_handshake(self.now, driver.raft_mut(), (peer, &state), evidence);
         if is_boot_taken {
-            // The higher boot ends the evidence, so the doubt must be durable first.
+            // Raising the boot count destroys the evidence, so the doubt must be durable first.
             driver.persist_memo(MetadataUpdate::Provenance(protection.provenance().clone()));
             driver
                 .persist_memo(MetadataUpdate::Boot(self.handshake.raise_boot_above(progress.boot)));
@@ -136,7 +145,8 @@ impl<O: Io> Server<O> {
         self.apply_verdict(peer.id, verdict)
     }
 
-    /// Both sides of a new connection between members begin with their state.
+    /// Starts the state exchange: on a new connection between members, each side first sends its
+    /// state.
     pub(super) fn exchange_states(&mut self, id: ConnectionId, peer: Member, peer_info: &PeerInfo) {
         let Some(connection) = self.connections.get_mut(id) else { return };
         let NodePhase::Serving(serving) = &mut self.phase else { return };
@@ -219,7 +229,8 @@ impl<O: Io> Server<O> {
         }
     }
 
-    /// Must precede the driver's outputs: a term is stored before its entries, and reported before its messages.
+    /// Updates the rollback protection. Must run before the driver's outputs are processed, so that
+    /// a term is stored before its entries and reported before its messages.
     pub(super) fn update_protection(&mut self) {
         let NodePhase::Serving(serving) = &mut self.phase else { return };
         let ServingState { protection, driver, pending_exit: None, written_commit, .. } =
@@ -270,7 +281,8 @@ impl<O: Io> Server<O> {
         }
     }
 
-    /// Leaves the cluster at once, and exits when everything that the next start must know is durable.
+    /// Stops participating in the cluster immediately, and exits once everything needed by the next
+    /// startup is durable.
     pub(super) fn exit_when_durable(
         &mut self,
         quarantine: Option<QuarantineReason>,
@@ -306,7 +318,7 @@ impl<O: Io> Server<O> {
         }
     }
 
-    /// Takes in which folders the data directory has in `set-aside/`.
+    /// Records the quarantined directories found in `set-aside/`.
     pub(crate) fn record_quarantines(&mut self, quarantines: Vec<Quarantine>) {
         if let NodePhase::Serving(serving) = &mut self.phase {
             serving.driver.record_quarantines(quarantines);

@@ -1,5 +1,5 @@
-//! A member at work: starts the driver, carries out its outputs, and passes on the threads'
-//! reports.
+//! The serving phase of a cluster member: starts the driver, processes its outputs, and forwards
+//! the worker threads' reports to it.
 
 use std::time::Duration;
 
@@ -20,12 +20,12 @@ use crate::identity::RollbackProtection;
 use crate::identity::rejections::RejectionTracker;
 use crate::io_trait::Io;
 
-/// The most bytes, besides entries, that may wait for a member. One that doesn't even read
-/// heartbeats is disconnected.
+/// The maximum number of bytes, excluding log entries, queued for a peer. A peer that doesn't even
+/// read heartbeats is disconnected.
 const MAX_URGENT_BYTES: usize = 1 << 20;
 
 impl<O: Io> Server<O> {
-    /// Begins to serve with the log and state of the data directory.
+    /// Starts serving with the log and state from the data directory.
     pub(crate) fn start_serving(
         &mut self,
         store: BootstrappedDirectory,
@@ -141,7 +141,8 @@ impl<O: Io> Server<O> {
         self.campaign_if_bootstrapper();
     }
 
-    /// Lets a founder stand for election as soon as a quorum is connected, without a timeout.
+    /// If this node bootstrapped the cluster, campaigns as soon as a quorum is connected, without
+    /// waiting for an election timeout.
     pub(super) fn campaign_if_bootstrapper(&mut self) {
         let NodePhase::Serving(serving) = &mut self.phase else { return };
         if !serving.is_bootstrapper {
@@ -225,8 +226,8 @@ impl<O: Io> Server<O> {
         result
     }
 
-    /// Queues frames for a connection; `entries` complete the last one.
-    /// If its node reads too slowly, adds it to `slow_peers` with the reason.
+    /// Queues frames on a connection. `entries` is the payload of the last frame. A peer that reads
+    /// too slowly is added to `slow_peers` with the reason.
     fn queue_frames(
         &mut self,
         id: Option<ConnectionId>,
@@ -236,7 +237,7 @@ impl<O: Io> Server<O> {
     ) {
         let Some(id) = id else { return };
         let Some(connection) = self.connections.get_mut(id) else { return };
-        // Without the new frame, so that a single frame always fits.
+        // Measure before adding the new frame, so that a single frame always fits.
         let bulk_bytes = connection.send_queue.bulk_bytes();
         trace_sent(
             &self.logger,
@@ -259,17 +260,17 @@ impl<O: Io> Server<O> {
         self.connections.mark_dirty(id);
     }
 
-    /// Returns the connections to removed nodes, if the committed configuration has changed since
-    /// they were last returned. The caller closes them. When such a node connects again, it is told
-    /// that it was removed.
+    /// Returns the connections to removed nodes if the committed configuration has changed since
+    /// they were last returned. The caller closes them. A removed node learns of its removal when
+    /// it reconnects.
     fn poll_removed_connections(&mut self) -> Vec<ConnectionId> {
         let NodePhase::Serving(serving) = &mut self.phase else { return Vec::new() };
         let (index, committed) = serving.driver.raft().committed_configuration();
         if serving.removals_checked_index == index {
             return Vec::new();
         }
-        // A leader that was removed transfers its leadership first. Until another node leads, it
-        // needs this node's answers.
+        // A removed leader first transfers its leadership, and needs this node's responses until
+        // there is a new leader.
         let (_, leader) = serving.driver.raft().term_and_leader();
         if leader.is_none_or(|leader| committed.removed().contains(&leader)) {
             return Vec::new();

@@ -1,4 +1,4 @@
-//! Shutting down in good order.
+//! Graceful shutdown.
 
 use std::mem;
 use std::time::Duration;
@@ -14,13 +14,13 @@ use crate::exit::ExitReason;
 use crate::io_trait::Io;
 
 impl<O: Io> Server<O> {
-    /// How long ago the node was told to stop, if it was.
+    /// Returns the time since shutdown was requested, if it was.
     #[must_use]
     pub fn shutdown_elapsed(&self) -> Option<Duration> {
         self.stopping_since.map(|since| self.now.since(since))
     }
 
-    /// Begins to shut down in good order.
+    /// Starts a graceful shutdown.
     pub fn start_shutdown(&mut self) -> Result<(), ExitReason> {
         self.stopping_since = Some(self.now);
         self.write_commit_index();
@@ -33,7 +33,8 @@ impl<O: Io> Server<O> {
         Ok(())
     }
 
-    /// Tells all connected nodes and clients that the node stops, so that they needn't find out.
+    /// Notifies all connected peers and clients that this node is stopping, so that they don't have
+    /// to detect it.
     pub fn send_goodbyes(&mut self, exit: &ExitReason) {
         let text = match exit {
             ExitReason::Clean => "the node has stopped",
@@ -45,7 +46,7 @@ impl<O: Io> Server<O> {
             self.send(id, |out| encode_goodbye(text, out));
         }
         for (_, connection) in self.connections.iter_mut() {
-            // Sends what the sockets accept at once, and doesn't wait for the rest.
+            // Send what the socket accepts without blocking, and don't wait for the rest.
             let _ = connection.write();
         }
     }
@@ -54,8 +55,8 @@ impl<O: Io> Server<O> {
         self.machine_type.name.is_some()
     }
 
-    /// Closes the connections. The process ends right after this, so the state isn't freed: that
-    /// would take long with millions of keys.
+    /// Closes the connections and leaks the state. The process exits right afterwards, and freeing
+    /// millions of keys would be slow.
     pub fn close_and_leak_state(self) {
         mem::forget(self.phase);
     }

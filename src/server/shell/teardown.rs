@@ -1,4 +1,5 @@
-//! Closing connections, at once or after their last frames, and at which level that is logged.
+//! Closes connections, either immediately or after flushing their final frames, and chooses the log
+//! level for each close.
 
 use std::io::Read;
 use std::time::Duration;
@@ -15,32 +16,33 @@ use crate::connections::handshake::PeerRelation;
 use crate::driver::{ClientId, DriverInput};
 use crate::io_trait::Io;
 
-/// How long the last frames may take to be sent and read.
+/// The time limit for the final frames to be sent and read.
 const CLOSING_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The same after a client's invalid frame. The client may read nothing until it has sent its whole pipeline.
+/// The closing timeout after an invalid frame from a client, which may not read anything until it
+/// has sent its whole pipeline.
 const PIPELINE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long after its start a node doesn't warn that others can't be reached: they may be starting
-/// too.
+/// The time after startup during which unreachable peers cause no warning, since they may be
+/// starting too.
 const STARTUP_GRACE_PERIOD: Duration = Duration::from_secs(3);
 
-/// The most bytes that a refused connection may still send. They are read and discarded.
+/// The maximum number of bytes that are read and discarded from a rejected connection.
 const MAX_DISCARDED_BYTES: usize = 1 << 20;
 
 impl<O: Io> Server<O> {
-    /// Closes a connection at once. Logs a warning unless that was to be expected.
+    /// Closes a connection immediately. Logs a warning unless the close was expected.
     pub(super) fn close(&mut self, id: ConnectionId, reason: &str) {
         let level = if self.is_close_expected(id) { Level::Debug } else { Level::Warn };
         self.close_with_level(level, id, reason);
     }
 
-    /// Whether connections like this one are expected to end now: the node is shutting down, or the
-    /// cluster is forming. In that case other events say which nodes this one waits for.
+    /// Returns whether this connection is expected to close, because the node is shutting down or
+    /// the cluster is bootstrapping. During bootstrap, other events report which nodes are missing.
     fn is_close_expected(&self, id: ConnectionId) -> bool {
         let Some(connection) = self.connections.get(id) else { return true };
         let is_during_startup = match connection.stage {
-            // No other event says whether the address given with `--join` leads to the cluster.
+            // No other event reports whether the `--join` address reaches the cluster.
             ConnectionStage::Connecting(DialTarget::Seed)
             | ConnectionStage::HelloSent(DialTarget::Seed) => false,
             ConnectionStage::Connecting(_) | ConnectionStage::HelloSent(_) => self.is_starting(),
@@ -57,7 +59,7 @@ impl<O: Io> Server<O> {
         !self.phase.is_serving() || self.now < Time::ZERO + STARTUP_GRACE_PERIOD
     }
 
-    /// Closes a connection at once. If it was to a node, logs that at this level.
+    /// Closes a connection immediately. The close of a peer connection is logged at `level`.
     pub(super) fn close_with_level(&mut self, level: Level, id: ConnectionId, reason: &str) {
         let Some(mut connection) = self.connections.remove(id) else { return };
         self.io.deregister(&mut connection.stream);
@@ -107,12 +109,12 @@ impl<O: Io> Server<O> {
     fn on_client_disconnected(&mut self, client: ClientId, is_over_limit: bool) {
         self.notify_driver(DriverInput::ClientDisconnected(client));
         if !is_over_limit {
-            // There is room for another client.
+            // A client slot has become free.
             self.notify_driver(DriverInput::ClientsFull(false));
         }
     }
 
-    /// A connection to another node couldn't even be started.
+    /// Handles a dial that failed before a connection was created.
     pub(super) fn on_dial_failed(&mut self, target: DialTarget, reason: &str) {
         self.dialer.on_failed(target, self.now);
         let is_known_node = target != DialTarget::Seed;
@@ -133,7 +135,8 @@ impl<O: Io> Server<O> {
         }
     }
 
-    /// Closes a connection whose other side has violated the protocol. A client is told its mistake.
+    /// Closes a connection after a protocol violation by the remote side. A client is sent the
+    /// error first.
     pub(super) fn close_on_protocol_error(&mut self, id: ConnectionId, error: &WireError) {
         let Some(connection) = self.connections.get(id) else { return };
         let reason = error.to_string();
@@ -157,7 +160,7 @@ impl<O: Io> Server<O> {
         let is_over_limit = connection.is_over_limit;
         let stage = mem::replace(&mut connection.stage, ConnectionStage::Closing);
         if let ConnectionStage::Peer { member, .. } = stage {
-            // So that a node that was called is called again.
+            // This ensures that an outbound connection is redialed.
             self.on_peer_disconnected(id, member, "the connection is closing");
         }
         if let ConnectionStage::Client(client) = stage {
@@ -170,9 +173,9 @@ impl<O: Io> Server<O> {
         }
     }
 
-    /// The last frames are sent. If the other side has sent data that this node hasn't read,
-    /// closing the socket would reset the connection, and the frames might be lost. So it stays
-    /// open until the other side closes it.
+    /// Shuts down the write half after the final frames have been sent. Closing a socket with
+    /// unread data would reset the connection and could lose those frames, so the socket stays open
+    /// until the remote side closes it.
     pub(super) fn finish_sending(&mut self, id: ConnectionId) {
         let Some(connection) = self.connections.get_mut(id) else { return };
         if self.io.shutdown_write(&mut connection.stream).is_err() {
@@ -182,7 +185,7 @@ impl<O: Io> Server<O> {
         self.connections.mark_ready(id);
     }
 
-    /// Discards what a closing connection still sends. Returns the number of bytes.
+    /// Reads and discards input from a closing connection. Returns the number of bytes discarded.
     pub(super) fn discard_input(&mut self, id: ConnectionId, budget: usize) -> usize {
         let mut scratch = [0; 16 << 10];
         let mut discarded = 0;

@@ -1,8 +1,9 @@
-//! Errors, with the texts and codes of etcd, which clients compare.
+//! Errors of the etcd API. They use etcd's own messages and status codes, because clients match on
+//! them.
 
 use std::borrow::Cow;
 
-/// Why a request wasn't carried out.
+/// The reason that an etcd request failed: a gRPC status code and a message.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct EtcdError {
     pub code: Code,
@@ -10,7 +11,7 @@ pub struct EtcdError {
 }
 
 crate::enumerations! {
-    // The codes of gRPC.
+    // gRPC status codes.
     Code {
         Unknown = 2,
         InvalidArgument = 3,
@@ -65,12 +66,13 @@ impl EtcdError {
         EtcdError { code, message: message.into() }
     }
 
-    /// The problem with this number of a gRPC code. An unknown number becomes [`Code::Internal`].
+    /// Creates an error from a numeric gRPC status code. An unknown code becomes
+    /// [`Code::Internal`].
     pub(super) fn from_raw_code(code: u32, message: String) -> EtcdError {
         EtcdError::new(Code::try_from(code.cast_signed()).unwrap_or(Code::Internal), message)
     }
 
-    /// Whether the cluster has no leader, or none that the gate reaches.
+    /// Whether the error means that the cluster has no leader, or that the gate can't reach it.
     #[must_use]
     pub fn is_outage(&self) -> bool {
         [NO_LEADER, TIMED_OUT].contains(self)

@@ -1,29 +1,30 @@
-//! The messages of lease queries.
+//! The messages with which the gate (the `raft-gate` proxy) queries a node about etcd leases. Each
+//! lease is implemented as a session.
 
 use bytes::Bytes;
 
 use super::Request;
 
 crate::messages! {
-    /// A question about one lease.
+    /// A query for one lease.
     LeaseQuery {
         1 id: i64 [int64],
-        /// Whether the answer has the lease's keys.
+        /// Whether the response should list the keys attached to the lease.
         2 keys: bool [bool],
     }
 
-    /// The answer to a [`LeaseQuery`].
+    /// The response to a [`LeaseQuery`].
     Lease {
-        /// The log time of the answer.
+        /// The log time at which the query was evaluated.
         1 log_time: u64 [uint64],
-        /// The opening time of its session, if there is such a lease.
+        /// When the lease's session was opened, or `None` if the lease doesn't exist.
         2 opened_at: Option<u64> [uint64, optional],
-        /// The time to live that each renewal grants.
+        /// The TTL that each renewal grants.
         3 timeout_nanos: u64 [uint64],
-        /// The time until it expires, counted from `log_time`.
+        /// The remaining TTL, relative to `log_time`.
         4 remaining_nanos: u64 [uint64],
         5 keys: Vec<Bytes> [bytes = "bytes", repeated],
-        /// The longest lease that the cluster grants at its feature level.
+        /// The maximum TTL that the cluster grants at its current feature level.
         6 max_ttl_seconds: i64 [int64],
     }
 }

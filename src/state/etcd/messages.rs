@@ -1,10 +1,11 @@
-//! The messages of etcd's API that the gate shares with the node or with `raft-ctl import`.
+//! The etcd API messages that the gate (the `raft-gate` proxy) shares with the node or with
+//! `raft-ctl import`.
 //!
-//! A `oneof` is written as its fields, which is the same on the wire.
+//! A `oneof` is declared as separate fields, which has the same wire format.
 
 use bytes::Bytes;
 
-/// Declares messages of protobuf. A field has its number, name and type, and its encoding for prost.
+/// Declares protobuf messages. Each field is written as `number name: type [prost attributes]`.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! messages {
@@ -22,7 +23,8 @@ macro_rules! messages {
     )*};
 }
 
-/// Passes these messages to a macro such as `messages`. The gate adds their form in JSON.
+/// Passes the shared message definitions to a macro such as `messages`. The gate uses this to add
+/// their JSON representation.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! shared_messages {
@@ -145,7 +147,7 @@ macro_rules! shared_messages {
             /// A request without fields.
             Empty {}
 
-            /// One of its fields is there.
+            /// A `oneof`: a valid message has exactly one of these fields.
             WatchRequest {
                 1 create_request: Option<WatchCreateRequest> [message, optional],
                 2 cancel_request: Option<WatchCancelRequest> [message, optional],
@@ -181,7 +183,7 @@ macro_rules! shared_messages {
                 11 events: Vec<Event> [message, repeated],
             }
 
-            /// To keep a lease alive, to revoke it, or to ask for its time to live.
+            /// A request to keep a lease alive, revoke it, or query its TTL.
             LeaseRequest {
                 1 id: i64 [int64],
                 2 keys: bool [bool],
@@ -190,9 +192,9 @@ macro_rules! shared_messages {
             LeaseTimeToLiveResponse {
                 1 header: Option<ResponseHeader> [message, optional],
                 2 id: i64 [int64],
-                /// In seconds; -1 if the lease has ended.
+                /// The remaining TTL in seconds, or -1 if the lease no longer exists.
                 3 ttl: i64 [int64],
-                /// In seconds; 0 if the lease has ended.
+                /// The granted TTL in seconds, or 0 if the lease no longer exists.
                 4 granted_ttl: i64 [int64],
                 5 keys: Vec<Bytes> [bytes = "bytes", repeated],
             }
@@ -212,7 +214,7 @@ macro_rules! shared_messages {
 
 shared_messages!(messages);
 
-/// Declares enumerations of protobuf.
+/// Declares protobuf enums.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! enumerations {

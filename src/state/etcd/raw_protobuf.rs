@@ -1,9 +1,11 @@
-//! Looks into a protobuf message without decoding it: to bound its size first, or to forward a part as it is.
+//! Inspects an encoded protobuf message without decoding it, either to check its size first or to
+//! forward a part of it verbatim.
 
 use prost::encoding::{WireType, decode_key, decode_varint};
 
-/// Splits an encoded protobuf message into its fields, without decoding them. Yields the number and the bytes of
-/// each field; the bytes of a varint are skipped. Stops at the first malformed field.
+/// Splits an encoded protobuf message into its fields without decoding them. Yields the field
+/// number and the content of each field; varints yield empty content. Stops at the first malformed
+/// field.
 pub(super) fn raw_fields(mut message: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
     std::iter::from_fn(move || {
         let (tag, length) = read_field_header(&mut message)?;
@@ -11,8 +13,8 @@ pub(super) fn raw_fields(mut message: &[u8]) -> impl Iterator<Item = (u32, &[u8]
     })
 }
 
-/// Advances to the content of the next field with this number, and returns its length. The content needn't have
-/// arrived yet.
+/// Advances `message` to the content of the next field numbered `target_tag`, and returns the
+/// content's length. The content itself need not have been received yet.
 pub(super) fn seek_to_field(message: &mut &[u8], target_tag: u32) -> Option<usize> {
     loop {
         let (tag, length) = read_field_header(message)?;
@@ -23,7 +25,7 @@ pub(super) fn seek_to_field(message: &mut &[u8], target_tag: u32) -> Option<usiz
     }
 }
 
-/// Reads the number of a field, and the length of its content.
+/// Reads a field header, and returns the field number and the content length.
 fn read_field_header(message: &mut &[u8]) -> Option<(u32, usize)> {
     let (tag, wire_type) = decode_key(message).ok()?;
     let length = match wire_type {
@@ -36,7 +38,7 @@ fn read_field_header(message: &mut &[u8]) -> Option<(u32, usize)> {
     Some((tag, length))
 }
 
-/// The content of the first field with this number in an encoded message.
+/// Returns the content of the first field numbered `target_tag`.
 pub(super) fn find_field(mut message: &[u8], target_tag: u32) -> Option<&[u8]> {
     let length = seek_to_field(&mut message, target_tag)?;
     message.get(..length)

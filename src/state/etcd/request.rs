@@ -1,10 +1,14 @@
-//! The protobuf messages between a gate and a node, for etcd's API.
+//! The protobuf messages that carry etcd requests between the gate (the `raft-gate` proxy) and a
+//! node.
 //!
-//! - A [`Request`] has a client's transaction, compaction or query about leases, and gets an [`EtcdResponse`]. The gate
-//!   wraps a plain `Range`, `Put` or `DeleteRange` in a transaction; such an operation is called *lone*.
-//! - A [`PollRequest`] asks for the events that the gate's watches need, and gets [`PollResponse`].
+//! - A [`Request`] contains a client's transaction, compaction or lease query, and gets one
+//!   response. The gate wraps a standalone (*lone*) `Range`, `Put` or `DeleteRange` in a
+//!   transaction.
+//! - A [`PollRequest`] requests the events for the gate's watches. Its response is
+//!   [`PollResponse`].
 //!
-//! A revision is the index of a log entry. A lease is a session, whose name has the lease's id.
+//! An etcd revision is the index of a log entry. An etcd lease is a session whose name contains the
+//! lease id.
 
 use bytes::Bytes;
 use prost::Message;
@@ -19,112 +23,116 @@ use super::raw_protobuf::{find_field, raw_fields, seek_to_field};
 use crate::kv::effect::EXECUTED_RESPONSE;
 use crate::kv::{Expiry, KeyRange, LEASE_PREFIX, MAX_KEY_BYTES};
 
-/// The longest request of a client, as in etcd.
+/// The maximum size of a client request, as in etcd.
 pub const MAX_REQUEST_BYTES: usize = 1536 << 10;
 
-/// A request that is longer than this isn't decoded on the event loop, since it may have tens of thousands of
-/// operations.
+/// The maximum size of a request that is decoded on the event loop. A larger one may contain tens
+/// of thousands of operations.
 pub const MAX_INLINE_REQUEST_BYTES: usize = 32 << 10;
 
 /// The field number of `txn` in a [`Request`].
 const TXN_TAG: u32 = 1;
 
-/// The most fields of an encoded [`Request`]. It has six; the rest is room for those of later gates.
+/// The maximum number of fields in an encoded [`Request`]. Six are defined; the rest is headroom
+/// for newer gates.
 const MAX_REQUEST_FIELDS: usize = 8;
 
-/// The most ranges of a [`PollRequest`].
+/// The maximum number of key ranges in a [`PollRequest`].
 pub const MAX_SPANS: usize = 256;
 
-/// The longest encoded [`PollRequest`].
+/// The maximum size of an encoded [`PollRequest`].
 const MAX_POLL_BYTES: usize = 16 << 10;
 
-/// Each span is a field of a [`PollRequest`], and it has three others.
+/// An encoded [`PollRequest`] has one field per key range, plus three others.
 const MAX_POLL_FIELDS: usize = MAX_SPANS + 3;
 
-/// The numbers of `header` and `txn` in an [`EtcdResponse`], of `responses` in a [`TxnResponse`], and of `response_range` in
-/// one of those.
+/// The field numbers of `header` and `txn` in a node's response, of `responses` in a
+/// [`TxnResponse`], and of `response_range` in a `ResponseOp`.
 const RESPONSE_HEADER_TAG: u32 = 1;
 pub const RESPONSE_TXN_TAG: u32 = 4;
 pub const RESPONSES_TAG: u32 = 3;
 pub const RESPONSE_RANGE_TAG: u32 = 1;
 
-/// A session's name has the id of its lease in so many hexadecimal digits.
+/// The number of hex digits of the lease id in a session name.
 const LEASE_ID_DIGITS: usize = 16;
 
 crate::messages! {
-    /// A transaction or a compaction. A lone range, put or deletion is a transaction of one operation.
+    /// A transaction, compaction or lease query. A standalone range, put or delete is sent as a
+    /// transaction with one operation.
     Request {
         1 txn: Option<TxnRequest> [message, optional],
         2 compaction: Option<CompactionRequest> [message, optional],
-        /// Whether the client has sent a lone operation, and no transaction. A lone deletion that is too large for
-        /// one entry deletes only its first keys.
+        /// Whether the client sent a standalone operation rather than a transaction. A standalone
+        /// delete that is too large for one entry deletes only the first keys of its range.
         3 is_standalone: bool [bool],
         /// A query about one lease, in place of a transaction or a compaction.
         10 lease: Option<LeaseQuery> [message, optional],
         /// A query for the ids of all leases, in place of a transaction or a compaction.
         11 lists_leases: bool [bool],
-        /// The gate's [`TxnLimit`], or 0 for the default. Earlier nodes ignore it.
+        /// The gate's [`TxnLimit`], or 0 for the default. Older nodes ignore this field.
         12 max_txn_ops: u32 [uint32],
     }
 
-    /// The answer to a [`Request`].
+    /// The response to a [`Request`].
     EtcdResponse {
         /// The revision and the term of the entry, or of the state that was read.
         1 header: Option<ResponseHeader> [message, optional],
-        /// The code of a [`EtcdError`], or 0. After a problem nothing has changed.
+        /// The status code of an [`EtcdError`], or 0 on success. A failed request changes nothing.
         2 code: u32 [uint32],
-        /// The text of that problem.
+        /// The error message.
         3 text: String [string],
         /// The response to a transaction. It has no header of its own. The headers of its operations have only a
         /// revision, as in etcd.
         4 txn: Option<TxnResponse> [message, optional],
-        /// Whether a lone deletion has left keys. Then the gate sends it again.
+        /// Whether a standalone delete left keys in its range. If so, the gate resends the request.
         5 is_partial: bool [bool],
         10 lease: Option<Lease> [message, optional],
         /// The ids of the leases, for `lists_leases`.
         11 leases: Vec<i64> [int64, repeated],
     }
 
-    /// A request for the changes from the entry `from` on. The node answers as soon as it has applied that
-    /// entry, whatever the entry has changed, or else after 200 ms.
+    /// A long poll for the changes starting at log index `from`. The node responds as soon as it
+    /// has applied that entry, whichever keys the entry changed, or after 200 ms at the latest.
     PollRequest {
-        /// The first entry. 0 means as far back as the node knows the changes of these keys.
+        /// The first log index. 0 means the oldest index for which the node retains the changes to
+        /// these keys.
         1 from: u64 [uint64],
-        /// The keys, of which the node leaves out those that the user may not read.
+        /// The key ranges. The node omits keys that the user may not read.
         2 spans: Vec<KeySpan> [message, repeated],
-        /// Whether each event is to have the previous value of its key.
+        /// Whether each event should include the previous value of its key.
         3 prev_kv: bool [bool],
-        /// Whether the watches that the poll serves are up to date. Then the node ignores compactions, since
-        /// one may have happened between two polls, and must not cancel such watches.
+        /// Whether the watches served by this poll are caught up. If so, the node ignores
+        /// compactions, because a compaction between two polls must not cancel such watches.
         4 is_synced: bool [bool],
     }
 
-    /// Keys, as [`to_key_range`] reads them.
+    /// A key range in etcd's notation; see [`to_key_range`].
     KeySpan {
         1 key: Bytes [bytes = "bytes"],
         2 range_end: Bytes [bytes = "bytes"],
     }
 
-    /// The answer to a [`PollRequest`].
+    /// The response to a [`PollRequest`].
     PollResponse {
         /// The last entry that the node has applied.
         1 header: Option<ResponseHeader> [message, optional],
         /// All changes from `from` through `through`, in order.
         2 events: Vec<Event> [message, repeated],
         3 from: u64 [uint64],
-        /// The last entry that the events cover; the next poll begins after it. It is `from - 1` if there is no
-        /// new entry.
+        /// The last log index that the events cover; the next poll starts after it. Equals
+        /// `from - 1` if there is no new entry.
         4 through: u64 [uint64],
-        /// If it isn't 0, the node doesn't know the changes that were asked for, only those from this entry on.
+        /// If nonzero, the requested changes are unavailable: the node retains only those starting
+        /// at this index.
         5 compact_revision: u64 [uint64],
-        /// Users and roles have been the same since this entry. When this index rises, the gate
-        /// checks the rights of its watches again.
+        /// The log index since which users and roles are unchanged. When it increases, the gate
+        /// rechecks the permissions of its watches.
         6 permissions_index: u64 [uint64],
     }
 }
 
 impl PollRequest {
-    /// Reads a poll from outside. `None` if it is malformed or beyond the limits.
+    /// Decodes an untrusted poll. Returns `None` if it is malformed or exceeds the limits.
     #[must_use]
     pub fn parse(encoded: Bytes) -> Option<PollRequest> {
         if encoded.len() > MAX_POLL_BYTES || raw_fields(&encoded).count() > MAX_POLL_FIELDS {
@@ -132,7 +140,8 @@ impl PollRequest {
         }
         let poll = PollRequest::decode(encoded).ok()?;
         let max_key_bytes = MAX_KEY_BYTES as usize;
-        // The end is exclusive, so a span that includes a longest key ends at that key plus a zero byte.
+        // The end is exclusive, so a range that includes a maximum-length key ends at that key plus
+        // a zero byte.
         let is_valid = |span: &KeySpan| {
             span.key.len() <= max_key_bytes && span.range_end.len() <= max_key_bytes + 1
         };
@@ -141,10 +150,11 @@ impl PollRequest {
 }
 
 impl Request {
-    /// Reads a request from outside. `None` if it is malformed, or far beyond the limits.
+    /// Decodes an untrusted request. Returns `None` if it is malformed or far exceeds the limits.
     #[must_use]
     pub fn parse(encoded: Bytes) -> Option<Request> {
-        // Check the size before decoding, because decoding can take a hundred times the encoded length.
+        // Check the size first, because the decoded request can be a hundred times larger than its
+        // encoding.
         for (position, (tag, field)) in raw_fields(&encoded).enumerate() {
             if position >= MAX_REQUEST_FIELDS {
                 return None;
@@ -158,14 +168,14 @@ impl Request {
         Request::decode(encoded).ok()
     }
 
-    /// The request for a lone operation.
+    /// Wraps a standalone operation in a request.
     #[must_use]
     pub fn from_operation(operation: RequestOp) -> Request {
         let txn = TxnRequest { success: vec![operation], ..TxnRequest::default() };
         Request { txn: Some(txn), is_standalone: true, ..Request::default() }
     }
 
-    /// Whether it is what [`Request::from_operation`] makes of a range.
+    /// Whether this is a standalone range request, as built by [`Request::from_operation`].
     pub fn is_standalone_range(&self) -> bool {
         let Some(txn) = self.txn.as_ref().filter(|_| self.is_standalone) else { return false };
         txn.compare.is_empty()
@@ -189,7 +199,7 @@ impl TxnRequest {
         self.success.iter().chain(&self.failure)
     }
 
-    /// This transaction and all within it.
+    /// Returns this transaction and all transactions nested in it, at any depth.
     #[must_use]
     pub fn self_and_nested(&self) -> Vec<&TxnRequest> {
         let nested = self.operations().filter_map(|operation| operation.request_txn.as_ref());
@@ -197,31 +207,32 @@ impl TxnRequest {
     }
 }
 
-/// The beginning of an encoded `RangeResponse`, without its header.
+/// The first bytes of an encoded `RangeResponse`, excluding its header.
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct RangeResponsePrefix {
     pub bytes: Bytes,
-    /// How many more bytes the response has.
+    /// The number of bytes of the response that follow `bytes`.
     pub remaining_bytes: usize,
 }
 
 impl EtcdResponse {
-    /// Reads what a node has answered. `None` if it isn't such an answer.
+    /// Decodes a node's response. Returns `None` if it isn't a valid response to an etcd request.
     #[must_use]
     pub fn parse(response: Bytes) -> Option<EtcdResponse> {
         let encoded = response.strip_prefix(&[EXECUTED_RESPONSE])?;
         EtcdResponse::decode(response.slice_ref(encoded)).ok()
     }
 
-    /// Like [`EtcdResponse::parse`], for the answer to a lone range, or its first parts. Returns the `RangeResponse`
-    /// separately, so that the gate can forward a long one without decoding it.
+    /// Like `parse`, for the response to a standalone range request, which may still be incomplete.
+    /// Returns the encoded `RangeResponse` separately, so that the gate can forward a large one
+    /// without decoding it.
     #[must_use]
     pub fn parse_range(response: Bytes) -> Option<(EtcdResponse, RangeResponsePrefix)> {
         let encoded = response.strip_prefix(&[EXECUTED_RESPONSE])?;
         let mut unread = encoded;
         if seek_to_field(&mut unread, RESPONSE_TXN_TAG).is_none() {
-            // Only a problem has no range.
+            // Only an error response contains no range.
             let error_response =
                 EtcdResponse::parse(response).filter(|response| response.code != 0)?;
             return Some((error_response, RangeResponsePrefix::default()));
@@ -238,7 +249,7 @@ impl EtcdResponse {
         Some((EtcdResponse { header, ..EtcdResponse::default() }, prefix))
     }
 
-    /// Turns an answer that reports a problem into an error.
+    /// Converts an error response into an `Err`.
     pub fn into_result(self) -> Result<EtcdResponse, EtcdError> {
         if self.code == 0 { Ok(self) } else { Err(EtcdError::from_raw_code(self.code, self.text)) }
     }
@@ -250,18 +261,19 @@ impl From<EtcdError> for EtcdResponse {
     }
 }
 
-/// The keys that a request means by `key` and `range_end`.
+/// Converts etcd's `key` and `range_end` pair to a key range.
 #[must_use]
 pub fn to_key_range(key: &[u8], range_end: &[u8]) -> KeyRange {
     match range_end {
-        // As in etcd, an empty end means the one key, and a zero byte means all keys from it on.
+        // As in etcd, an empty `range_end` means just `key`, and a zero byte means all keys >=
+        // `key`.
         [] => KeyRange::key(key),
         [0] => KeyRange::between(key, b""),
         end => KeyRange::between(key, end),
     }
 }
 
-/// The name of the session that is this lease.
+/// The name of the session that implements `lease`.
 #[must_use]
 pub fn lease_session_name(lease: i64) -> Vec<u8> {
     [LEASE_PREFIX, format!("{lease:0LEASE_ID_DIGITS$x}").as_bytes()].concat()
@@ -272,7 +284,8 @@ pub fn lease_session_name(lease: i64) -> Vec<u8> {
 pub fn attached_lease_id(expiry: Expiry<'_>) -> i64 {
     let Expiry::WithSession(name) = expiry else { return 0 };
     let Some(digits) = name.strip_prefix(LEASE_PREFIX) else { return 0 };
-    // Only what `session_name` makes is a lease, so that no two sessions have the same id.
+    // Accept only the exact format of `lease_session_name`, so that no two sessions map to the same
+    // lease id.
     let is_digit = |byte: &u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
     if digits.len() != LEASE_ID_DIGITS || !digits.iter().all(is_digit) {
         return 0;

@@ -1,29 +1,30 @@
-//! How many operations a transaction may have. A gate sends its `MaxTxnOps` with each transaction, and the
-//! node keeps that within fixed bounds.
+//! The limit on the number of operations in an etcd transaction. The gate (the `raft-gate` proxy)
+//! sends its `MaxTxnOps` setting with each transaction, and the node clamps it to a fixed range.
 
 use super::raw_protobuf::raw_fields;
 
-/// The limit of a transaction's comparisons, and of the operations in each of its branches.
+/// The maximum number of comparisons in a transaction, and of operations in each of its branches.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TxnLimit(u32);
 
-/// How many [parts](TxnLimit::max_submessages) a request may have for each operation of the limit. In JSON, a comparison is
-/// one object, and an operation in each of the two branches is two: 1 + 2 + 2. One more is a reserve for nested
-/// transactions.
+/// The number of [submessages](TxnLimit::max_submessages) allowed per operation of the limit. In
+/// JSON, a comparison is one object and an operation is two, in each of the two branches: 1 +
+/// 2 + 2. The sixth is headroom for nested transactions.
 const SUBMESSAGES_PER_OPERATION: usize = 6;
 
-/// Every limit allows at least this many parts, because nested transactions can reach that number even within the
-/// default limit.
+/// Every limit allows at least this many submessages, because nested transactions can reach this
+/// number even within the default limit.
 const MIN_SUBMESSAGE_LIMIT: usize = 16_384;
 
 impl TxnLimit {
-    /// The default limit of etcd.
+    /// etcd's default limit.
     pub const DEFAULT: TxnLimit = TxnLimit(128);
 
-    /// The highest limit, whatever a gate asks for. It bounds the memory of a decoded request.
+    /// The highest limit, regardless of what a gate requests. It bounds the memory used by a
+    /// decoded request.
     pub const MAX: TxnLimit = TxnLimit(16_384);
 
-    /// This limit, or the nearest one that nodes grant.
+    /// Creates a limit, clamped to the range that nodes support.
     #[must_use]
     pub fn new(operations: u64) -> TxnLimit {
         let operations = u32::try_from(operations).unwrap_or(u32::MAX);
@@ -35,15 +36,15 @@ impl TxnLimit {
         self.0
     }
 
-    /// The most *parts*, that is nested messages, that a request may have. The request's length doesn't bound its
-    /// memory well enough: an empty message takes two bytes on the wire, but hundreds once it is decoded.
+    /// The maximum number of submessages in a request. The encoded length alone is too weak a bound
+    /// on memory: an empty message takes two bytes on the wire, but hundreds once it is decoded.
     #[must_use]
     pub fn max_submessages(self) -> usize {
         MIN_SUBMESSAGE_LIMIT.max(self.0 as usize * SUBMESSAGES_PER_OPERATION)
     }
 
-    /// Whether an encoded `TxnRequest` has few enough [parts](Self::max_submessages) to be decoded. Whether it is
-    /// well-formed isn't checked.
+    /// Whether an encoded `TxnRequest` has few enough [submessages](Self::max_submessages) to be
+    /// decoded. Doesn't check that it is well-formed.
     #[must_use]
     pub fn allows(self, txn: &[u8]) -> bool {
         // The field numbers of the two branches in a `TxnRequest`, and of a nested transaction in a `RequestOp`.

@@ -1,4 +1,4 @@
-//! Actions: what the two lists of a transaction consist of.
+//! Actions: the steps that make up the two branches of a transaction.
 
 use raft_model::{ByteReader, DecodeError, PutBytes};
 
@@ -7,6 +7,7 @@ use super::limits::{MAX_ENCODED_VALUE_BYTES, MAX_KEY_BYTES, read_key, read_sessi
 use super::operation::Operation;
 use super::transaction::Transaction;
 
+// Tags of encoded actions. `Action::Change` uses the tag of its operation, 1 to 6.
 const GET: u8 = 0;
 const REPLACE: u8 = 7;
 const NESTED: u8 = 8;
@@ -16,9 +17,9 @@ const DELETE_RANGE: u8 = 11;
 
 /// A step of a transaction.
 ///
-/// [`Replace`](Action::Replace) and [`Nested`](Action::Nested) need feature level 3,
-/// [`Attempt`](Action::Attempt) level 4, [`PutWithSession`](Action::PutWithSession) and
-/// [`DeleteRange`](Action::DeleteRange) level 5. A cluster refuses them until all members support
+/// [`Replace`](Action::Replace) and [`Nested`](Action::Nested) require feature level 3,
+/// [`Attempt`](Action::Attempt) level 4, and [`PutWithSession`](Action::PutWithSession) and
+/// [`DeleteRange`](Action::DeleteRange) level 5. A cluster rejects them until all members support
 /// that level.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
@@ -28,52 +29,55 @@ pub enum Action<'a> {
         /// The key.
         key: &'a [u8],
     },
-    /// Changes a key.
+    /// Applies a write operation to a key.
     Change(Operation<'a>),
-    /// Sets the key's value, and leaves when the key expires as it is.
+    /// Sets the key's value and keeps its expiry.
     Replace {
         /// The key.
         key: &'a [u8],
-        /// Its new value.
+        /// The new value.
         value: &'a [u8],
     },
-    /// Sets the key's value, and makes the key belong to the session of this name, whichever client
-    /// has opened it: the key is deleted when that session is closed, replaced or evicted.
+    /// Sets the key's value and attaches the key to the named session, which any client may have
+    /// opened. The key is deleted when that session is closed, replaced or evicted.
     ///
-    /// If no such session is open, the whole transaction is refused as
-    /// [`SessionForgotten`](super::CommandRejection::SessionForgotten). So is a command whose own
-    /// session has ended. To tell them apart, require with
-    /// [`Comparand::SessionOpened`](super::Comparand::SessionOpened) that the session is open.
+    /// If the session isn't open, the whole transaction is rejected with
+    /// [`SessionForgotten`](super::CommandRejection::SessionForgotten). A command whose own session
+    /// has ended gets the same rejection. To distinguish the two cases, add a
+    /// [`Comparand::SessionOpened`](super::Comparand::SessionOpened) condition on the named
+    /// session.
     PutWithSession {
         /// The key.
         key: &'a [u8],
-        /// Its new value.
+        /// The new value.
         value: &'a [u8],
         /// The name of the session.
         session: &'a [u8],
     },
-    /// Deletes the first keys of a range. It is answered with whether there were any. To delete the
-    /// whole range, require with [`Comparand::Range`](super::Comparand::Range) that it has no more.
+    /// Deletes the first `most` keys of a range. The response reports whether any key was deleted.
+    /// To ensure that the whole range is deleted, add a
+    /// [`Comparand::Range`](super::Comparand::Range) condition on its key count.
     DeleteRange {
-        /// The beginning of the range.
+        /// The inclusive start of the range.
         from: &'a [u8],
-        /// The end of the range, excluded. Empty: the range has no end.
+        /// The exclusive end of the range. Empty means unbounded.
         to: &'a [u8],
-        /// The most keys that are deleted. All such steps of a command together can have
-        /// [`MAX_RANGE_KEYS`](super::MAX_RANGE_KEYS).
+        /// The maximum number of keys to delete. The total over all range deletions in a command
+        /// must not exceed [`MAX_RANGE_KEYS`](super::MAX_RANGE_KEYS).
+        #[doc(alias = "limit")]
         most: u32,
     },
-    /// Changes a key, if that isn't refused. A refusal is the answer to this step alone, and the
-    /// other steps are carried out.
+    /// Tries to apply a write operation. If it is rejected, the rejection becomes the response to
+    /// this action only, and the other actions still run.
     Attempt(Operation<'a>),
-    /// Carries out another transaction, at the same index. If that one is refused, only its own
-    /// changes are undone: the refusal is its answer, and the steps after it are carried out. It
-    /// can't contain a further nested one.
+    /// Executes a nested transaction at the same log index. If it is rejected, only its own changes
+    /// are rolled back: the rejection becomes its response, and the following actions still run.
+    /// Transactions can be nested only one level deep.
     Nested(Transaction<'a>),
 }
 
 impl<'a> Action<'a> {
-    /// The feature level that the cluster needs, so that all nodes can read this action.
+    /// The minimum feature level at which all nodes can decode this action.
     pub(super) const fn feature_level(&self) -> u32 {
         match self {
             Action::Get { .. } | Action::Change(_) => 0,
@@ -83,7 +87,7 @@ impl<'a> Action<'a> {
         }
     }
 
-    /// The key that it names, unless it has a range or other actions.
+    /// The key that the action targets, or `None` for a range deletion or a nested transaction.
     #[doc(hidden)]
     pub const fn single_key(&self) -> Option<&'a [u8]> {
         match self {
@@ -104,7 +108,7 @@ impl<'a> Action<'a> {
         }
     }
 
-    /// The lifetime that the action sets for its key, if it sets one.
+    /// The expiry policy that the action sets for its key, if any.
     #[doc(hidden)]
     pub const fn expiry_policy(&self) -> Option<ExpiryPolicy> {
         match self {
@@ -156,7 +160,7 @@ impl<'a> Action<'a> {
         }
     }
 
-    /// Reads an action. The lists of a nested transaction aren't checked yet.
+    /// Decodes an action. Doesn't validate the contents of a nested transaction.
     #[inline(always)]
     pub(super) fn decode(reader: &mut ByteReader<'a>) -> Result<Action<'a>, DecodeError> {
         Ok(match reader.u8("step")? {

@@ -1,4 +1,4 @@
-//! Commands: the changes that clients ask for. Each is the payload of a command entry.
+//! Commands: the writes that clients request. Each command is the payload of one log entry.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use crate::machine::command::{
 
 const TRANSACTION: u8 = 8;
 
-/// A change of the replicated state, borrowed from its encoding.
+/// A write to the replicated state, borrowed from its encoding.
 ///
 /// ```
 /// # mod raft_node { pub use raft_state::kv; }
@@ -34,44 +34,46 @@ const TRANSACTION: u8 = 8;
 /// ```
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Command<'a> {
-    /// Changes a key.
+    /// Applies a write operation to one key.
     Change {
-        /// Makes the command take effect exactly once, however often it is sent.
+        /// The session and sequence number, which make the command take effect exactly once,
+        /// however often it is sent.
         session: Option<SessionHeader<'a>>,
-        /// What is changed.
+        /// The operation to apply.
         operation: Operation<'a>,
     },
-    /// Changes several keys together.
+    /// Applies a transaction atomically.
     Transact {
-        /// As for a change of one key.
+        /// The session and sequence number, as for a single-key write.
         session: Option<SessionHeader<'a>>,
-        /// What is compared and changed.
+        /// The transaction to apply.
         transaction: Transaction<'a>,
     },
-    /// Opens a session and replaces an earlier one of the same name. Repeating it keeps the session
-    /// alive.
+    /// Opens a session, replacing any earlier session with the same name. Repeating the command
+    /// keeps the session alive.
     OpenSession {
         /// The session to open.
         id: SessionId<'a>,
-        /// The session expires after this much log time without a command, 1 second to 366 days.
-        /// The timeout of the [settings](super::Settings) counts instead if it is shorter, or if
-        /// this is `None`.
+        /// The idle timeout in log time, from 1 second to 366 days. The timeout in the
+        /// [settings](super::Settings) applies instead if it is shorter, or if this is `None`.
         timeout: Option<Duration>,
     },
-    /// Closes a session: none of its commands takes effect any more, even if it was sent before.
+    /// Closes a session. None of its commands takes effect afterwards, not even one that was sent
+    /// earlier.
     CloseSession(SessionId<'a>),
 }
 
-/// Checks whether `bytes` from a client may be proposed as a command. What passes is applied without
-/// an error by every replica that supports the command's [feature level](required_feature_level).
+/// Checks whether `bytes` from a client may be proposed as a command. A command that passes is
+/// applied without error by every replica that supports its [feature
+/// level](required_feature_level).
 ///
-/// `max_value_size` is the most bytes that this node accepts in a new value.
+/// `max_value_size` is the maximum size, in bytes, that this node accepts for a new value.
 pub fn check_command(bytes: &[u8], max_value_size: u64) -> Result<(), InvalidCommandError> {
     required_feature_level(bytes, max_value_size).map(|_| ())
 }
 
-/// Checks a command as [`check_command`] does, and returns the feature level that the cluster needs
-/// before it may be proposed: a member that doesn't support this level can't read it.
+/// Validates a command like [`check_command`], and returns the feature level that the cluster must
+/// reach before the command may be proposed. Members that don't support this level can't decode it.
 pub fn required_feature_level(
     bytes: &[u8],
     max_value_size: u64,
@@ -82,16 +84,16 @@ pub fn required_feature_level(
     Ok(requirements.feature_level)
 }
 
-/// Whether a command can set a value, and so make the state larger. Deletions, lifetimes and sessions
-/// don't.
+/// Whether a command can set a value and thereby grow the state. Deletions, expiry changes and
+/// session commands can't.
 #[must_use]
 pub fn sets_values(command: &[u8]) -> bool {
     Store::may_grow(command)
 }
 
 impl<'a> Command<'a> {
-    /// The command's name in listings of the log: `put`, `del`, `cas`, `incr`, `ttl`, `txn`,
-    /// `session_open`, `session_close`.
+    /// The command's name in log listings: `put`, `del`, `cas`, `incr`, `ttl`, `txn`,
+    /// `session_open` or `session_close`.
     #[must_use]
     pub const fn name(&self) -> &'static str {
         match self {
@@ -108,15 +110,14 @@ impl<'a> Command<'a> {
         }
     }
 
-    /// Appends the encoding to `out`. docs/state-machine.md describes it byte by byte.
+    /// Appends the encoding to `out`. docs/state-machine.md specifies the format.
     ///
-    /// Lengths aren't checked here: a field that is too long, or empty where it mustn't be, is
-    /// encoded as it is, and [`check_command`] refuses it.
+    /// Lengths aren't validated here. An oversized field, or an empty one that must not be empty,
+    /// is encoded as is, and [`check_command`] rejects it.
     ///
     /// # Panics
     ///
-    /// If a session's name has more than 255 bytes or another field 4 GiB or more: that has no
-    /// encoding.
+    /// Panics if a session name is longer than 255 bytes, or if another field is 4 GiB or larger.
     pub fn encode(&self, out: &mut impl PutBytes) {
         match self {
             Command::Change { session, operation } => {
@@ -134,7 +135,7 @@ impl<'a> Command<'a> {
         }
     }
 
-    /// Reads what [`Command::encode`] wrote; nothing may follow it.
+    /// Decodes the output of [`Command::encode`]. Trailing bytes are an error.
     pub fn decode(bytes: &'a [u8]) -> Result<Command<'a>, DecodeError> {
         Command::decode_with_requirements(bytes).map(|(command, _)| command)
     }

@@ -86,7 +86,7 @@ impl<'a> From<Comparison<'a>> for Condition<'a> {
             Operand::Version(version) => Comparand::Version(version),
             Operand::ModIndex(index) => Comparand::ModIndex(index),
         };
-        // The numbers of `Relation` are the positions of the same signs in `CompareOp::ALL`.
+        // Each `Relation` discriminant is the index of the equivalent operator in `CompareOp::ALL`.
         Condition { key, sign: CompareOp::ALL[relation as usize], operand }
     }
 }
@@ -146,7 +146,7 @@ impl TransactionBuilder {
     }
 }
 
-/// These leave out what the earlier types can't express.
+/// These iterators skip the conditions and actions that the deprecated types can't represent.
 #[doc(hidden)]
 impl<'a> Transaction<'a> {
     pub fn comparisons(&self) -> impl Iterator<Item = Comparison<'a>> + Clone + use<'a> {

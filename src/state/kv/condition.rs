@@ -1,4 +1,4 @@
-//! Conditions: what must hold for the first list of a transaction's steps to be carried out.
+//! Conditions: the comparisons that select which branch of a transaction is executed.
 
 use std::cmp::Ordering;
 
@@ -6,6 +6,7 @@ use raft_model::{ByteReader, DecodeError, Index, LogTime, PutBytes};
 
 use super::limits::{MAX_ENCODED_VALUE_BYTES, MAX_KEY_BYTES, MAX_SESSION_NAME_BYTES, read_key};
 
+// Tags of encoded comparands.
 const VALUE: u8 = 1;
 const VERSION: u8 = 2;
 const MOD_INDEX: u8 = 3;
@@ -16,75 +17,78 @@ const SESSION_OPENED: u8 = 7;
 
 /// A condition of a [`Transaction`](super::Transaction).
 ///
-/// [`CompareOp::AtMost`] and [`CompareOp::AtLeast`] need feature level 2, and some [`Comparand`]s name the
-/// level that they need. A cluster refuses such a condition until all members support that level.
+/// [`CompareOp::AtMost`] and [`CompareOp::AtLeast`] require feature level 2, and some
+/// [`Comparand`]s document a required level of their own. A cluster rejects such a condition until
+/// all members support that level.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Condition<'a> {
-    /// The key. For [`Comparand::Range`] it is the beginning of the range, and for
-    /// [`Comparand::SessionOpened`] the name of a session.
+    /// The key. For [`Comparand::Range`] this is the start of the range, and for
+    /// [`Comparand::SessionOpened`] it is a session name.
     pub key: &'a [u8],
-    /// The relation that must hold between the key and the operand.
+    /// The comparison operator, with the key on the left and the operand on the right.
+    #[doc(alias = "op")]
     pub sign: CompareOp,
-    /// What is compared, and with what.
+    /// The property of the key to compare, and the value to compare it with.
     pub operand: Comparand<'a>,
 }
 
-/// The relation between a key and the operand of a [`Condition`].
+/// The comparison operator of a [`Condition`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum CompareOp {
-    /// They are equal.
+    /// The key's property equals the operand.
     Equal = 0,
-    /// They differ.
+    /// The key's property differs from the operand.
     NotEqual = 1,
-    /// The key's value, version or index is less.
+    /// The key's property is less than the operand.
     Less = 2,
-    /// The key's value, version or index is greater.
+    /// The key's property is greater than the operand.
     Greater = 3,
-    /// The key's value, version or index is less or equal.
+    /// The key's property is less than or equal to the operand.
     AtMost = 4,
-    /// The key's value, version or index is greater or equal.
+    /// The key's property is greater than or equal to the operand.
     AtLeast = 5,
 }
 
-/// What a [`Condition`] compares, and with what.
+/// The property that a [`Condition`] compares, and the value to compare it with.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Comparand<'a> {
-    /// The key's value, byte by byte: `10` is less than `9`. An absent key fulfils no condition on
-    /// its value, whatever the sign.
+    /// The key's value, compared lexicographically: `10` is less than `9`. If the key is absent,
+    /// the condition is false for every operator.
     Value(&'a [u8]),
-    /// The decimal number that is the key's value, as
-    /// [`Operation::Increment`](super::Operation::Increment) reads it. An absent key counts as 0.
-    /// If the value isn't a number, the whole transaction is refused. This needs feature level 2.
+    /// The key's value, parsed as a decimal integer as for
+    /// [`Operation::Increment`](super::Operation::Increment). An absent key counts as 0. If the
+    /// value isn't an integer, the whole transaction is rejected. Requires feature level 2.
     Number(i64),
     /// The key's version; 0 if the key is absent.
     Version(u64),
-    /// The index of the entry that wrote the key last; 0 if the key is absent.
+    /// The index of the entry that last wrote the key; 0 if the key is absent.
     ModIndex(Index),
-    /// All that a write or a new lifetime changes. A client that has read a key can require with
-    /// this that neither has happened since. The two are compared as a pair, first the index. This
-    /// needs feature level 3.
+    /// The tuple `(mod_index, expires_at)`, compared lexicographically. It lets a client check that
+    /// a key has been neither written nor given a new expiry time since the client read it.
+    /// Requires feature level 3.
     State {
         /// As for [`Comparand::ModIndex`].
         mod_index: Index,
-        /// The log time at which the key expires; 2^64 - 1 if it doesn't expire by time, and 0 if
-        /// it is absent.
+        /// The log time at which the key expires; 2^64 - 1 if the key has no TTL, and 0 if it is
+        /// absent.
         expires_at: LogTime,
     },
-    /// What every write to a range of keys changes. A client that has read the range can require
-    /// with this that none of its keys has been written, created or deleted since. The two are
-    /// compared as a pair, first the number. This needs feature level 5.
+    /// The tuple `(keys, newest)` of a key range, compared lexicographically. It lets a client
+    /// check that no key in the range has been written, created or deleted since the client read
+    /// it. Requires feature level 5.
     Range {
-        /// The end of the range, excluded. Empty: the range has no end.
+        /// The exclusive end of the range. Empty means unbounded.
         to: &'a [u8],
-        /// How many keys the range has. All such conditions of a command together can have
-        /// [`MAX_RANGE_KEYS`](super::MAX_RANGE_KEYS).
+        /// The number of keys in the range. The total over all range conditions in a command must
+        /// not exceed [`MAX_RANGE_KEYS`](super::MAX_RANGE_KEYS).
         keys: u32,
         /// The highest modification index of these keys; 0 if there are none.
+        #[doc(alias = "max_mod_index")]
         newest: Index,
     },
-    /// When the session was opened; 0 if no session of this name is open. This needs feature
+    /// The log time at which the named session was opened; 0 if it isn't open. Requires feature
     /// level 5.
     SessionOpened(LogTime),
 }
@@ -102,7 +106,7 @@ impl<'a> Condition<'a> {
         Condition { key, sign: CompareOp::NotEqual, operand: Comparand::Version(0) }
     }
 
-    /// The feature level that the cluster needs, so that all nodes can read this condition.
+    /// The minimum feature level at which all nodes can decode this condition.
     pub(super) const fn feature_level(&self) -> u32 {
         match self.operand {
             Comparand::Range { .. } | Comparand::SessionOpened(_) => 5,
@@ -180,7 +184,7 @@ impl<'a> Condition<'a> {
 }
 
 impl CompareOp {
-    /// All signs, in the order of their encodings.
+    /// All operators, ordered by their encoding.
     pub const ALL: &[CompareOp] = &[
         CompareOp::Equal,
         CompareOp::NotEqual,
@@ -190,7 +194,7 @@ impl CompareOp {
         CompareOp::AtLeast,
     ];
 
-    /// The sign as text: `=`, `!=`, `<`, `>`, `<=` or `>=`.
+    /// The operator's symbol: `=`, `!=`, `<`, `>`, `<=` or `>=`.
     #[must_use]
     pub const fn symbol(self) -> &'static str {
         match self {
@@ -203,7 +207,8 @@ impl CompareOp {
         }
     }
 
-    /// Whether the relation holds, given how the key's side compares with the operand.
+    /// Whether the comparison is true, given the ordering of the key's property relative to the
+    /// operand.
     pub(super) const fn is_satisfied_by(self, ordering: Ordering) -> bool {
         match self {
             CompareOp::Equal => ordering.is_eq(),

@@ -1,4 +1,4 @@
-//! The changes of keys with all details, as a watch can ask for them.
+//! Watch queries, and detailed watch events, which add a written key's creation index and expiry.
 
 use std::borrow::Cow;
 
@@ -9,10 +9,10 @@ use super::event::{Event, EventKind, for_each_event};
 use super::expiry::Expiry;
 use super::limits::{MAX_ENCODED_VALUE_BYTES, read_key};
 
-/// The first byte of a write with its details. The others are as for [`Event`].
+/// The tag of a put event with details. Other events are encoded like an [`Event`].
 const DETAILED_PUT: u8 = 4;
 
-/// What follows instead of a key's end if the write has left it as it was.
+/// Encoded in place of the expiry if the write didn't change it.
 const EXPIRY_UNCHANGED: u8 = 3;
 
 /// Which changes a watch reports, and in which form.
@@ -28,14 +28,14 @@ const EXPIRY_UNCHANGED: u8 = 3;
 /// ```
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct WatchQuery {
-    /// The keys.
+    /// The keys to watch.
     pub keys: KeyRange,
-    /// Whether it reports a [`DetailedEvent`] for each change, and not an [`Event`]. Nodes that don't
-    /// support feature level 5 refuse that.
+    /// Whether the watch reports each change as a [`DetailedEvent`] instead of an [`Event`]. Nodes
+    /// that don't support feature level 5 reject a detailed watch.
     pub is_detailed: bool,
 }
 
-/// An [`Event`] with everything that is known of a key that was written.
+/// An [`Event`] with the full metadata of a written key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DetailedEvent<'a> {
     /// The change itself.
@@ -47,19 +47,21 @@ pub struct DetailedEvent<'a> {
 /// The details of a write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct WriteDetails<'a> {
-    /// Which entry created the key, or [`UNKNOWN_CREATION`](super::UNKNOWN_CREATION).
+    /// The index of the entry that created the key, or
+    /// [`UNKNOWN_CREATION`](super::UNKNOWN_CREATION).
     pub created: Index,
-    /// When the key expires. `None` if the write has left that as it was: an increment or a
-    /// [`Replace`](super::Action::Replace) of a key that existed.
+    /// The key's expiry, or `None` if the write kept it, as an increment or a
+    /// [`Replace`](super::Action::Replace) of an existing key does.
+    #[doc(alias = "expiry")]
     pub end: Option<Expiry<'a>>,
 }
 
 impl WatchQuery {
-    /// Appends the encoding to `out`. docs/state-machine.md describes it byte by byte.
+    /// Appends the encoding to `out`. docs/state-machine.md specifies the format.
     ///
     /// # Panics
     ///
-    /// If a key has 4 GiB or more: that has no encoding.
+    /// Panics if a key is 4 GiB or larger.
     pub fn encode(&self, out: &mut impl PutBytes) {
         self.keys.encode(out);
         if self.is_detailed {
@@ -67,7 +69,7 @@ impl WatchQuery {
         }
     }
 
-    /// Reads what [`WatchQuery::encode`] wrote; nothing may follow it.
+    /// Decodes the output of [`WatchQuery::encode`]. Trailing bytes are an error.
     pub fn decode(bytes: &[u8]) -> Result<WatchQuery, DecodeError> {
         let mut reader = ByteReader::new(bytes);
         let keys = KeyRange::decode_from(&mut reader)?;
@@ -81,9 +83,11 @@ impl WatchQuery {
 }
 
 impl<'a> DetailedEvent<'a> {
-    /// Appends the changes that the command of an entry made, like [`Event::collect_from_entry`]. `creation_indexes` and
-    /// `range_deleted_keys` are what the machine said after the entry: see
-    /// [`Machine::creation_indexes`](super::Machine::creation_indexes) and [`Machine::range_deleted_keys`](super::Machine::range_deleted_keys).
+    /// Appends the changes made by an entry's command to `events`, like
+    /// [`Event::collect_from_entry`]. The two iterators must come from
+    /// [`Machine::creation_indexes`](super::Machine::creation_indexes) and
+    /// [`Machine::range_deleted_keys`](super::Machine::range_deleted_keys), called right after the
+    /// entry was applied.
     pub fn collect_from_entry(
         entry: EntryRef<'a>,
         response: &'a [u8],
@@ -106,11 +110,11 @@ impl<'a> DetailedEvent<'a> {
         });
     }
 
-    /// Appends the encoding to `out`. docs/state-machine.md describes it byte by byte.
+    /// Appends the encoding to `out`. docs/state-machine.md specifies the format.
     ///
     /// # Panics
     ///
-    /// If a field has 4 GiB or more: that has no encoding.
+    /// Panics if a field is 4 GiB or larger.
     pub fn encode(&self, out: &mut impl PutBytes) {
         let (EventKind::Put { version, value }, Some(details)) = (&self.event.kind, &self.written)
         else {
@@ -128,7 +132,7 @@ impl<'a> DetailedEvent<'a> {
         out.put_long_bytes(value);
     }
 
-    /// How long the encoding is.
+    /// The length of the encoding, in bytes.
     #[must_use]
     pub fn encoded_len(&self) -> usize {
         let details_len =
@@ -136,7 +140,7 @@ impl<'a> DetailedEvent<'a> {
         self.event.encoded_len() + details_len
     }
 
-    /// Reads events that were encoded one after the other.
+    /// Decodes a sequence of concatenated events.
     pub fn decode_all(bytes: &'a [u8]) -> Result<Vec<DetailedEvent<'a>>, DecodeError> {
         let mut reader = ByteReader::new(bytes);
         let mut events = Vec::new();

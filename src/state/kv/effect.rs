@@ -1,15 +1,17 @@
-//! The entries for requests that only the leader executes: commands of Redis, and calls of etcd. Such an entry
-//! doesn't have the request, but its *effects* on keys, and its answer.
+//! The log entries for requests that only the leader executes: Redis commands and etcd requests.
+//! Instead of the request itself, such an entry contains the request's *effects* on keys and its
+//! response.
 //!
-//! While the leader executes a request, it collects the effects in an [`EffectLog`]. That becomes the command of
-//! an entry, which every node decodes as an [`ExecutedCommand`], and whose [`Effect`]s it applies:
+//! While the leader executes a request, it collects the effects in an [`EffectLog`], which becomes
+//! the entry's command. Every node decodes that command as an [`ExecutedCommand`] and applies its
+//! [`Effect`]s:
 //!
 //! ```text
-//! EXECUTED | session and number, if any | answer | KEY key | effect | effect | KEY key | effect ...
+//! EXECUTED | session and seq, if any | response | KEY key | effect | effect | KEY key | effect ...
 //! ```
 //!
-//! Each effect is a tag followed by its arguments, and applies to the key that was named last. The *end* of a key
-//! is its expiry.
+//! Each effect is a tag followed by its arguments, and applies to the key of the most recent `KEY`
+//! tag.
 
 use std::ops::Range;
 
@@ -23,18 +25,19 @@ use super::{CommandRejection, SessionHeader};
 use crate::machine::fields::reader_after_tag;
 use crate::machine::users::extract_command;
 
-/// The first byte of a request that a node is to execute: a write, or a query.
+/// The tag of a Redis request (a write or a query) for a node to execute.
 pub const EXECUTE: u8 = 12;
 
-/// The same for a request of etcd's API. As the query of a scan, it begins a poll for changes.
+/// The tag of an etcd request for a node to execute. In a scan query, it introduces a poll for
+/// changes.
 pub const EXECUTE_ETCD: u8 = 14;
 
-/// The first byte of an [`ExecutedCommand`] command, and that of its answer.
+/// The tag of an [`ExecutedCommand`].
 const EXECUTED: u8 = 11;
-/// The first byte of the answer to an executed command.
+/// The tag of the response to an executed command.
 pub const EXECUTED_RESPONSE: u8 = 20;
 
-// The tags of the encoded effects. `KEY` is no effect: it names the key of the effects that follow.
+// Tags of encoded effects. `KEY` is not an effect: it sets the key for the effects that follow.
 const KEY: u8 = 1;
 const PUT: u8 = 2;
 const DELETE: u8 = 3;
@@ -49,24 +52,25 @@ const JOURNALED_DELETE: u8 = 11;
 const COMPACT: u8 = 12;
 const PATCH: u8 = 13;
 
-/// The feature level from which entries may have [`Effect::Patch`].
+/// The minimum feature level for entries that contain [`Effect::Patch`].
 pub const PATCH_LEVEL: u32 = 8;
 
-/// The most bytes of an entry's effects. The rest is for its session, and a short answer.
+/// The maximum encoded size of an entry's effects. The rest of the command is reserved for the
+/// session and a short response.
 pub const MAX_EFFECT_BYTES: usize = MAX_COMMAND_BYTES - (16 << 10);
 
-/// A change of one key. Each can be applied to any state.
+/// A change to one key. Every effect can be applied to any state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Effect<'a> {
     /// Sets the key's value to these bytes, and keeps its expiry.
     Put(&'a [u8]),
     /// Deletes the key.
     Delete,
-    /// Deletes the key, because its time to live has ended.
+    /// Deletes the key because its TTL has elapsed.
     Expire,
-    /// Sets the key's expiry, if the key exists. `None` is never.
+    /// Sets the key's expiry time, if the key exists. `None` makes the key permanent.
     SetExpiry(Option<LogTime>),
-    /// Sets a field of its map. A value of another kind is replaced.
+    /// Sets a field in the key's map. An existing value of a different kind is replaced.
     SetField {
         /// The kind of the map.
         kind: MapKind,
@@ -75,59 +79,62 @@ pub enum Effect<'a> {
         /// The field's value.
         value: &'a [u8],
     },
-    /// Removes a range of fields of its map, and the key if none is left.
+    /// Removes a range of fields from the key's map, and deletes the key if the map becomes empty.
     RemoveFields {
         /// The first field of the range.
         first: &'a [u8],
-        /// The last one, included.
+        /// The last field of the range, inclusive.
         last: &'a [u8],
     },
     /// Copies the map of the given key to this key. Does nothing if the given key holds no map.
     CopyMap(&'a [u8]),
     /// Sends this message to the subscribers of a channel. The channel takes the place of the key; no key changes.
     Publish(&'a [u8]),
-    /// Sets the key's value and expiry. Nodes keep the old version in their journal, for clients of etcd.
+    /// Sets the key's value and expiry. Nodes keep the old version in their change journal for etcd
+    /// clients.
     JournaledPut {
         /// The value.
         value: &'a [u8],
         /// The expiry. If it names a session, the leader has checked that the session is open.
         expiry: Expiry<'a>,
     },
-    /// Deletes the key. Nodes keep the old version in their journal, for clients of etcd.
+    /// Deletes the key. Nodes keep the old version in their change journal for etcd clients.
     JournaledDelete,
-    /// A compaction of etcd: nodes may drop the history before this index. The effect's key is empty.
+    /// An etcd compaction: nodes may discard revisions before this index. The effect's key is
+    /// empty.
     Compact(Index),
     /// Overwrites a part of the key's value, and keeps its expiry. A value that is too short is first padded
     /// with zero bytes.
     Patch {
-        /// Where the part begins.
+        /// The byte offset at which to write.
         offset: u32,
-        /// Its new bytes.
+        /// The bytes to write.
         bytes: &'a [u8],
     },
 }
 
-/// The command that a leader makes of what it has executed. No client can send one.
+/// The command in which the leader replicates the result of a request that it executed. Clients
+/// can't send one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ExecutedCommand<'a> {
-    /// The session and number of the client's request.
+    /// The session and sequence number of the client's request.
     pub session: Option<SessionHeader<'a>>,
-    /// The answer that a repeated request gets. Empty if there is no room to remember it.
+    /// The response to cache for retries. Empty if there is no space to cache it.
     pub response: &'a [u8],
-    /// The encoded effects. [`ExecutedCommand::decode`] has checked them, so reading them again can't fail.
+    /// The encoded effects. [`ExecutedCommand::decode`] has validated them, so decoding them again
+    /// can't fail.
     effects: &'a [u8],
-    /// The number of these effects.
     effect_count: usize,
 }
 
 impl<'a> ExecutedCommand<'a> {
-    /// Whether an encoded command is of this kind.
+    /// Whether `command` starts with the tag of an executed command.
     #[must_use]
     pub fn matches_tag(command: &[u8]) -> bool {
         command.first() == Some(&EXECUTED)
     }
 
-    /// What the leader has executed for this entry, if it is such an entry.
+    /// Decodes the executed command in `entry`, if it contains one.
     #[must_use]
     pub fn from_entry(entry: EntryRef<'a>) -> Option<ExecutedCommand<'a>> {
         let command =
@@ -135,13 +142,13 @@ impl<'a> ExecutedCommand<'a> {
         ExecutedCommand::decode(command).ok()
     }
 
-    /// The encoding. docs/state-machine.md describes it byte by byte.
+    /// Encodes an executed command. docs/state-machine.md specifies the format.
     pub fn encode(
         session: Option<&SessionHeader<'_>>,
         response: &[u8],
         log: &EffectLog,
     ) -> Vec<u8> {
-        // This is a guess for the tag, the session and the length of the answer.
+        // An estimate for the tag, the session and the response's length prefix.
         const HEADER_BYTES: usize = 128;
         let mut out = Vec::with_capacity(HEADER_BYTES + response.len() + log.bytes.len());
         out.put_u8(EXECUTED);
@@ -151,7 +158,7 @@ impl<'a> ExecutedCommand<'a> {
         out
     }
 
-    /// Reads the command, and checks all its effects.
+    /// Decodes the command and validates all its effects.
     pub fn decode(bytes: &'a [u8]) -> Result<ExecutedCommand<'a>, DecodeError> {
         let mut reader = reader_after_tag(EXECUTED, "operation", bytes)?;
         let session = SessionHeader::decode(&mut reader)?;
@@ -174,9 +181,9 @@ impl<'a> ExecutedCommand<'a> {
         decode_effects(self.effects)
     }
 
-    /// Whether it has effects of etcd. An entry never mixes those with effects of Redis.
+    /// Whether the effects come from an etcd request. An entry never mixes etcd and Redis effects.
     pub fn has_etcd_effects(&self) -> bool {
-        // Both kinds may begin by deleting an expired key.
+        // Both kinds of request may start by deleting an expired key.
         let first =
             self.effects().map(|(_, effect)| effect).find(|effect| *effect != Effect::Expire);
         matches!(
@@ -185,21 +192,23 @@ impl<'a> ExecutedCommand<'a> {
         )
     }
 
-    /// How many effects there are.
+    /// The number of effects.
     #[must_use]
     pub const fn effect_count(&self) -> usize {
         self.effect_count
     }
 }
 
-/// Appends what the state machine answers to an executed command with this session and answer.
+/// Appends the state machine's response to an executed command with the given session and cached
+/// response.
 pub(crate) fn put_response(
     session: Option<&SessionHeader<'_>>,
     response: &[u8],
     out: &mut BytesMut,
 ) {
     match session {
-        // The answer was too long to remember, so a retry learns only that its number is forgotten.
+        // The response was too large to cache, so a retry learns only that the outcome of its
+        // sequence number is no longer available.
         Some(part) if response.is_empty() => {
             CommandRejection::NumberForgotten { lowest: part.number + 1 }.encode(out);
         }
@@ -217,8 +226,8 @@ fn decode_effects(bytes: &[u8]) -> impl Iterator<Item = (&[u8], Effect<'_>)> {
     })
 }
 
-/// Reads an effect, and returns it with its key. `key` is the key of the previous effect. It also applies to this
-/// one, unless a [`KEY`] tag comes first and replaces it.
+/// Decodes one effect and returns it with its key. `key` holds the current key, and is updated if a
+/// [`KEY`] tag precedes the effect.
 #[inline(always)]
 fn read_effect<'a>(
     reader: &mut ByteReader<'a>,
@@ -247,8 +256,8 @@ fn read_effect<'a>(
             Expiry::Never => None,
             Expiry::At(time) => Some(time),
             Expiry::WithSession(_) => {
-                // Only `JournaledPut` can give a key to a session.
-                // The error reports the byte with which such an expiry is encoded.
+                // Only `JournaledPut` can attach a key to a session. The error reports the tag of a
+                // session expiry.
                 let session_tag = 2;
                 return Err(reader.invalid("end of the key", 1, session_tag));
             }
@@ -274,7 +283,7 @@ fn read_effect<'a>(
         }
         PATCH => {
             let offset = reader.u32("offset")?;
-            // The patch must end within the longest possible value.
+            // The patched value must not exceed the maximum value size.
             let Some(max_len) = MAX_ENCODED_VALUE_BYTES.checked_sub(offset) else {
                 return Err(reader.invalid("offset", 4, offset.into()));
             };
@@ -291,9 +300,10 @@ fn read_effect<'a>(
 pub struct EffectLog {
     /// The encoded effects so far.
     bytes: Vec<u8>,
-    /// The key that was named last; empty if the next effect must name its own.
+    /// The key of the most recent `KEY` tag. Empty if the next effect must be preceded by its key.
     current_key: Vec<u8>,
-    /// Where in `bytes` the last change is, if it is a put that the next put of the same key may replace.
+    /// The location in `bytes` of the last change, if it is a put that the next put to the same key
+    /// may replace.
     last_put: Option<Range<usize>>,
 }
 
@@ -304,12 +314,12 @@ impl EffectLog {
         self.bytes.len()
     }
 
-    /// How many effects it has.
+    /// The number of effects.
     pub fn effect_count(&self) -> usize {
         decode_effects(&self.bytes).count()
     }
 
-    /// Whether the last effect with a key had this one.
+    /// Whether the most recent keyed effect applies to `key`.
     pub fn is_current_key(&self, key: &[u8]) -> bool {
         self.current_key == key
     }
@@ -317,7 +327,8 @@ impl EffectLog {
     /// Appends an effect. For [`Effect::Publish`], `key` is the channel.
     pub fn push(&mut self, key: &[u8], effect: Effect<'_>) {
         let out = &mut self.bytes;
-        // A message, such as the put's own notification, may lie between two puts that are merged.
+        // Two puts can be merged across a published message, such as the first put's own
+        // notification.
         let last_put = self.last_put.take_if(|_| !matches!(effect, Effect::Publish(_)));
         let needs_key = !matches!(effect, Effect::Publish(_) | Effect::Compact(_));
         if self.current_key != key && needs_key {
@@ -376,23 +387,24 @@ impl EffectLog {
         parts.iter().for_each(|part| out.put_long_bytes(part));
     }
 
-    /// Returns the present position, to which [`EffectLog::rollback_to`] can roll the log back.
+    /// Returns the current position, which can later be passed to [`EffectLog::rollback_to`].
     pub fn savepoint(&mut self) -> usize {
-        // A later put must not replace one before the mark.
+        // A later put must not replace one before the savepoint.
         self.last_put = None;
         self.bytes.len()
     }
 
-    /// The effects after a [mark](EffectLog::savepoint).
+    /// The effects after a [savepoint](EffectLog::savepoint).
     pub fn effects_since(&self, savepoint: usize) -> impl Iterator<Item = (&[u8], Effect<'_>)> {
-        // Decode from the start, because the key of the first effect may be named before the mark.
+        // Decode from the start, because the first effect's `KEY` tag may precede the savepoint.
         decode_effects(&self.bytes).skip(decode_effects(&self.bytes[..savepoint]).count())
     }
 
-    /// Drops the effects after a [mark](EffectLog::savepoint), and returns those before it.
+    /// Discards the effects after a [savepoint](EffectLog::savepoint), and returns the remaining
+    /// ones.
     pub fn rollback_to(&mut self, savepoint: usize) -> impl Iterator<Item = (&[u8], Effect<'_>)> {
         self.bytes.truncate(savepoint);
-        // The last key may have been named in the dropped part.
+        // The most recent `KEY` tag may have been discarded.
         self.current_key.clear();
         self.last_put = None;
         decode_effects(&self.bytes)

@@ -1,7 +1,7 @@
-//! The changes of keys, as watching clients are told.
+//! Watch events: the changes to keys that are sent to watching clients.
 //!
-//! A node makes them of its [record of changes](super::changes). A program that applies entries itself derives
-//! them from each entry and its answer, with [`Event::collect_from_entry`].
+//! A node builds events from the store's [change records](super::changes). A program that applies
+//! entries itself derives them from each entry and its response with [`Event::collect_from_entry`].
 
 use std::borrow::Cow;
 
@@ -20,40 +20,42 @@ const PUT: u8 = 1;
 const DELETED: u8 = 2;
 const EXPIRED: u8 = 3;
 
-/// A change of a key.
+/// A change to a key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Event<'a> {
-    /// The entry that made it.
+    /// The index of the entry that made the change.
     pub index: Index,
     /// The key.
     pub key: &'a [u8],
-    /// What has happened to it.
+    /// What happened to the key.
     pub kind: EventKind<'a>,
 }
 
-/// What has happened to a key.
+/// What happened to a key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum EventKind<'a> {
-    /// It was written.
+    /// The key was written.
     Put {
-        /// How often it was written since it was created.
+        /// The number of writes to the key since it was created.
         version: u64,
-        /// Its value.
+        /// The new value.
         value: Cow<'a, [u8]>,
     },
-    /// It was deleted.
+    /// The key was deleted.
     Deleted,
-    /// It has expired, or the session that it belonged to has ended.
+    /// The key's TTL elapsed, or the session that it was attached to ended.
     Expired,
 }
 
 impl<'a> Event<'a> {
-    /// Appends the changes that the command of an entry made, in order. `response` is what the
-    /// machine answered to this entry. Leave out retries, which get the answer to an earlier entry:
-    /// they change nothing.
+    /// Appends the changes made by an entry's command to `events`, in order. `response` is the
+    /// state machine's response to this entry. Don't call this for retries: they get the response
+    /// to an earlier entry, and change nothing.
     ///
-    /// The keys that [`DeleteRange`](super::Action::DeleteRange) deleted aren't among them, because the
-    /// answer doesn't name them: [`DetailedEvent::collect_from_entry`](super::DetailedEvent::collect_from_entry) has them.
+    /// Keys deleted by [`DeleteRange`](super::Action::DeleteRange) are omitted, because the
+    /// response doesn't list them.
+    /// [`DetailedEvent::collect_from_entry`](super::DetailedEvent::collect_from_entry) includes
+    /// them.
     ///
     /// ```
     /// # mod raft_node { pub use raft_state::kv; pub use raft_model as model; }
@@ -68,11 +70,11 @@ impl<'a> Event<'a> {
     /// let id = LogId::new(Term(1), Index(5));
     /// let mut entry = BytesMut::new();
     /// EntryHeader { kind: EntryKind::COMMAND, id, time: LogTime(0) }.encode(&command, &mut entry);
-    /// let mut answer = Vec::new();
-    /// Response::Put { version: 3 }.encode(&mut answer);
+    /// let mut response = Vec::new();
+    /// Response::Put { version: 3 }.encode(&mut response);
     ///
     /// let mut events = Vec::new();
-    /// Event::collect_from_entry(EntryRef::read(&entry)?, &answer, &mut events);
+    /// Event::collect_from_entry(EntryRef::read(&entry)?, &response, &mut events);
     /// let kind = EventKind::Put { version: 3, value: Cow::Borrowed(b"v") };
     /// assert_eq!(events, [Event { index: Index(5), key: b"k", kind }]);
     /// # Ok::<(), Box<dyn std::error::Error>>(())
@@ -87,11 +89,11 @@ impl<'a> Event<'a> {
         });
     }
 
-    /// Appends the encoding to `out`. docs/state-machine.md describes it byte by byte.
+    /// Appends the encoding to `out`. docs/state-machine.md specifies the format.
     ///
     /// # Panics
     ///
-    /// If a field has 4 GiB or more: that has no encoding.
+    /// Panics if a field is 4 GiB or larger.
     pub fn encode(&self, out: &mut impl PutBytes) {
         out.put_u8(match self.kind {
             EventKind::Put { .. } => PUT,
@@ -106,7 +108,7 @@ impl<'a> Event<'a> {
         }
     }
 
-    /// How long the encoding is.
+    /// The length of the encoding, in bytes.
     #[must_use]
     pub fn encoded_len(&self) -> usize {
         let put_len = match &self.kind {
@@ -116,7 +118,7 @@ impl<'a> Event<'a> {
         1 + 8 + 4 + self.key.len() + put_len
     }
 
-    /// Reads events that were encoded one after the other.
+    /// Decodes a sequence of concatenated events.
     pub fn decode_all(bytes: &'a [u8]) -> Result<Vec<Event<'a>>, DecodeError> {
         let mut reader = ByteReader::new(bytes);
         let mut events = Vec::new();
@@ -145,9 +147,9 @@ impl<'a> Event<'a> {
     }
 }
 
-/// Calls `visit` for the changes that the command of an entry made, in order. With a write comes when
-/// the key expires; `None` if the write leaves that as it is. `range_deleted_keys` has the keys that were deleted
-/// with ranges, as [`Machine::range_deleted_keys`](super::Machine::range_deleted_keys) has them.
+/// Calls `visit` for each change made by an entry's command, in order. For a write, it also passes
+/// the key's new expiry, or `None` if the expiry is unchanged. `range_deleted_keys` has the format
+/// of [`Machine::range_deleted_keys`](super::Machine::range_deleted_keys).
 pub(super) fn for_each_event<'a>(
     entry: EntryRef<'a>,
     response: &'a [u8],
@@ -156,7 +158,8 @@ pub(super) fn for_each_event<'a>(
 ) {
     let Some(command) = extract_command(entry) else { return };
     let index = entry.id().index;
-    // An applied entry can be decoded, and so can the answer, unless the session was another user's.
+    // An applied entry can be decoded, and so can its response, unless the session belonged to
+    // another user.
     let (Ok(command), Ok(response)) = (Command::decode(command), Response::decode(response)) else {
         return;
     };
@@ -186,7 +189,7 @@ pub(super) fn for_each_event<'a>(
     }
 }
 
-/// What the lifetimes in a command refer to.
+/// The log time and the session against which a command's expiry policies are resolved.
 #[derive(Clone, Copy)]
 struct ExpiryContext<'a> {
     time: LogTime,
@@ -194,7 +197,7 @@ struct ExpiryContext<'a> {
 }
 
 impl<'a> ExpiryContext<'a> {
-    /// When the key of an operation expires from then on; `None` if that stays as it was.
+    /// The expiry that `operation` gives its key, or `None` if it leaves the expiry unchanged.
     fn new_expiry(&self, operation: &Operation<'_>) -> Option<Expiry<'a>> {
         match operation {
             Operation::Put { .. } | Operation::CompareAndSwap { .. } => Some(Expiry::Never),
@@ -209,8 +212,8 @@ impl<'a> ExpiryContext<'a> {
     }
 }
 
-/// Calls `visit` for the operations that a transaction carried out, with the ends of their keys and
-/// their answers.
+/// Calls `visit` for each operation that a transaction executed, with the key's new expiry and the
+/// operation's response.
 fn for_each_operation<'a>(
     transaction: &Transaction<'a>,
     response: &Response<'_>,
@@ -242,7 +245,8 @@ fn for_each_operation<'a>(
     }
 }
 
-/// What an operation did to its key, if anything, according to its answer.
+/// Derives from an operation's response what happened to its key. Returns `None` if there is no
+/// event.
 fn event_kind<'a>(operation: &Operation<'a>, response: &Response<'_>) -> Option<EventKind<'a>> {
     let put = |version: &u64, value| Some(EventKind::Put { version: *version, value });
     match response {

@@ -1,8 +1,8 @@
-//! How a leader makes an entry of a request that it executes: a batch of Redis commands, or a call of etcd.
+//! Leader-side execution: turns a batch of Redis commands or an etcd request into a log entry.
 //!
-//! The executor thread calls [`State::execute`] on its clone of the state. The request runs there as if its entry
-//! were being applied, and leaves a log of its effects. The result is the command for that entry, with which all
-//! nodes reach the same state without running the request.
+//! The executor thread calls [`State::execute`] on its clone of the state. The request runs there
+//! as if its entry were being applied, and its effects are recorded. The result is the command for
+//! that entry, which brings all nodes to the same state without running the request.
 
 use bytes::BytesMut;
 use raft_model::{LogId, LogTime};
@@ -13,7 +13,8 @@ use crate::machine::Context;
 use crate::machine::command::Envelope;
 use crate::machine::fields::MAX_CACHED_RESPONSE_BYTES;
 
-/// A request runs on a clone of the store, so the first change of a key copies its page, of about this size.
+/// The approximate size of a store page. A request runs on a clone of the store, so the first write
+/// to a key copies the key's page.
 pub const PAGE_BYTES: usize = 2 << 10;
 
 /// The result of executing a request.
@@ -22,21 +23,25 @@ pub const PAGE_BYTES: usize = 2 << 10;
 pub struct ExecutionResult {
     /// The command for the entry.
     pub command: Vec<u8>,
-    /// The answer, once the entry is committed. `None` if nothing was executed, since the request is
-    /// repeated or its session refuses it. Then the client gets the answer from applying the entry.
+    /// The response to send once the entry is committed. `None` if nothing was executed because the
+    /// request is a retry or its session rejected it; the client then gets the response from
+    /// applying the entry.
     pub response: Option<Vec<u8>>,
-    /// Whether the request was so much work that the job should end after it, to let other writes in.
+    /// Whether the request did so much work that the executor job should end after it, to let other
+    /// writes run.
     pub should_yield: bool,
     /// The store after this entry, which the leader can adopt instead of applying the effects again.
     pub prepared: Option<PreparedStore>,
-    /// About how much memory that store doesn't share with the one before it.
+    /// The approximate amount of memory that the prepared store doesn't share with its predecessor.
     pub copied_bytes: usize,
-    /// Whether the answer says that the request, or its first call, needs more memory than it may take.
+    /// Whether the response reports that the request, or its first command, exceeded its memory
+    /// budget.
     pub ran_out_of_memory: bool,
 }
 
-/// Whether a session can remember an answer for retries. A short answer always fits. A long one must fit into
-/// `cache_space`, the sessions' spare memory, and together with the effects into the entry.
+/// Whether a session can cache a response for retries. A short response always fits. A long one
+/// must fit in `cache_space`, the free space in the sessions' response cache, and also in the entry
+/// together with the effects.
 pub const fn can_cache_response(
     response_bytes: usize,
     effect_bytes: usize,
@@ -46,8 +51,8 @@ pub const fn can_cache_response(
         || (response_bytes <= cache_space && response_bytes + effect_bytes <= MAX_EFFECT_BYTES)
 }
 
-/// The longest answer that a session may remember now. Long answers may fill only half of the memory for
-/// answers, so that the other half stays free for short ones.
+/// The maximum size of a response that a session may cache now. Long responses may fill only half
+/// of the response cache, so that the other half stays available for short ones.
 fn max_cacheable_bytes(context: &Context<'_>) -> usize {
     let half_capacity = context.common.settings().max_answer_bytes / 2;
     let free_bytes = half_capacity.saturating_sub(context.common.cached_response_bytes());
@@ -55,12 +60,13 @@ fn max_cacheable_bytes(context: &Context<'_>) -> usize {
 }
 
 impl State {
-    /// Executes a request as the entry `id` with this log time, and becomes what every node has after that
-    /// entry: sessions, expiry and eviction go through the same code. `user_command` names the user, if permissions
-    /// are in force.
+    /// Executes a request as entry `id` at log time `time`. Afterwards, `self` equals the state of
+    /// every node after that entry, because sessions, expiry and eviction go through the same code.
+    /// `user_command` identifies the user if permissions are enabled.
     ///
-    /// `run` changes the store and logs the effects. Its last argument is the most bytes of an answer that the
-    /// session could remember. It returns the answer and [`ExecutionResult::should_yield`].
+    /// `run` modifies the store and records the effects. Its last argument is the maximum size of a
+    /// response that the session could cache. It returns the response and
+    /// [`ExecutionResult::should_yield`].
     #[doc(hidden)]
     pub fn execute(
         &mut self,
@@ -69,23 +75,24 @@ impl State {
         run: impl FnOnce(&mut Store, &Context<'_>, &mut EffectLog, usize) -> (Vec<u8>, bool),
     ) -> ExecutionResult {
         let mut log = EffectLog::default();
-        // The closure below sets these four. It isn't called if the request is repeated, or its session refuses it.
+        // The closure below sets these four. It isn't called if the request is a retry or its
+        // session rejects it.
         let mut prepared = None;
         let mut response = None;
         let mut is_cached = false;
         let mut should_yield = false;
 
-        // These are the steps with which a node begins to apply an entry. This one has no payload yet.
+        // Start the entry exactly as a node does when applying it. The entry has no payload yet.
         let State(replicated) = self;
         replicated.machine.start_entry(id.index, &[]);
         replicated.start_entry(id, time);
 
         let envelope = Envelope::Command(session);
-        // This would say that the command attaches a key to another user's session. Only a plain transaction of
-        // the store is checked for that here.
+        // Only plain store transactions are checked here for attaching a key to another user's
+        // session.
         let attaches_to_foreign_session = false;
-        // `out` receives what applying the entry would answer, which is also what the session remembers. The
-        // client gets `response` instead, so nothing here reads the buffer.
+        // `out` receives the response that applying the entry would produce, which the session also
+        // caches. The client gets `response` instead, so nothing here reads the buffer.
         let mut out = BytesMut::new();
         replicated.process_command(
             envelope,
@@ -93,7 +100,7 @@ impl State {
             attaches_to_foreign_session,
             &mut out,
             |store, context, out| {
-                // Without a session, the answer isn't stored, so it may have any length.
+                // Without a session, the response isn't cached, so it may have any length.
                 let cache_space =
                     if session.is_some() { max_cacheable_bytes(context) } else { usize::MAX };
                 let mut output = Vec::new();
@@ -110,7 +117,8 @@ impl State {
             },
         );
 
-        // A request that wasn't executed also gets an entry, without effects and with an empty answer.
+        // A request that wasn't executed still gets an entry, with no effects and an empty
+        // response.
         let cached_response = response.as_deref().filter(|_| is_cached).unwrap_or_default();
         ExecutionResult {
             command: ExecutedCommand::encode(session.as_ref(), cached_response, &log),

@@ -1,4 +1,5 @@
-//! How long a key lives: what a command sets, and what a client is told.
+//! Key expiry: the policy that a command sets, and the resulting expiry that is reported to
+//! clients.
 
 use std::time::Duration;
 
@@ -6,34 +7,34 @@ use raft_model::{ByteReader, DecodeError, LogTime, PutBytes};
 
 use super::limits::read_session_name;
 
-/// The longest time that a key can be given: 100 years.
+/// The maximum TTL of a key: 100 years.
 pub const MAX_TIME_TO_LIVE: Duration = Duration::from_secs(100 * 366 * 24 * 3600);
 
 const PERMANENT: u8 = 0;
 const TIME: u8 = 1;
 const SESSION: u8 = 2;
 
-/// How long a key lives, unless it is deleted earlier.
+/// How long a key lives unless it is deleted earlier, as specified in a command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ExpiryPolicy {
     /// The key never expires.
     Permanent,
-    /// The key expires after this much log time, counted from the command: 1 ns to
+    /// The key expires this much log time after the command. The TTL must be between 1 ns and
     /// [`MAX_TIME_TO_LIVE`].
     TimeToLive(Duration),
-    /// The key belongs to the session of the command: it is deleted when the session is closed,
-    /// replaced or evicted. Only a command in a session can set this.
+    /// The key is attached to the command's session, and is deleted when that session is closed,
+    /// replaced or evicted. Only valid in a command that has a session.
     Session,
 }
 
-/// When a key expires, as a client is told.
+/// When a key expires, as reported to clients.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Expiry<'a> {
     /// The key never expires.
     Never,
-    /// The key expires when log time reaches this.
+    /// The key expires at this log time.
     At(LogTime),
-    /// The key is deleted when the session of this name ends.
+    /// The key is deleted when the named session ends.
     WithSession(&'a [u8]),
 }
 

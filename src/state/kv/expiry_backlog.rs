@@ -1,17 +1,20 @@
-//! Which entries delete the keys that have expired.
+//! Deletes expired keys, and spreads that work over several entries when many keys expire at once.
 //!
-//! Normally an entry begins by deleting all expired keys. If there are more than [`MAX_REMOVED_PER_ENTRY`], they are a
-//! *backlog*, and the entry leaves them: if every entry deleted that many, a thousand writes in flight would
-//! wait for a million deletions. Checkpoints work off the backlog, and each command deletes a few of its keys.
-//! Until then the keys are [hidden](super::live_view).
+//! Normally, applying an entry starts by deleting all expired keys. If there are more than
+//! [`MAX_REMOVED_PER_ENTRY`], they form a *backlog*, and this step is skipped: if every entry
+//! deleted that many keys, a thousand in-flight writes would wait for a million deletions. Instead,
+//! checkpoint entries drain the backlog, and each command deletes a few of its keys. Until they are
+//! deleted, the keys are [hidden](super::live_view) from clients.
 //!
-//! An entry with a command calls this file in this order:
+//! Applying a command entry calls these methods in order:
 //!
-//! 1. [`Store::expire_before_command`] deletes the expired keys, unless they are a backlog.
-//! 2. [`Store::expire_referenced_keys`] deletes the hidden keys that a plain command names. Then the command runs.
-//! 3. [`Store::drain_backlog`] deletes some more keys of a backlog.
+//! 1. [`Store::expire_before_command`] deletes the expired keys, unless they form a backlog.
+//! 2. [`Store::expire_referenced_keys`] deletes the hidden keys that a plain command refers to.
+//!    Then the command runs.
+//! 3. [`Store::drain_backlog`] deletes a few more keys from the backlog.
 //!
-//! A *step* is the unit in which a node counts the work of an entry: about one look-up or change of a key.
+//! A *step* is the unit in which a node measures the work of an entry: roughly one key lookup or
+//! modification.
 
 use super::action::Action;
 use super::changes::ChangeKind;
@@ -23,43 +26,44 @@ use super::{CommandRejection, KeyRange};
 use crate::machine::Context;
 use crate::machine::fields::MAX_REMOVED_PER_ENTRY;
 
-/// The most keys of a backlog that a command deletes after its own work.
+/// The maximum number of backlog keys that are deleted after a command.
 const MAX_DRAINED_PER_COMMAND: usize = 4 * MAX_REMOVED_PER_ENTRY;
 
-/// The most hidden keys that the ranges of a transaction may have together. Every node has to
-/// skip them within one turn of its event loop.
+/// The maximum total number of hidden keys in the ranges of a transaction. Every node has to skip
+/// them within one event loop iteration.
 const MAX_HIDDEN_IN_RANGES: usize = 1 << 21;
 
 /// Skipping this many hidden keys counts as one step of work.
 const HIDDEN_KEYS_PER_STEP: usize = 64;
 
 impl Store {
-    /// Deletes the expired keys at the beginning of an entry, unless they are a backlog.
+    /// Deletes the expired keys before an entry's command runs, unless they form a backlog.
     pub(super) fn expire_before_command(&mut self, context: &Context<'_>) {
         let view = self.live_view(context.common);
-        // `hides_any` comes first because it is cheaper than counting, and nearly always false.
+        // Check `has_hidden_keys` first: it is cheaper than counting, and almost always false.
         let has_backlog = view.has_hidden_keys() && view.hidden_count() > MAX_REMOVED_PER_ENTRY;
         if !has_backlog {
             self.expire_oldest(MAX_REMOVED_PER_ENTRY, context);
         }
-        // From here on, `expiry_kind` says that a key has expired after the entry's command, not before it.
+        // From here on, `expiry_kind` classifies keys as having expired after the entry's command.
         self.has_started_command = true;
     }
 
-    /// Whether a change of the present entry was recorded so far, such as the expiry of a key.
+    /// Whether the current entry has recorded any change so far, such as the expiry of a key.
     pub const fn has_changes(&self) -> bool {
         !self.changes.is_empty()
     }
 
-    /// Deletes a key of the backlog for each step of a command. So clients can't add keys to it faster
-    /// than they are deleted. `steps` counts the command's steps, and is called only if there is a backlog.
+    /// Deletes one backlog key per step of a command, so that clients can't grow the backlog faster
+    /// than it drains. `steps` returns the command's step count, and is called only if there is a
+    /// backlog.
     pub(super) fn drain_backlog(&mut self, steps: impl FnOnce() -> usize, context: &Context<'_>) {
         if self.live_view(context.common).has_hidden_keys() {
             self.expire_oldest(steps().min(MAX_DRAINED_PER_COMMAND), context);
         }
     }
 
-    /// Deletes up to `limit` expired keys, in the order of their expiry.
+    /// Deletes up to `limit` expired keys, earliest expiry first.
     fn expire_oldest(&mut self, limit: usize, context: &Context<'_>) {
         for _ in 0..limit {
             let Some(key) = self.expiry_index.first_expired(context.time()) else { break };
@@ -72,8 +76,9 @@ impl Store {
         context.count_steps(1);
     }
 
-    /// Deletes the hidden keys that a command names, so that it doesn't find them. Hidden keys within its ranges
-    /// stay, and the command skips them. If they may be too many for that, it is refused.
+    /// Deletes the hidden keys that a command refers to individually, so that the command doesn't
+    /// see them. Hidden keys within its ranges are kept, and the command skips them. Rejects the
+    /// command if there may be too many to skip.
     pub(super) fn expire_referenced_keys(
         &mut self,
         command: &Command<'_>,
@@ -104,7 +109,7 @@ impl Store {
     }
 }
 
-/// The single keys and the ranges that a command refers to.
+/// The individual keys and the key ranges that a command refers to.
 #[derive(Default)]
 struct ReferencedKeys<'a> {
     keys: Vec<&'a [u8]>,

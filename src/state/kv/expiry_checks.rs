@@ -1,4 +1,5 @@
-//! Keys that have expired since the last entry: which queries would show them.
+//! Checks whether a query could be affected by expired keys. The state's clock only advances when
+//! an entry is applied, so a key whose TTL has elapsed since the last entry is still visible.
 
 use raft_model::LogTime;
 
@@ -10,14 +11,14 @@ use super::state::State;
 use crate::machine::state::CommonState;
 
 impl State {
-    /// The earliest end of a time to live, of the keys that queries show.
+    /// The earliest expiry time among the keys that are visible to queries.
     #[must_use]
     pub fn next_expiry(&self) -> Option<LogTime> {
         self.live_view().next_expiry()
     }
 
-    /// Whether the answer to `query` might show a key whose time to live had ended by `now`. An
-    /// entry with this log time or a later one deletes or hides such keys.
+    /// Whether the response to `query` might include a key whose TTL has elapsed by `now`. Applying
+    /// an entry with a log time >= `now` deletes or hides such keys.
     #[must_use]
     pub fn might_show_expired(&self, query: &[u8], now: LogTime) -> bool {
         let has_expired = |key: &&[u8]| matches!(self.live_view().expiry(key), Some(Expiry::At(expires_at)) if expires_at <= now);
@@ -25,7 +26,8 @@ impl State {
             && referenced_keys(query).is_none_or(|keys| keys.iter().any(has_expired))
     }
 
-    /// Whether `query` is a scan that may have to pass many hidden keys to find its first one.
+    /// Whether `query` is a scan that may have to skip many hidden (expired but not yet deleted)
+    /// keys before it finds a visible one.
     #[doc(hidden)]
     pub fn might_skip_many_hidden_keys(&self, query: &[u8]) -> bool {
         let view = self.live_view();
@@ -35,8 +37,8 @@ impl State {
     }
 }
 
-/// The only keys with a time to live that the answer to a query can show. `None` if it can show
-/// others: a scan does, and so does an inspection of a range that isn't a single key.
+/// The keys whose TTL can affect the response to `query`. Returns `None` if they can't be listed,
+/// as for a scan or an inspection of a multi-key range.
 fn referenced_keys(query: &[u8]) -> Option<Vec<&[u8]>> {
     if let Ok(Lookup { keys, .. }) = Lookup::decode(query) {
         return Some(keys);
@@ -54,7 +56,7 @@ fn referenced_keys(query: &[u8]) -> Option<Vec<&[u8]>> {
     }
 }
 
-/// The key of a range that can't contain any other.
+/// Returns the key if `range` covers exactly one possible key.
 fn single_key<'a>(range: &RangeQuery<'a>) -> Option<&'a [u8]> {
     (range.to.strip_suffix(b"\0") == Some(range.from)).then_some(range.from)
 }

@@ -1,4 +1,4 @@
-//! The keys that expire: each with its time, or with the session that it belongs to.
+//! An index of the keys that expire, either at a log time or when their session ends.
 
 use std::ops::Bound;
 
@@ -9,30 +9,30 @@ use super::expiry::Expiry;
 use crate::machine::key::{Key, SearchKey};
 use crate::machine::tree::{Tree, TreeBuilder, TreeValue};
 
-/// The tags of both kinds in the state hash.
+/// The tags that distinguish the two kinds of expiry in the state hash.
 const TTL_HASH_TAG: u8 = 7;
 const SESSION_HASH_TAG: u8 = 8;
 
-/// Which keys expire, and when. Permanent keys, which most are, aren't in it. Cloning it takes no
-/// time.
+/// The expiring keys, indexed by key, by expiry time and by session. Permanent keys, the common
+/// case, aren't included. Cloning is O(1).
 #[derive(Clone, Debug, Default)]
 pub(super) struct ExpiryIndex {
     by_key: Tree<Key, OwnedExpiry>,
     by_time: Tree<(LogTime, Key), ()>,
-    /// The keys of each session that has any.
+    /// The keys attached to each session. Sessions without keys have no entry.
     by_session: Tree<Key, Tree<Key, ()>>,
-    /// The sessions that have got their first key or lost their last one, and haven't been taken by
-    /// [`ExpiryIndex::pop_changed_session`] yet.
+    /// The sessions that have gained their first key or lost their last one, until
+    /// [`ExpiryIndex::pop_changed_session`] returns them.
     changed_sessions: Vec<Key>,
     hash_sum: u128,
 }
 
-/// The expiry of a key that isn't permanent. Unlike a [`Expiry`], it borrows nothing.
+/// The owned form of an [`Expiry`], for a key that isn't permanent.
 #[derive(Clone, Debug)]
 pub enum OwnedExpiry {
-    /// At this log time.
+    /// The key expires at this log time.
     Time(LogTime),
-    /// When the session with this name ends.
+    /// The key expires when the named session ends.
     Session(Key),
 }
 
@@ -51,7 +51,7 @@ impl ExpiryIndex {
         self.by_key.get(&SearchKey::new(key)).map_or(Expiry::Never, OwnedExpiry::as_expiry)
     }
 
-    /// Sets when `key` expires, whatever was set before.
+    /// Sets the expiry of `key`, replacing any previous one.
     #[inline]
     pub(super) fn set(&mut self, key: &[u8], expiry: Expiry<'_>) {
         match OwnedExpiry::from_expiry(expiry) {
@@ -84,7 +84,7 @@ impl ExpiryIndex {
         self.by_session.get_mut(name).expect("it is there now").insert(key, ());
     }
 
-    /// Makes `key` permanent, or removes it if it was deleted.
+    /// Removes `key` from the index, because it became permanent or was deleted.
     pub(super) fn remove(&mut self, key: &[u8]) {
         if self.by_key.len() == 0 {
             return;
@@ -94,7 +94,7 @@ impl ExpiryIndex {
         }
     }
 
-    /// Takes the former expiry of a key out of the hash, and out of `by_time` or `by_session`.
+    /// Removes a key's old expiry from `by_time` or `by_session`, and from the hash sum.
     fn remove_secondary_entries(&mut self, key: &[u8], expiry: OwnedExpiry) {
         self.hash_sum = self.hash_sum.wrapping_sub(expiry_hash(key, expiry.as_expiry()));
         match expiry {
@@ -125,18 +125,18 @@ impl ExpiryIndex {
             .map(|((_, key), ())| key.clone())
     }
 
-    /// How many keys have expired by `now`.
+    /// The number of keys that have expired by `now`.
     pub(super) fn count_expired(&self, now: LogTime) -> usize {
         self.by_time.rank(&lower_bound_after(now))
     }
 
-    /// The keys whose time to live ends after `time`, in the order of their ends.
+    /// Iterates over the keys whose TTL elapses after `time`, earliest first.
     pub(super) fn expiring_after(&self, time: LogTime) -> impl Iterator<Item = (LogTime, &[u8])> {
         let entries = self.by_time.iter_from(Bound::Included(&lower_bound_after(time)));
         entries.map(|((expires_at, key), ())| (*expires_at, key.as_bytes()))
     }
 
-    /// The keys from `from` on, in order.
+    /// Iterates over the expiring keys >= `from` in ascending order.
     pub(super) fn iter_from<'a>(
         &'a self,
         from: &[u8],
@@ -146,7 +146,7 @@ impl ExpiryIndex {
             .map(|(key, expiry)| (key.as_bytes(), expiry.as_expiry()))
     }
 
-    /// The keys before `to`, the last one first; all keys if it is `None`.
+    /// Iterates over the expiring keys < `to` in descending order. `None` means unbounded.
     pub(super) fn iter_before<'a>(
         &'a self,
         to: Option<&[u8]>,
@@ -154,35 +154,35 @@ impl ExpiryIndex {
         self.by_key.iter_before(to).map(|(key, expiry)| (key.as_bytes(), expiry.as_expiry()))
     }
 
-    /// How many keys of a range expire.
+    /// The number of expiring keys in `range`.
     pub(super) fn count_in_range(&self, range: &KeyRange) -> usize {
         let end_rank = range.end().map_or(self.by_key.len(), |to| self.rank(to));
         end_rank.saturating_sub(self.rank(range.start()))
     }
 
-    /// How many keys are less than this one.
+    /// The number of expiring keys that are less than `key`.
     pub(super) fn rank(&self, key: &[u8]) -> usize {
         self.by_key.rank(key)
     }
 
-    /// The key at this position in the order of the expiring keys, counted from 0.
+    /// The expiring key with the given zero-based rank in key order.
     pub(super) fn nth(&self, rank: usize) -> Option<&[u8]> {
         self.by_key.nth(rank).map(|((key, _), _)| key.as_bytes())
     }
 
-    /// The keys of all sessions.
+    /// Iterates over the keys that are attached to any session.
     pub(super) fn all_session_keys(&self) -> impl Iterator<Item = &[u8]> {
         self.by_session.iter().flat_map(|(_, keys)| keys.iter()).map(|(key, ())| key.as_bytes())
     }
 
-    /// The keys of the sessions whose names begin with this prefix.
+    /// Iterates over the keys attached to sessions whose names start with `prefix`.
     pub(super) fn keys_by_session_prefix(&self, prefix: &[u8]) -> impl Iterator<Item = &[u8]> {
         let candidates = self.by_session.iter_from(Bound::Included(prefix));
         let sessions = candidates.take_while(move |(name, _)| name.as_bytes().starts_with(prefix));
         sessions.flat_map(|(_, keys)| keys.iter()).map(|(key, ())| key.as_bytes())
     }
 
-    /// The keys of this session that aren't below `from`, in order.
+    /// Iterates over the keys >= `from` that are attached to `session`, in ascending order.
     pub(super) fn session_keys<'a>(
         &'a self,
         session: &[u8],
@@ -192,7 +192,7 @@ impl ExpiryIndex {
         keys.into_iter().flatten().map(|(key, ())| key)
     }
 
-    /// Clears all keys of this session, and returns them.
+    /// Removes all keys attached to `session` from the index, and returns them.
     pub(super) fn take_session_keys(&mut self, session: &[u8]) -> Option<Tree<Key, ()>> {
         let keys = self.by_session.remove(session)?;
         self.changed_sessions.push(Key::new(session));
@@ -205,12 +205,12 @@ impl ExpiryIndex {
         Some(keys)
     }
 
-    /// How many keys belong to this session.
+    /// The number of keys attached to `session`.
     pub(super) fn session_key_count(&self, session: &[u8]) -> u32 {
         self.by_session.get(session).map_or(0, |keys| keys.len() as u32)
     }
 
-    /// Takes one of the sessions that have got their first key or lost their last one.
+    /// Pops a session that has gained its first key or lost its last one.
     pub(super) fn pop_changed_session(&mut self) -> Option<Key> {
         self.changed_sessions.pop()
     }
@@ -219,28 +219,30 @@ impl ExpiryIndex {
         self.by_key.len() as u64
     }
 
-    /// The sum of the hashes of all expirations.
+    /// The index's contribution to the state hash: the wrapping sum of all expiry hashes.
     pub(super) const fn hash_sum(&self) -> u128 {
         self.hash_sum
     }
 }
 
-/// A [`ExpiryIndexBuilder`] sorts so many times at once. They take 16 MiB, and the sort half as much.
+/// The number of expiry times that an [`ExpiryIndexBuilder`] sorts at once. They take 16 MiB, and
+/// sorting takes half as much again.
 const SORT_BATCH_LEN: usize = 1 << 19;
 
-/// Builds [`ExpiryIndex`] from a snapshot. That has the keys in order, and so their times in none. Inserting
-/// each time at once would wait for memory at every level of the tree.
+/// Builds an [`ExpiryIndex`] from a snapshot. Snapshots are sorted by key, so expiry times arrive
+/// in arbitrary order. They are sorted in batches, because inserting each one immediately would
+/// cause a cache miss at every level of the tree.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ExpiryIndexBuilder {
-    /// It lacks `by_key`.
+    /// The index so far, except for `by_key`.
     index: ExpiryIndex,
     by_key: TreeBuilder<Key, OwnedExpiry>,
-    /// These aren't in [`ExpiryIndex::by_time`] yet.
+    /// Entries that haven't been inserted into [`ExpiryIndex::by_time`] yet.
     pending_times: Vec<(LogTime, Key)>,
 }
 
 impl ExpiryIndexBuilder {
-    /// Adds a key that is greater than all before.
+    /// Adds a key, which must be greater than all previous keys.
     pub(super) fn push(&mut self, key: &[u8], expiry: Expiry<'_>) {
         let Some(owned_expiry) = OwnedExpiry::from_expiry(expiry) else { return };
         self.index.hash_sum = self.index.hash_sum.wrapping_add(expiry_hash(key, expiry));
@@ -255,7 +257,7 @@ impl ExpiryIndexBuilder {
         }
     }
 
-    /// How many keys belong to this session so far.
+    /// The number of keys attached to `session` so far.
     pub(super) fn session_key_count(&self, session: &[u8]) -> u32 {
         self.index.session_key_count(session)
     }
@@ -266,7 +268,7 @@ impl ExpiryIndexBuilder {
     }
 
     fn flush_times(&mut self) {
-        // The sort is stable, so the keys of one time stay in order.
+        // The sort is stable, so keys with the same expiry time stay in order.
         self.pending_times.sort_by_key(|(time, _)| *time);
         for time_and_key in self.pending_times.drain(..) {
             self.index.by_time.insert(time_and_key, ());
@@ -274,13 +276,13 @@ impl ExpiryIndexBuilder {
     }
 }
 
-/// The first place in [`ExpiryIndex::by_time`] after this time.
+/// The smallest possible [`ExpiryIndex::by_time`] key that is later than `time`.
 fn lower_bound_after(time: LogTime) -> (LogTime, Key) {
     (LogTime(time.0.saturating_add(1)), Key::new(b""))
 }
 
 impl OwnedExpiry {
-    /// `None` for a key that doesn't expire.
+    /// Converts a borrowed expiry. Returns `None` for a permanent key.
     #[inline]
     pub fn from_expiry(expiry: Expiry<'_>) -> Option<OwnedExpiry> {
         match expiry {
@@ -299,8 +301,7 @@ impl OwnedExpiry {
     }
 }
 
-/// The hash of the element that says when a key expires. A permanent key has no such element, which
-/// counts as 0.
+/// The contribution of a key's expiry to the state hash; 0 for a permanent key.
 pub(super) fn expiry_hash(key: &[u8], expiry: Expiry<'_>) -> u128 {
     match expiry {
         Expiry::Never => 0,

@@ -1,5 +1,5 @@
-//! Inspections: a query for all that the state holds about several ranges of keys and sessions, at
-//! one index.
+//! Inspections: queries for the values and full metadata of several key ranges and sessions, all
+//! read at one log index.
 
 use std::time::Duration;
 
@@ -12,14 +12,15 @@ use super::limits::{
     read_bounded_u8, read_key, read_log_id, read_session_name, read_timeout, reader_after_tag,
 };
 
-/// The first byte of the query, and that of each page of its answer.
+/// The tags of the query and of each response page.
 const INSPECTION: u8 = 9;
 const RESPONSE_PAGE: u8 = 40;
 
+// Flags of an encoded `RangeQuery`.
 const KEYS_ONLY: u8 = 1;
 const COUNT_ALL: u8 = 2;
 
-/// The first byte of each part of the answer.
+/// The tags of the response parts.
 const KEY: u8 = 1;
 const KEY_AND_VALUE: u8 = 2;
 const RANGE_END: u8 = 3;
@@ -27,8 +28,8 @@ const SESSION_KEY: u8 = 4;
 const NO_SESSION: u8 = 5;
 const SESSION: u8 = 6;
 
-/// A query for everything that the state holds about some keys and sessions, at one index, however
-/// much that is. The answer comes in pages, like that to a [`Scan`](super::Scan) for all keys.
+/// A query for the full state of some key ranges and sessions at one log index, with no limit on
+/// the total size. The response is paginated, like the response to a full [`Scan`](super::Scan).
 ///
 /// ```
 /// # mod raft_node { pub use raft_state::kv; pub use raft_model as model; }
@@ -53,97 +54,101 @@ pub struct Inspection<'a> {
     pub sessions: Vec<&'a [u8]>,
 }
 
-/// What an [`Inspection`] asks about a range of keys.
+/// One key range of an [`Inspection`], with its options.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RangeQuery<'a> {
-    /// The first key that the range can contain.
+    /// The inclusive start of the range.
     pub from: &'a [u8],
-    /// The end of the range, excluded. Empty: the range has no end.
+    /// The exclusive end of the range. Empty means unbounded.
     pub to: &'a [u8],
-    /// The most keys that are told; `u32::MAX`: any number.
+    /// The maximum number of keys to return. `u32::MAX` means unlimited.
     pub limit: u32,
-    /// The most bytes of keys and values that are told, unless the first key alone has more;
-    /// `u32::MAX`: any number.
+    /// The maximum total size of the keys and values to return. The first key may exceed it.
+    /// `u32::MAX` means unlimited.
     pub max_bytes: u32,
-    /// Leave the values out.
+    /// Whether to omit the values.
     pub keys_only: bool,
-    /// Count the keys that aren't told, too. That takes as long as going through all of them.
+    /// Whether to also count the keys that aren't returned. This takes as long as iterating over
+    /// all of them.
     pub is_counted: bool,
 }
 
-/// A page of the answer to an [`Inspection`].
+/// A page of the response to an [`Inspection`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct InspectedPage<'a> {
-    /// The last entry that the state contains. It is the same in all pages of an answer.
+    /// The last applied entry. It is the same in all pages of a response.
     pub id: LogId,
-    /// The log time of that entry, or of an earlier one if that is later.
+    /// The highest log time of any entry up to and including that one.
     pub log_time: LogTime,
-    /// The session timeout of the [settings](super::Settings): no session has a longer one.
+    /// The session timeout in the [settings](super::Settings), which caps the timeout of every
+    /// session.
     pub session_timeout: Duration,
-    /// The parts, which continue those of the page before.
+    /// The parts of the response, continuing from the previous page.
     pub parts: Vec<InspectedPart<'a>>,
 }
 
-/// A part of the answer to an [`Inspection`]. The ranges come first, in the order of the query:
-/// each with its keys, then its end. The sessions follow in the same way.
+/// A part of the response to an [`Inspection`]. The ranges come first, in query order, each as its
+/// keys followed by an end marker. The sessions follow in the same way.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum InspectedPart<'a> {
     /// A key of a range.
     Key(InspectedKey<'a>),
-    /// All keys of the range were told, or as many as the query allows.
+    /// The end of a range: all its keys were returned, or a limit of the query was reached.
     RangeEnd {
-        /// Whether the range has keys that weren't told.
+        /// Whether the range contains keys that weren't returned.
         has_more: bool,
-        /// How many keys the range has, if the query asks for that, or else how many were told.
+        /// The total number of keys in the range if the query requested a count, otherwise the
+        /// number of keys returned.
         keys: u64,
     },
-    /// A key that belongs to a session.
+    /// A key that is attached to a session.
     SessionKey(&'a [u8]),
     /// The session, after all of its keys. `None` if no session of this name is open.
     Session(Option<InspectedSession>),
 }
 
-/// What an [`Inspection`] tells of a key.
+/// A key and its metadata, as returned by an [`Inspection`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct InspectedKey<'a> {
     /// The key.
     pub key: &'a [u8],
-    /// How often the key was written since it was created.
+    /// The number of writes to the key since it was created.
     pub version: u64,
-    /// Which entry created it, or [`UNKNOWN_CREATION`](super::UNKNOWN_CREATION).
+    /// The index of the entry that created the key, or
+    /// [`UNKNOWN_CREATION`](super::UNKNOWN_CREATION).
     pub created: Index,
-    /// Which entry wrote it last.
+    /// The index of the entry that last wrote the key.
     pub mod_index: Index,
-    /// When it expires.
+    /// The key's expiry.
+    #[doc(alias = "expiry")]
     pub end: Expiry<'a>,
-    /// The length of its value.
+    /// The length of the value.
     pub length: u32,
-    /// Its value; `None` if only the keys were asked for.
+    /// The value, or `None` if only keys were requested.
     pub value: Option<&'a [u8]>,
 }
 
-/// What an [`Inspection`] tells of an open session.
+/// An open session, as returned by an [`Inspection`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct InspectedSession {
-    /// The log time it was opened with.
+    /// The log time with which the session was opened.
     pub opened_at: LogTime,
     /// The session expires after this much log time without a command.
     pub timeout: Duration,
-    /// The log time at which it expires if there is no further command.
+    /// The log time at which the session expires unless it gets another command.
     pub expires_at: LogTime,
 }
 
 impl<'a> RangeQuery<'a> {
-    /// A query for all keys from `from`, included, to `to`, excluded, with their values. An empty
-    /// `to` means that there is no end.
+    /// Creates a query for all keys in `from..to` and their values. An empty `to` means unbounded.
     #[must_use]
     pub const fn new(from: &'a [u8], to: &'a [u8]) -> RangeQuery<'a> {
         let (limit, max_bytes) = (u32::MAX, u32::MAX);
         RangeQuery { from, to, limit, max_bytes, keys_only: false, is_counted: false }
     }
 
-    /// The keys that are asked for.
+    /// The requested key range.
     #[must_use]
     pub fn range(&self) -> KeyRange {
         KeyRange::between(self.from, self.to)
@@ -171,16 +176,15 @@ impl<'a> RangeQuery<'a> {
     }
 }
 
-/// The encoded length of the shortest range.
+/// The minimum encoded length of a range query.
 const MIN_RANGE_BYTES: usize = 1 + 4 * 4;
 
 impl<'a> Inspection<'a> {
-    /// Appends the encoding to `out`. docs/state-machine.md describes it byte by byte.
+    /// Appends the encoding to `out`. docs/state-machine.md specifies the format.
     ///
     /// # Panics
     ///
-    /// If a session's name has more than 255 bytes or another field 4 GiB or more: that has no
-    /// encoding.
+    /// Panics if a session name is longer than 255 bytes, or if another field is 4 GiB or larger.
     pub fn encode(&self, out: &mut impl PutBytes) {
         out.put_u8(INSPECTION);
         out.put_u32_le(u32::try_from(self.ranges.len()).expect("less than 2^32 ranges"));
@@ -193,7 +197,7 @@ impl<'a> Inspection<'a> {
         }
     }
 
-    /// Reads what [`Inspection::encode`] wrote; nothing may follow it.
+    /// Decodes the output of [`Inspection::encode`]. Trailing bytes are an error.
     pub fn decode(bytes: &'a [u8]) -> Result<Inspection<'a>, DecodeError> {
         let mut reader = reader_after_tag(INSPECTION, "query", bytes)?;
         let count = reader.count("ranges", MAX_KEYS, MIN_RANGE_BYTES)?;
@@ -214,7 +218,7 @@ impl<'a> Inspection<'a> {
 }
 
 impl<'a> InspectedPage<'a> {
-    /// Reads what [`InspectedPage::encode`] wrote.
+    /// Decodes the output of [`InspectedPage::encode`].
     pub fn decode(bytes: &'a [u8]) -> Result<InspectedPage<'a>, DecodeError> {
         let mut reader = reader_after_tag(RESPONSE_PAGE, "answer", bytes)?;
         let id = read_log_id(&mut reader)?;
@@ -227,11 +231,11 @@ impl<'a> InspectedPage<'a> {
         Ok(InspectedPage { id, log_time, session_timeout, parts })
     }
 
-    /// Appends the encoding to `out`. docs/state-machine.md describes it byte by byte.
+    /// Appends the encoding to `out`. docs/state-machine.md specifies the format.
     ///
     /// # Panics
     ///
-    /// If a value has 4 GiB or more: that has no encoding.
+    /// Panics if a value is 4 GiB or larger.
     pub fn encode(&self, out: &mut impl PutBytes) {
         out.put_u8(RESPONSE_PAGE);
         put_log_id(self.id, out);

@@ -1,4 +1,5 @@
-//! Answering an [`Inspection`], page by page.
+//! Evaluates an [`Inspection`], a query over several key ranges and sessions, one response page at
+//! a time.
 
 use bytes::BytesMut;
 
@@ -8,45 +9,48 @@ use super::inspection::{
 use super::item::StoredItem;
 use super::state::State;
 
-/// The most keys that one page counts without telling them.
+/// The maximum number of keys that one page visits without returning them.
 const MAX_SKIPPED_PER_PAGE: usize = 16_384;
 
-/// Where the next page of the answer to an [`Inspection`] begins.
+/// Where the next page of the response to an [`Inspection`] starts.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct InspectionPosition {
-    /// How many ranges and sessions are finished.
+    /// The number of ranges and sessions that are complete.
     completed: usize,
-    /// All keys below this one were listed or counted, of the range or session that is next.
+    /// Where to resume in the current range or session. All smaller keys have been returned or
+    /// counted.
     next_key: Vec<u8>,
-    /// How many keys of a range were listed and how many bytes they have, and how many were counted,
-    /// with those that were listed.
+    /// The number of keys returned from the current range.
     returned_keys: u64,
+    /// The total size of those keys and their returned values.
     returned_bytes: u64,
+    /// The number of keys counted in the current range, including the returned ones.
     counted_keys: u64,
 }
 
-/// What a page of the answer to an [`Inspection`] was.
+/// The result of writing one page of the response to an [`Inspection`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct InspectionProgress {
-    /// Whether it was the last one.
+    /// Whether this was the last page.
     pub is_last: bool,
-    /// How many keys were counted without telling them.
+    /// The number of keys that were visited but not returned.
     pub counted: usize,
 }
 
-/// A page of the answer that is being written.
+/// Writes one response page and enforces its limits.
 struct PageWriter<'a> {
     out: &'a mut BytesMut,
-    /// How long `out` is with no parts, and how long it may become.
+    /// The length of `out` before the first part.
     parts_start: usize,
+    /// The length up to which `out` may grow.
     max_len: usize,
-    /// How many keys were counted without telling them.
+    /// The number of keys that were visited but not returned.
     skipped_keys: usize,
 }
 
 impl State {
-    /// Appends the next page of the answer to `inspection`, which begins at `position`. The page has
-    /// at most `max_bytes` bytes, unless it tells a single key that is longer.
+    /// Appends the next page of the response to `inspection` to `out`, starting at `position`. The
+    /// page is at most `max_bytes` long, unless it consists of a single key that is larger.
     pub fn inspect(
         &self,
         inspection: &Inspection<'_>,
@@ -84,8 +88,8 @@ impl State {
         InspectionProgress { is_last, counted: page.skipped_keys }
     }
 
-    /// Tells and counts the keys of a range from the position on, as many as the page has room for.
-    /// Returns whether the range is finished.
+    /// Writes and counts the keys of a range, starting at `position`, until the page is full.
+    /// Returns whether the range is complete.
     fn inspect_range(
         &self,
         query: &RangeQuery<'_>,
@@ -151,8 +155,8 @@ impl State {
         }
     }
 
-    /// Tells the keys of a session from the position on, as many as the page has room for, and then
-    /// the session. Returns whether all of that was told.
+    /// Writes the keys of a session, starting at `position`, and then the session itself. Returns
+    /// false if the page fills up first.
     fn inspect_session(
         &self,
         name: &[u8],
@@ -175,7 +179,8 @@ impl State {
 }
 
 impl InspectionPosition {
-    /// Whether another key is listed. With it, the keys that were listed have this many bytes.
+    /// Whether the query's limits allow returning one more key, which would bring the returned size
+    /// to `total_bytes`.
     fn can_return_key(&self, query: &RangeQuery<'_>, total_bytes: u64) -> bool {
         let is_within = |value, limit| limit == u32::MAX || value <= u64::from(limit);
         self.returned_keys == self.counted_keys
@@ -190,7 +195,7 @@ impl InspectionPosition {
 }
 
 impl PageWriter<'_> {
-    /// Appends a part, and returns whether there is room for it.
+    /// Appends a part if it fits, and returns whether it did. The first part always fits.
     fn try_append(&mut self, part: &InspectedPart<'_>) -> bool {
         let old_len = self.out.len();
         part.encode(self.out);
@@ -201,7 +206,8 @@ impl PageWriter<'_> {
         fits
     }
 
-    /// Counts a key that isn't told, and returns whether this page may count it.
+    /// Accounts for a key that is visited but not returned. Returns false if the page has reached
+    /// its limit.
     fn try_skip_key(&mut self) -> bool {
         let fits = self.skipped_keys < MAX_SKIPPED_PER_PAGE;
         self.skipped_keys += usize::from(fits);

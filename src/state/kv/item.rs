@@ -1,4 +1,4 @@
-//! What a client is told about keys: values, pages, and what a command found.
+//! The representations of keys and values in responses, and their encodings.
 
 use raft_model::{ByteReader, DecodeError, Index, MAX_ENTRY_BYTES, PutBytes};
 
@@ -8,85 +8,88 @@ const STATE_ABSENT: u8 = 0;
 const STATE_WITH_VALUE: u8 = 1;
 const STATE_VALUE_OMITTED: u8 = 2;
 
-/// How a command found a key.
+/// The state of a key when a command read it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PreviousState<'a> {
     /// The key doesn't exist.
     Absent,
-    /// It has this value.
+    /// The key has this value.
     Value(Item<'a>),
-    /// It has a value that was left out, because the answer would have become too long; see
+    /// The key exists, but its value was omitted to bound the size of the response; see
     /// [`MAX_RETURNED_VALUE_BYTES`](super::MAX_RETURNED_VALUE_BYTES).
+    #[doc(alias = "ValueOmitted")]
     Longer {
         /// The length of the value.
         length: u32,
-        /// How often the key was written.
+        /// The number of writes to the key since it was created.
         version: u64,
-        /// Which entry wrote it last.
+        /// The index of the entry that last wrote the key.
         mod_index: Index,
     },
 }
 
-/// The value of a key.
+/// A key's value, version and modification index.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Item<'a> {
     /// The value.
     pub value: &'a [u8],
-    /// How often the key was written since it was created.
+    /// The number of writes to the key since it was created.
     pub version: u64,
-    /// Which entry wrote it last.
+    /// The index of the entry that last wrote the key.
     pub mod_index: Index,
 }
 
-/// The value of a key, and which entry created the key.
+/// An item together with the index of the entry that created its key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct StoredItem<'a> {
     pub(super) item: Item<'a>,
-    /// [`UNKNOWN_CREATION`] if the state doesn't know it.
+    /// [`UNKNOWN_CREATION`] if the creation index wasn't recorded.
     pub(super) create_index: Index,
 }
 
-/// The feature level from which on the state remembers which entry created a key that was written
-/// more than once.
+/// The minimum feature level at which the state keeps a key's creation index when the key is
+/// overwritten.
 pub(super) const CREATE_INDEX_LEVEL: u32 = 5;
 
-/// What is told as the creation index of a key that was written a second time before the cluster
-/// reached feature level 5. No key has been created by the first entry, which bootstraps the
-/// cluster.
+/// The creation index reported for a key that was overwritten before the cluster reached feature
+/// level 5. It can't be a real creation index, because the first entry bootstraps the cluster and
+/// creates no key.
 pub const UNKNOWN_CREATION: Index = Index(1);
 
 impl<'a> StoredItem<'a> {
-    /// What is known of a key without its creation index: a version of 1 tells it.
+    /// Wraps an item without a recorded creation index. The index can be inferred only for
+    /// version 1.
     pub(super) const fn from_item(item: Item<'a>) -> StoredItem<'a> {
         let create_index = if item.version == 1 { item.mod_index } else { UNKNOWN_CREATION };
         StoredItem { item, create_index }
     }
 
-    /// The creation index, if it is known and doesn't follow from the others.
+    /// The creation index, if it is known and can't be inferred from the version and the
+    /// modification index.
     pub(super) fn explicit_create_index(&self) -> Option<Index> {
         (self.item.version > 1 && self.create_index > UNKNOWN_CREATION).then_some(self.create_index)
     }
 }
 
-/// A key of a page.
+/// One key in a page of scan results.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PageItem<'a> {
     /// The key.
     pub key: &'a [u8],
-    /// Its value; `None` if only the keys were asked for.
+    /// The value, or `None` if only keys were requested.
     pub value: Option<&'a [u8]>,
-    /// How often the key was written since it was created.
+    /// The number of writes to the key since it was created.
     pub version: u64,
-    /// Which entry wrote it last.
+    /// The index of the entry that last wrote the key.
     pub mod_index: Index,
 }
 
-/// The encoded length of one value of an answer with values.
+/// The encoded length of one element of a `Values` response.
 pub(super) fn encoded_value_len(item: Option<Item<'_>>) -> usize {
     1 + item.map_or(0, |item| 8 + 8 + 4 + item.value.len())
 }
 
-/// Appends one value of an answer with values.
+/// Appends one element of a `Values` response.
 pub(super) fn put_value(item: Option<Item<'_>>, out: &mut impl PutBytes) {
     out.put_bool(item.is_some());
     if let Some(item) = item {
@@ -94,13 +97,12 @@ pub(super) fn put_value(item: Option<Item<'_>>, out: &mut impl PutBytes) {
     }
 }
 
-/// One of these bytes comes before each item and after the last one, and says what follows.
+/// One of these tags precedes each item of a page, and another terminates the page.
 const PAGE_KEY: u8 = 1;
 const PAGE_ITEM: u8 = 2;
 const PAGE_CURSOR: u8 = 3;
 const PAGE_LAST: u8 = 0;
 
-/// The encoded length of one key of a page.
 pub(super) fn encoded_page_item_len(item: PageItem<'_>) -> usize {
     1 + 4 + item.key.len() + 8 + 8 + item.value.map_or(0, |value| 4 + value.len())
 }
@@ -125,7 +127,7 @@ pub(super) fn put_page_end(cursor: Option<&[u8]>, out: &mut impl PutBytes) {
     }
 }
 
-/// The longest value that the encoding allows.
+/// The maximum value size that the response encoding allows.
 const MAX_ENCODED_VALUE_BYTES: u32 = MAX_ENTRY_BYTES as u32;
 
 pub(super) fn read_values<'a>(
@@ -140,7 +142,7 @@ pub(super) fn read_values<'a>(
     Ok(values)
 }
 
-/// The keys of a page, and where the next one begins.
+/// Decodes the items of a page and the cursor for the next page.
 pub(super) fn read_page<'a>(
     reader: &mut ByteReader<'a>,
 ) -> Result<(Vec<PageItem<'a>>, Option<&'a [u8]>), DecodeError> {

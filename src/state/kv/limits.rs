@@ -1,4 +1,5 @@
-//! Fields that several encodings of the store share, and how long they may be.
+//! Size limits shared by the store's encodings, and the key decoder that enforces the key length
+//! limit.
 
 use raft_model::{ByteReader, DecodeError};
 
@@ -8,29 +9,30 @@ pub(super) use crate::machine::fields::{
     reader_after_tag,
 };
 
-/// The longest value that the encodings allow. Nodes accept only shorter ones from clients.
+/// The maximum value size that the encodings allow. Nodes enforce a lower limit on clients.
 pub(super) const MAX_ENCODED_VALUE_BYTES: u32 = MAX_COMMAND_BYTES as u32;
 
-/// The most comparisons of a transaction, and the most steps of each of its two lists. Those of
-/// nested transactions count, too: in a list, each counts as its own longer list, and at least 1.
+/// The maximum number of conditions in a transaction, and of actions (steps) in each of its
+/// branches. Both counts include nested transactions. Within a branch, a nested transaction counts
+/// as max(1, length of its longer branch).
 pub const MAX_STEPS: usize = 128;
 
-/// The most keys that the conditions on ranges of a command can have together, and the most that its
-/// deletions of ranges can. Those of nested transactions count, too.
+/// The maximum total number of keys in a command's range conditions and, separately, in its range
+/// deletions. Both totals include nested transactions.
 pub const MAX_RANGE_KEYS: usize = 1024;
 
-/// The most bytes of found values that the answer to a command contains. Values that don't fit are
-/// left out: answers are remembered, so their length must be bounded.
+/// The maximum total size of the values returned in the response to a command. Values that don't
+/// fit are omitted, because sessions cache responses, so their size must be bounded.
 pub const MAX_RETURNED_VALUE_BYTES: u32 = 4096;
 
-// A session can remember every answer: the values, and for each step 22 bytes and the 3 that begin the
-// answer to a nested transaction.
+// Every response must fit in a session's cache: the values, plus for each action 22 bytes and the
+// 3-byte header of a nested transaction's response.
 const _: () = assert!(
     MAX_RETURNED_VALUE_BYTES as u64 + 64 + MAX_STEPS as u64 * (22 + 3)
         <= crate::machine::fields::MAX_CACHED_RESPONSE_BYTES
 );
 
-/// A key: 1 to [`MAX_KEY_BYTES`] bytes after a four-byte length.
+/// Decodes a key: a four-byte length followed by 1 to [`MAX_KEY_BYTES`] bytes.
 #[inline(always)]
 pub(super) fn read_key<'a>(reader: &mut ByteReader<'a>) -> Result<&'a [u8], DecodeError> {
     let key = reader.long_bytes("key", MAX_KEY_BYTES)?;

@@ -1,9 +1,10 @@
-//! A view of the store without its *hidden* keys. A key is hidden if it has expired by the log time of the last
-//! applied entry, but is still stored, because it is part of a backlog. Log time never
-//! decreases, so a hidden key never becomes visible again.
+//! A view of the store that excludes *hidden* keys. A key is hidden if it has expired by the log
+//! time of the last applied entry but hasn't been deleted yet, because too many keys expired at
+//! once. Log time never decreases, so a hidden key never becomes visible again.
 //!
-//! The store has all keys in one tree. Its `expirations` have those that aren't permanent, ordered both by key
-//! and by their *end*, the expiry. A key is hidden if its end there is a time up to [`LiveView::cutoff`].
+//! The store keeps all keys in one tree. Its expiry index holds the keys that aren't permanent,
+//! ordered both by key and by expiry time. A key is hidden if its expiry time is <=
+//! [`LiveView::cutoff`].
 
 use std::ops::Bound;
 
@@ -15,14 +16,15 @@ use super::item::{Item, StoredItem};
 use super::store::Store;
 use crate::machine::state::CommonState;
 
-/// The feature level from which keys are hidden. Below it, commands still find expired keys that are stored, so
-/// reads must show them, too.
+/// The minimum feature level at which expired keys are hidden. Below it, commands still see expired
+/// keys that haven't been deleted, so reads must return them too.
 pub(super) const HIDDEN_KEYS_LEVEL: u32 = 9;
 
-/// An iterator can step over this many hidden keys in less than a millisecond.
+/// The number of hidden keys that an iterator can skip in less than a millisecond.
 pub const HIDDEN_SKIP_LIMIT: usize = 16_384;
 
-/// After so many hidden keys in a row, it is worth looking for the end of their run.
+/// After this many consecutive hidden keys, it pays to search for the end of the run instead of
+/// iterating.
 const LONG_RUN_THRESHOLD: usize = 4096;
 
 /// The order in which an iterator visits keys.
@@ -42,7 +44,7 @@ pub struct LiveView<'a> {
 }
 
 impl Store {
-    /// The keys that are living after the last entry of `common`.
+    /// Returns a view of the keys that are visible as of the last entry applied to `common`.
     pub const fn live_view(&self, common: &CommonState) -> LiveView<'_> {
         let hides_expired = common.feature_level() >= HIDDEN_KEYS_LEVEL;
         // No key expires at time 0, so that time hides nothing.
@@ -51,7 +53,8 @@ impl Store {
 }
 
 impl<'a> LiveView<'a> {
-    /// Whether any key is hidden. That is cheap to tell and seldom true, so most methods ask it first.
+    /// Whether any key is hidden. This check is cheap and rarely true, so most methods start with
+    /// it.
     pub fn has_hidden_keys(self) -> bool {
         self.store.next_expiry().is_some_and(|expires_at| expires_at <= self.cutoff)
     }
@@ -80,8 +83,9 @@ impl<'a> LiveView<'a> {
         expiring.take_while(move |(expires_at, _)| *expires_at <= now).map(|(_, key)| key)
     }
 
-    /// The keys from `from` on, in order. A hidden key comes with `None`, so that the caller can count such keys
-    /// and limit its work. Of a long run of hidden keys, most may be skipped.
+    /// Iterates over the keys >= `from` in ascending order. Hidden keys are yielded with `None`, so
+    /// that the caller can count them and bound its work. Most keys in a long run of hidden keys
+    /// may be skipped entirely.
     pub(super) fn iter_stored(
         self,
         from: &[u8],
@@ -113,8 +117,8 @@ impl<'a> LiveView<'a> {
         self.skip_long_runs(seek(to), Direction::Descending, move |to| seek(Some(to)))
     }
 
-    /// Yields the items of `keys`. After [`LONG_RUN_THRESHOLD`] hidden keys in a row, it jumps to the end of the run.
-    /// `seek` makes a new iterator that continues at a given key.
+    /// Yields the items of `keys`, but jumps to the end of the run after [`LONG_RUN_THRESHOLD`]
+    /// consecutive hidden keys. `seek` creates a new iterator that resumes at a given key.
     fn skip_long_runs<T, I: Iterator<Item = (&'a [u8], Option<T>)>>(
         self,
         mut keys: I,
@@ -142,13 +146,15 @@ impl<'a> LiveView<'a> {
     fn find_run_end(self, key: &[u8], direction: Direction) -> Option<&'a [u8]> {
         let expiry_index = &self.store.expiry_index;
         let expiring_count = expiry_index.len() as usize;
-        // The next step looks at every key that expires later. If those are many, walking the run is cheaper.
+        // The next step visits every key that expires later. If there are many, iterating over the
+        // run is cheaper.
         if expiring_count - self.hidden_count() > LONG_RUN_THRESHOLD {
             return None;
         }
 
-        // The nearest key that expires later bounds the run. `bound` is its rank among the expirations, or the
-        // lowest or highest rank if there is none. The rank of a key is the number of keys before it.
+        // The nearest key that expires later bounds the run. `bound` is its rank in the expiry
+        // index, or the lowest or highest rank if there is no such key. The rank of a key is the
+        // number of keys before it.
         let unexpired_ttl_keys = expiry_index.expiring_after(self.cutoff).map(|(_, key)| key);
         let expiring_later = unexpired_ttl_keys.chain(expiry_index.all_session_keys());
         let rank_in_store = self.store.rank(key);
@@ -164,8 +170,8 @@ impl<'a> LiveView<'a> {
             }
         };
 
-        // A permanent key is in the store, but not among the expirations. So the same distance from `key` leads
-        // to the same key in both trees only if no permanent key lies in between.
+        // A permanent key is in the store but not in the expiry index. So the same distance from
+        // `key` leads to the same key in both trees only if no permanent key lies in between.
         let run_key_at = |distance: usize| {
             let offset = match direction {
                 Direction::Ascending => distance.cast_signed(),
@@ -175,7 +181,8 @@ impl<'a> LiveView<'a> {
             let expiring_key = expiry_index.nth(rank_in_index.checked_add_signed(offset)?)?;
             (expiring_key == stored_key).then_some(stored_key)
         };
-        // Two distances from `key`: one is known to be within the run, and the other is taken to be beyond it.
+        // Both are distances from `key`: `low` is known to be inside the run, and `high` is assumed
+        // to be past its end.
         let mut low: usize = 0;
         let mut high = bound.abs_diff(rank_in_index);
         while low + 1 < high {
@@ -189,9 +196,9 @@ impl<'a> LiveView<'a> {
         run_key_at(low).filter(|_| low > 0)
     }
 
-    /// Replaces the value of each hidden key in `items` with `None`. `expiries` has the keys that expire, in the same
-    /// order, or is `None` if no key is hidden. Advancing both iterators together is ten times quicker than a
-    /// look-up for each key.
+    /// Replaces the value of each hidden key in `items` with `None`. `expiries` yields the expiring
+    /// keys in the same order, or is `None` if no key is hidden. Advancing both iterators in
+    /// lockstep is ten times faster than a lookup per key.
     fn mark_hidden<T>(
         self,
         items: impl Iterator<Item = (&'a [u8], T)>,
@@ -206,12 +213,12 @@ impl<'a> LiveView<'a> {
         })
     }
 
-    /// How many keys are hidden.
+    /// The number of hidden keys.
     pub fn hidden_count(self) -> usize {
         self.store.expiry_index.count_expired(self.cutoff)
     }
 
-    /// An upper bound for the hidden keys of a range. It takes logarithmic time.
+    /// An upper bound on the number of hidden keys in `range`, computed in logarithmic time.
     pub fn max_hidden_in_range(self, range: &KeyRange) -> usize {
         if self.has_hidden_keys() {
             self.hidden_count().min(self.store.expiry_index.count_in_range(range))
@@ -220,8 +227,8 @@ impl<'a> LiveView<'a> {
         }
     }
 
-    /// Counts the hidden keys of a range, in the cheapest of three ways. Before it counts, it calls `charge` with
-    /// the number of keys that it will look at, so that the caller can refuse the work.
+    /// Counts the hidden keys in `range` with the cheapest of three strategies. First calls
+    /// `charge` with the number of keys to be visited, so that the caller can reject the work.
     pub fn count_hidden_in_range<E>(
         self,
         range: &KeyRange,
@@ -232,7 +239,7 @@ impl<'a> LiveView<'a> {
         }
         let expiry_index = &self.store.expiry_index;
         let hidden_count = self.hidden_count();
-        // How many keys with an expiry lie inside and outside the range.
+        // The number of expiring keys inside and outside the range.
         let inside = expiry_index.count_in_range(range);
         let outside = expiry_index.len() as usize - inside;
         charge(hidden_count.min(inside).min(outside))?;

@@ -1,4 +1,4 @@
-//! Lookups: a query for all that the state holds about some keys.
+//! Lookups: queries for the metadata, and optionally the values, of individual keys.
 
 use raft_model::{ByteReader, DecodeError, Index, PutBytes};
 
@@ -6,19 +6,20 @@ use super::expiry::Expiry;
 use super::limits::{MAX_ENCODED_VALUE_BYTES, MAX_KEYS, reader_after_tag};
 use super::query::{put_keys, read_keys};
 
-/// The first byte of the query, and that of its answer.
+/// The tags of the query and of its response.
 const LOOKUP: u8 = 7;
 const LOOKUP_RESPONSE: u8 = 38;
 
-/// One of these bytes begins what is told of a key.
+/// The tags of an encoded key state.
 const ABSENT: u8 = 0;
 const WITHOUT_VALUE: u8 = 1;
 const WITH_VALUE: u8 = 2;
 
-/// A query for the versions, sizes and lifetimes of keys, and for their values if wanted.
+/// A query for the version, size and expiry of each key, and optionally its value.
 ///
-/// The answer contains only the first of the keys, as many as fit into
-/// [`MAX_RESPONSE_BYTES`](super::MAX_RESPONSE_BYTES), and at least one. Ask again for the others.
+/// The response covers as many of the leading keys as fit in
+/// [`MAX_RESPONSE_BYTES`](super::MAX_RESPONSE_BYTES), and at least one. Send another query for the
+/// remaining keys.
 ///
 /// ```
 /// # mod raft_node { pub use raft_state::kv; pub use raft_model as model; }
@@ -27,47 +28,48 @@ const WITH_VALUE: u8 = 2;
 ///
 /// let mut query = Vec::new();
 /// Lookup { keys: vec![b"user:1", b"user:2"], with_values: false }.encode(&mut query);
-/// let mut answer = BytesMut::new();
-/// Machine::new().query(&query, &mut answer)?;
-/// assert_eq!(KeyState::decode_all(&answer)?, [None, None]);
+/// let mut response = BytesMut::new();
+/// Machine::new().query(&query, &mut response)?;
+/// assert_eq!(KeyState::decode_all(&response)?, [None, None]);
 /// # Ok::<(), raft_node::model::DecodeError>(())
 /// ```
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Lookup<'a> {
     /// The keys, 1 to [`MAX_KEYS`].
     pub keys: Vec<&'a [u8]>,
-    /// Whether the answer contains the values.
+    /// Whether the response should include the values.
     pub with_values: bool,
 }
 
-/// What a lookup tells of a key.
+/// The result of a lookup for one key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct KeyState<'a> {
-    /// How often the key was written since it was created.
+    /// The number of writes to the key since it was created.
     pub version: u64,
-    /// Which entry wrote it last.
+    /// The index of the entry that last wrote the key.
     pub mod_index: Index,
-    /// When it expires.
+    /// The key's expiry.
+    #[doc(alias = "expiry")]
     pub end: Expiry<'a>,
-    /// The length of its value.
+    /// The length of the value.
     pub length: u32,
-    /// Its value, if the lookup asked for it.
+    /// The value, if the lookup requested it.
     pub value: Option<&'a [u8]>,
 }
 
 impl<'a> Lookup<'a> {
-    /// Appends the encoding to `out`. docs/state-machine.md describes it byte by byte.
+    /// Appends the encoding to `out`. docs/state-machine.md specifies the format.
     ///
     /// # Panics
     ///
-    /// If a key has 4 GiB or more: that has no encoding.
+    /// Panics if a key is 4 GiB or larger.
     pub fn encode(&self, out: &mut impl PutBytes) {
         out.put_u8(LOOKUP);
         out.put_bool(self.with_values);
         put_keys(&self.keys, out);
     }
 
-    /// Reads what [`Lookup::encode`] wrote; nothing may follow it.
+    /// Decodes the output of [`Lookup::encode`]. Trailing bytes are an error.
     pub fn decode(bytes: &'a [u8]) -> Result<Lookup<'a>, DecodeError> {
         let mut reader = reader_after_tag(LOOKUP, "query", bytes)?;
         let with_values = reader.bool("with values")?;
@@ -83,8 +85,8 @@ impl<'a> Lookup<'a> {
 }
 
 impl<'a> KeyState<'a> {
-    /// Reads the answer to a [`Lookup`]: for each of the first keys, in the order of the query,
-    /// what there is, or `None` if the key doesn't exist.
+    /// Decodes the response to a [`Lookup`]. Returns the state of each key that it covers, in query
+    /// order, with `None` for keys that don't exist.
     pub fn decode_all(response: &'a [u8]) -> Result<Vec<Option<KeyState<'a>>>, DecodeError> {
         let mut reader = reader_after_tag(LOOKUP_RESPONSE, "answer", response)?;
         let count = reader.count("keys", MAX_KEYS, 1)?;
@@ -96,11 +98,11 @@ impl<'a> KeyState<'a> {
         Ok(states)
     }
 
-    /// Appends the answer to a [`Lookup`] to `out`.
+    /// Appends the response to a [`Lookup`] to `out`.
     ///
     /// # Panics
     ///
-    /// If a value has 4 GiB or more: that has no encoding.
+    /// Panics if a value is 4 GiB or larger.
     pub fn encode_all(states: &[Option<KeyState<'_>>], out: &mut impl PutBytes) {
         out.put_u8(LOOKUP_RESPONSE);
         out.put_u32_le(u32::try_from(states.len()).expect("there are less than 2^32 keys"));
@@ -112,7 +114,7 @@ impl<'a> KeyState<'a> {
         }
     }
 
-    /// The length of what is told of a key.
+    /// The encoded length of one element of the response.
     pub(super) fn encoded_len(state: Option<&KeyState<'_>>) -> usize {
         1 + state.map_or(0, |state| {
             8 + 8 + state.end.encoded_len() + 4 + state.value.map_or(0, <[u8]>::len)

@@ -1,4 +1,4 @@
-//! The store as a state machine.
+//! Implements the state machine interface for the key-value store.
 
 use bytes::BytesMut;
 use raft_model::{DecodeError, LogTime};
@@ -18,10 +18,10 @@ use crate::machine::key::Key;
 use crate::machine::sessions::GATE_SESSION_PREFIX;
 use crate::machine::{Context, Error, NativeMachine, SnapshotChunks};
 
-/// A command of an entry.
+/// The decoded command of a log entry.
 #[derive(Debug)]
 pub enum StoreCommand<'a> {
-    /// A command as the client has sent it. Each node carries it out.
+    /// A command as sent by the client. Every node executes it.
     Plain(Command<'a>, CommandRequirements),
     /// The effects of a request that the leader has executed.
     Executed(ExecutedCommand<'a>),
@@ -59,12 +59,14 @@ impl NativeMachine for Store {
             }
             StoreCommand::Executed(executed) => {
                 put_response(executed.session.as_ref(), executed.response, out);
-                // A prepared store already includes the effects, and also the `expire_after` below.
+                // If this node has already computed the resulting store, adopt it. It includes the
+                // effects and the `drain_backlog` call below.
                 let has_adopted = self.adopt_prepared();
                 if has_adopted {
                     return;
                 }
-                // On a clone, keep the store of this very point, where the original will adopt it.
+                // On a clone, save the result as the prepared store, which the original adopts at
+                // this same point.
                 if std::mem::take(&mut self.is_preparing) {
                     self.prepared = self.prepare(|store| {
                         store.apply_effects(executed, context);
@@ -165,8 +167,8 @@ impl NativeMachine for Store {
     }
 }
 
-/// A gate sends the simplest puts of etcd as plain commands, so only the name of the session shows
-/// that a put comes from a client of etcd.
+/// Whether the operation is a put from an etcd client. The gate sends simple etcd puts as plain
+/// commands, so only the session name identifies them.
 fn is_etcd_put(operation: &Operation<'_>, context: &Context<'_>) -> bool {
     let is_gate_session = |session: &[u8]| session.starts_with(GATE_SESSION_PREFIX.as_bytes());
     matches!(operation, Operation::Put { .. }) && context.session().is_some_and(is_gate_session)

@@ -1,4 +1,5 @@
-//! The key-value store, with the encodings of its commands, queries and answers. docs/state-machine.md describes them.
+//! The key-value store, and the encodings of its commands, queries and responses.
+//! docs/state-machine.md specifies the encodings.
 
 mod action;
 mod changes;

@@ -1,4 +1,4 @@
-//! Changes of one key.
+//! Write operations on a single key, and their encoding.
 
 use raft_model::{ByteReader, DecodeError, PutBytes};
 
@@ -16,14 +16,14 @@ const EXPECT_ABSENT: u8 = 0;
 const EXPECT_VALUE: u8 = 1;
 const EXPECT_VERSION: u8 = 2;
 
-/// A change of one key.
+/// A write operation on a single key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Operation<'a> {
     /// Sets the key's value.
     Put {
         /// The key.
         key: &'a [u8],
-        /// Its new value.
+        /// The new value.
         value: &'a [u8],
     },
     /// Deletes the key, if it exists.
@@ -31,54 +31,55 @@ pub enum Operation<'a> {
         /// The key.
         key: &'a [u8],
     },
-    /// Sets the key's value if the key is as expected.
+    /// Sets the key's value if the key is in the expected state.
     CompareAndSwap {
         /// The key.
         key: &'a [u8],
-        /// How the key must be.
+        /// The state that the key must be in.
         expected: ExpectedState<'a>,
-        /// Its new value.
+        /// The new value.
         value: &'a [u8],
     },
-    /// Adds to the decimal number that is the key's value; an absent key counts as 0.
+    /// Adds to the key's value, which must be a decimal integer. An absent key counts as 0.
     Increment {
         /// The key.
         key: &'a [u8],
-        /// What is added; it may be negative.
+        /// The amount to add, which may be negative.
         by: i64,
     },
-    /// Sets the key's value, and how long the key lives.
+    /// Sets the key's value and expiry.
+    #[doc(alias = "PutWithTtl")]
     PutFor {
         /// The key.
         key: &'a [u8],
-        /// Its new value.
+        /// The new value.
         value: &'a [u8],
-        /// How long it lives.
+        /// The expiry policy.
         lifetime: ExpiryPolicy,
     },
-    /// Sets how long the key lives, if it exists. This isn't a write: value and version stay as
-    /// they are.
+    /// Sets the key's expiry, if the key exists. The value and the version are unchanged.
+    #[doc(alias = "SetExpiry")]
     SetLifetime {
         /// The key.
         key: &'a [u8],
-        /// How long it lives from now on.
+        /// The new expiry policy.
         lifetime: ExpiryPolicy,
     },
 }
 
-/// What compare-and-swap requires of a key.
+/// The state that a compare-and-swap expects a key to be in.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ExpectedState<'a> {
     /// There is no such key.
     Absent,
-    /// It has this value.
+    /// The key has this value.
     Value(&'a [u8]),
-    /// It has this version.
+    /// The key has this version.
     Version(u64),
 }
 
 impl<'a> Operation<'a> {
-    /// The key that is changed.
+    /// The key that the operation targets.
     #[must_use]
     pub const fn key(&self) -> &'a [u8] {
         match self {
@@ -104,7 +105,7 @@ impl<'a> Operation<'a> {
         }
     }
 
-    /// The lifetime that the operation sets for the key, if it sets one.
+    /// The expiry policy that the operation sets for the key, if any.
     #[doc(hidden)]
     pub const fn expiry_policy(&self) -> Option<ExpiryPolicy> {
         match self {

@@ -1,4 +1,4 @@
-//! Queries: reads of the state. They change nothing and aren't in the log.
+//! Queries: read-only requests, which aren't written to the log.
 
 use raft_model::{ByteReader, DecodeError, PutBytes};
 
@@ -6,17 +6,18 @@ use super::KeyRange;
 use super::limits::{MAX_KEY_BYTES, MAX_KEYS, read_bounded_u8, read_key};
 use crate::machine::sessions::SessionQuery;
 
-/// The most bytes of the items of one answer, unless the first item alone is longer: 1 MiB.
+/// The maximum total size of the items in one response: 1 MiB. The first item may exceed it.
 pub const MAX_RESPONSE_BYTES: u32 = 1 << 20;
 
 const GET: u8 = 1;
 const SCAN: u8 = 2;
 const EXPIRY: u8 = 6;
 
+// Flags of an encoded `Scan`.
 const KEYS_ONLY: u8 = 1;
 const BACKWARD: u8 = 2;
 
-/// A question about the state at one index, borrowed from its encoding.
+/// A read of the state at one log index, borrowed from its encoding.
 ///
 /// ```
 /// # mod raft_node { pub use raft_state::kv; }
@@ -29,32 +30,36 @@ const BACKWARD: u8 = 2;
 /// ```
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Query<'a> {
-    /// The values of these keys, in this order. The answer contains only the first ones, as many as
-    /// fit into [`MAX_RESPONSE_BYTES`], and at least one. Ask again for the others.
+    /// Gets the values of the given keys, in order. The response covers as many of the leading keys
+    /// as fit in [`MAX_RESPONSE_BYTES`], and at least one. Send another query for the remaining
+    /// keys.
     Get {
         /// The keys, 1 to [`MAX_KEYS`].
         keys: Vec<&'a [u8]>,
     },
-    /// A page of the keys with a prefix, in order.
+    /// Gets one page of the keys with a given prefix, in order.
     Scan(Scan<'a>),
-    /// What is remembered of a session.
+    /// Gets the state of a session.
     Session {
-        /// Its name.
+        /// The session's name.
         name: &'a [u8],
     },
-    /// The sessions that are remembered, in the order of their names, [`MAX_KEYS`] at most.
+    /// Lists up to [`MAX_KEYS`] known sessions, ordered by name.
     Sessions {
-        /// Only sessions after this name. Empty: from the first one on.
+        /// The name after which to start. Empty means start at the first session.
+        #[doc(alias = "after")]
         behind: &'a [u8],
     },
-    /// What became of one command of a session.
+    /// Gets the outcome of one command of a session.
     Outcome {
         /// The session's name.
         name: &'a [u8],
-        /// The number.
+        /// The command's sequence number.
+        #[doc(alias = "seq")]
         number: u64,
     },
-    /// When a key expires.
+    /// Gets the expiry of a key.
+    #[doc(alias("Expiry", "TTL"))]
     Lifetime {
         /// The key.
         key: &'a [u8],
@@ -64,22 +69,22 @@ pub enum Query<'a> {
 /// A query for one page of keys, in order.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Scan<'a> {
-    /// What the keys begin with. Empty: all keys.
+    /// The key prefix. An empty prefix matches all keys.
     pub prefix: &'a [u8],
-    /// Only this key and those after it. Empty: from the first one on. For the next page forward,
-    /// this is the cursor of the page before.
+    /// The inclusive lower bound; empty means unbounded. To continue a forward scan, set it to the
+    /// cursor of the previous page.
     pub from: &'a [u8],
-    /// Only keys before this one. Empty: up to the last one. For the next page backward, this is
-    /// the cursor of the page before.
+    /// The exclusive upper bound; empty means unbounded. To continue a backward scan, set it to the
+    /// cursor of the previous page.
     pub to: &'a [u8],
-    /// The most keys, at least 1.
+    /// The maximum number of keys to return. Must be at least 1.
     pub limit: u32,
-    /// The most bytes of the items, unless the first item alone is longer. An answer never has more
-    /// than [`MAX_RESPONSE_BYTES`], with the same exception.
+    /// The maximum total size of the items, capped at [`MAX_RESPONSE_BYTES`]. The first item may
+    /// exceed both limits.
     pub max_bytes: u32,
-    /// Leave the values out.
+    /// Whether to omit the values.
     pub keys_only: bool,
-    /// Begin with the last of these keys, and go backward.
+    /// Whether to scan in descending key order.
     pub backward: bool,
 }
 
@@ -95,19 +100,19 @@ impl Scan<'_> {
         backward: false,
     };
 
-    /// Where the page begins, in the form of the cursor of a page before it.
+    /// Where this page starts, expressed as the cursor of the previous page.
     #[must_use]
     pub const fn cursor(&self) -> &[u8] {
         if self.backward { self.to } else { self.from }
     }
 
-    /// Whether the query asks for `key`.
+    /// Whether `key` is within the scanned range.
     #[must_use]
     pub fn covers(&self, key: &[u8]) -> bool {
         key.starts_with(self.prefix) && key >= self.from && (self.to.is_empty() || key < self.to)
     }
 
-    /// The end, excluded, of the keys that are asked for. `None` if there is no end.
+    /// The exclusive upper bound implied by `prefix` and `to`, or `None` if the scan is unbounded.
     pub(super) fn upper_bound(&self) -> Option<Vec<u8>> {
         let prefix_end = self.prefix.iter().rposition(|&byte| byte < u8::MAX).map(|position| {
             let mut end = self.prefix[..=position].to_vec();
@@ -121,7 +126,7 @@ impl Scan<'_> {
         }
     }
 
-    /// The keys that are asked for.
+    /// The scanned key range.
     #[must_use]
     pub fn range(&self) -> KeyRange {
         KeyRange::between(self.prefix.max(self.from), &self.upper_bound().unwrap_or_default())
@@ -133,7 +138,7 @@ impl Scan<'_> {
 }
 
 impl<'a> Scan<'a> {
-    /// The query for the next page, given the cursor of the last one.
+    /// Returns the query for the next page, given the cursor of the previous page.
     #[must_use]
     pub const fn next_page(self, cursor: &'a [u8]) -> Scan<'a> {
         if self.backward { Scan { to: cursor, ..self } } else { Scan { from: cursor, ..self } }
@@ -141,18 +146,17 @@ impl<'a> Scan<'a> {
 }
 
 impl<'a> Query<'a> {
-    /// Whether this is the encoding of a [`Query::Scan`], if it is that of any query.
+    /// Whether an encoded query has the tag of a [`Query::Scan`].
     #[doc(hidden)]
     pub fn is_scan(bytes: &[u8]) -> bool {
         bytes.first() == Some(&SCAN)
     }
 
-    /// Appends the encoding to `out`. docs/state-machine.md describes it byte by byte.
+    /// Appends the encoding to `out`. docs/state-machine.md specifies the format.
     ///
     /// # Panics
     ///
-    /// If a session's name has more than 255 bytes or another field 4 GiB or more: that has no
-    /// encoding.
+    /// Panics if a session name is longer than 255 bytes, or if another field is 4 GiB or larger.
     pub fn encode(&self, out: &mut impl PutBytes) {
         match self {
             Query::Get { keys } => {
@@ -180,7 +184,7 @@ impl<'a> Query<'a> {
         }
     }
 
-    /// Reads what [`Query::encode`] wrote; nothing may follow it.
+    /// Decodes the output of [`Query::encode`]. Trailing bytes are an error.
     pub fn decode(bytes: &'a [u8]) -> Result<Query<'a>, DecodeError> {
         if SessionQuery::matches_tag(bytes) {
             return Ok(match SessionQuery::decode(bytes)? {

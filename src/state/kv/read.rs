@@ -1,8 +1,8 @@
-//! Encodes the answers to the store's own queries: gets, look-ups and scans.
+//! The read path: evaluates gets, lookups and scans, and encodes their responses.
 //!
-//! They read through [`LiveView`], so they leave out *hidden* keys, which have expired but are still stored. An answer
-//! has a bounded size: a get or a look-up may answer only its first keys, and a scan answers one *page* of keys, with
-//! a cursor for the next one.
+//! Queries read through a [`LiveView`], so they omit *hidden* keys, which have expired but haven't
+//! been deleted yet. Responses are bounded in size: a get or a lookup may cover only its leading
+//! keys, and a scan returns one *page* of keys with a cursor for the next page.
 
 use bytes::{BufMut, BytesMut};
 use raft_model::DecodeError;
@@ -17,13 +17,13 @@ use super::response::{PAGE, Response, VALUES};
 /// Where a page of keys ends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PageEnd<'a> {
-    /// How many keys the page has.
+    /// The number of keys in the page.
     pub keys: u32,
-    /// Where the next page begins; `None` on the last page.
+    /// Where the next page starts; `None` on the last page.
     pub cursor: Option<&'a [u8]>,
 }
 
-/// Whether a scan may end a page early although it has met only hidden keys.
+/// Whether a scan that has found only hidden keys so far may stop early and return an empty page.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum EmptyPagePolicy {
     /// The client continues after an empty page.
@@ -33,7 +33,7 @@ pub enum EmptyPagePolicy {
 }
 
 impl<'a> LiveView<'a> {
-    /// Appends the answer to a [`Lookup`] or to a [`Query`] that isn't about sessions.
+    /// Appends the response to a [`Lookup`], or to a [`Query`] other than a session query.
     pub(super) fn handle_query(self, query: &[u8], out: &mut BytesMut) -> Result<(), DecodeError> {
         if Lookup::matches_tag(query) {
             self.handle_lookup(&Lookup::decode(query)?, out);
@@ -50,7 +50,7 @@ impl<'a> LiveView<'a> {
         Ok(())
     }
 
-    /// When a key expires. `None` if it is absent or hidden.
+    /// The expiry of `key`, or `None` if the key is absent or hidden.
     pub(super) fn expiry(self, key: &[u8]) -> Option<Expiry<'a>> {
         self.get(key).map(|_| self.store.expiry(key))
     }
@@ -110,7 +110,8 @@ impl<'a> LiveView<'a> {
         }
     }
 
-    /// The keys that a scan covers, in its order, with `None` for those that are hidden.
+    /// Iterates over the keys that a scan covers, in scan order. Hidden keys are yielded with
+    /// `None`.
     pub fn scan_iter(
         self,
         scan: &'a Scan<'_>,
@@ -124,7 +125,8 @@ impl<'a> LiveView<'a> {
     }
 }
 
-/// Appends the page of these keys, which come in the order of the scan. A hidden key comes with `None`.
+/// Appends one page taken from `items`, which yields keys in scan order, with `None` for hidden
+/// keys.
 fn put_page<'a>(
     scan: &Scan<'_>,
     items: impl Iterator<Item = (&'a [u8], Option<Item<'a>>)>,
@@ -133,7 +135,6 @@ fn put_page<'a>(
 ) -> PageEnd<'a> {
     out.put_u8(PAGE);
     let budget = scan.max_bytes.min(MAX_RESPONSE_BYTES) as usize;
-    // The page has `key_count` keys so far. It has passed `hidden_count` hidden ones, and `last_visited` is the last of either kind.
     let mut key_count = 0;
     let mut bytes = 0;
     let mut hidden_count = 0;

@@ -1,33 +1,34 @@
-//! What a command requires, found out while it is decoded.
+//! The requirements and the cost of a command, collected while it is decoded.
 
 use super::action::Action;
 use super::condition::{Comparand, Condition};
 use super::expiry::ExpiryPolicy;
 use super::operation::Operation;
 
-/// What a command requires. Decoding collects it, so that nobody has to go through the steps of a
-/// transaction again.
+/// What a command requires of the cluster, and how much work it can cause. This is collected during
+/// decoding to avoid a second pass over a transaction's actions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct CommandRequirements {
-    /// The feature level that the cluster needs, so that all nodes can read the command.
+    /// The minimum feature level at which all nodes can decode the command.
     pub(super) feature_level: u32,
     /// The length of the longest new value.
     pub(super) max_value_len: usize,
-    /// Whether the command can set a value. Others never make the state larger by much.
+    /// Whether the command can set a value. Other commands never grow the state significantly.
     pub(super) sets_values: bool,
-    /// Whether the command must be in a session, because a key is to belong to it.
+    /// Whether the command must have a session, because it attaches a key to its own session.
     pub(super) needs_session: bool,
-    /// Whether a step names the session that a key is to belong to.
+    /// Whether an action attaches a key to an explicitly named session.
     pub(super) puts_with_session: bool,
-    /// Whether a step may be refused, which undoes those before it.
+    /// Whether an action may be rejected, which rolls back the preceding actions.
     pub(super) may_roll_back: bool,
-    /// How many comparisons a transaction has, with those of nested ones.
+    /// The number of conditions, including those of nested transactions.
     pub(super) condition_count: usize,
-    /// How many keys the conditions on ranges have together.
+    /// The total number of keys in range conditions.
     pub(super) compared_range_keys: usize,
-    /// How many keys the deletions of ranges can delete together.
+    /// The maximum total number of keys that range deletions can delete.
     pub(super) deleted_range_keys: usize,
-    /// How many steps both lists of a transaction have. A nested one counts as its own lists.
+    /// The total number of actions in both branches. A nested transaction counts as the actions in
+    /// its own branches.
     pub(super) action_count: usize,
 }
 
@@ -39,7 +40,7 @@ impl CommandRequirements {
         }
     }
 
-    /// Adds what an action requires, but not what a nested transaction consists of.
+    /// Adds the requirements of an action, without descending into a nested transaction.
     #[inline(always)]
     pub(super) fn add_action(&mut self, action: &Action<'_>) {
         self.feature_level = self.feature_level.max(action.feature_level());

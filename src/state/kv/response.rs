@@ -1,4 +1,4 @@
-//! The answers to commands and queries.
+//! The store's responses to commands and queries, and their encoding.
 
 use raft_model::{ByteReader, DecodeError, PutBytes};
 
@@ -9,6 +9,7 @@ use super::limits::{MAX_STEPS, read_bounded_u8};
 use crate::machine::command::{CLOSE_SESSION, OPEN_SESSION};
 use crate::machine::sessions::{SequenceOutcome, SessionResponse, SessionState};
 
+// The tag with which each encoded response starts.
 const REJECTED: u8 = CommandRejection::RESPONSE_TAG;
 const PUT: u8 = 1;
 const DELETED: u8 = 2;
@@ -22,82 +23,87 @@ pub(super) const VALUES: u8 = 32;
 pub(super) const PAGE: u8 = 33;
 const EXPIRY: u8 = 37;
 
-/// The answer to a command or a query, borrowed from its encoding.
+/// The response to a command or a query, borrowed from its encoding.
 ///
-/// It doesn't say which entry carried a command out. That is sent with the answer, see
-/// [`ApplyResult::Answered`](super::ApplyResult::Answered).
+/// It doesn't identify the entry that executed the command. That is sent alongside the response;
+/// see [`ApplyResult::Answered`](super::ApplyResult::Answered).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Response<'a> {
-    /// The command wasn't carried out.
+    /// The command was rejected.
+    #[doc(alias = "Rejected")]
     Refused(CommandRejection),
-    /// The key has the new value.
+    /// The value was written.
     Put {
-        /// Its version now.
+        /// The key's new version.
         version: u64,
     },
-    /// The key doesn't exist any more.
+    /// The key no longer exists.
     Deleted {
-        /// Whether it existed before.
+        /// Whether the key existed before.
         existed: bool,
     },
-    /// The key was as expected and has the new value.
+    /// The compare-and-swap succeeded.
     Swapped {
-        /// Its version now.
+        /// The key's new version.
         version: u64,
     },
-    /// The key wasn't as expected and is as it was.
+    /// The compare-and-swap failed, and the key is unchanged.
     NotSwapped(PreviousState<'a>),
-    /// The key's number was changed.
+    /// The key's integer value was incremented.
     Incremented {
-        /// The new number.
+        /// The new value.
         value: i64,
-        /// The key's version now.
+        /// The key's new version.
         version: u64,
     },
-    /// The key lives as long as the command said.
+    /// The key's expiry was set.
+    #[doc(alias = "ExpirySet")]
     LifetimeSet {
         /// Whether the key exists. If it doesn't, nothing was done.
         existed: bool,
     },
-    /// What a step of a transaction found.
+    /// The state of a key as read by a transaction's action.
     Found(PreviousState<'a>),
-    /// One list of a transaction's steps was carried out.
+    /// One branch of a transaction was executed.
     Transacted {
-        /// Whether all comparisons held.
+        /// Whether all conditions held.
         matched: bool,
-        /// The answer to each step.
+        /// The response to each action of that branch.
+        #[doc(alias = "responses")]
         answers: Vec<Response<'a>>,
     },
     /// The session is open.
     SessionOpened,
     /// The session is closed.
     SessionClosed,
-    /// The values of the first keys that were asked for, in their order.
+    /// The values of the requested keys, in request order. The list is truncated if they don't all
+    /// fit in one response.
     Values(Vec<Option<Item<'a>>>),
     /// A page of keys.
     Page {
         /// The keys, in order.
         items: Vec<PageItem<'a>>,
-        /// Where the next page begins; `None` on the last page.
+        /// Where the next page starts; `None` on the last page.
         cursor: Option<&'a [u8]>,
     },
-    /// What is remembered of the session, if anything is.
+    /// The state of the session, or `None` if the session is unknown.
     Session(Option<SessionState>),
-    /// Sessions in the order of their names. If there are [`MAX_PAGE_KEYS`](super::MAX_PAGE_KEYS), there may
-    /// be more after the last one.
+    /// Sessions, ordered by name. If the list has [`MAX_PAGE_KEYS`](super::MAX_PAGE_KEYS) elements,
+    /// more may follow.
     Sessions(Vec<(&'a [u8], SessionState)>),
-    /// What became of one command of a session.
+    /// The outcome of one command of a session.
     Outcome(SequenceOutcome<'a>),
-    /// When the key expires; `None` if there is no such key.
+    /// The key's expiry, or `None` if the key doesn't exist.
+    #[doc(alias = "Expiry")]
     KeyEnd(Option<Expiry<'a>>),
 }
 
 impl<'a> Response<'a> {
-    /// Appends the encoding to `out`. docs/state-machine.md describes it byte by byte.
+    /// Appends the encoding to `out`. docs/state-machine.md specifies the format.
     ///
     /// # Panics
     ///
-    /// If a field has 4 GiB or more: that has no encoding.
+    /// Panics if a field is 4 GiB or larger.
     pub fn encode(&self, out: &mut impl PutBytes) {
         match self {
             Response::Refused(rejection) => rejection.encode(out),
@@ -159,7 +165,7 @@ impl<'a> Response<'a> {
         }
     }
 
-    /// Reads what [`Response::encode`] wrote; nothing may follow it.
+    /// Decodes the output of [`Response::encode`]. Trailing bytes are an error.
     pub fn decode(bytes: &'a [u8]) -> Result<Response<'a>, DecodeError> {
         let mut reader = ByteReader::new(bytes);
         let response = match reader.u8("answer")? {
@@ -186,8 +192,8 @@ impl<'a> Response<'a> {
         Ok(response)
     }
 
-    /// The answer to a change of a key or to a step. Those to transactions may be this many levels
-    /// deep.
+    /// Decodes the response to a write command or to a transaction's action. Transaction responses
+    /// may be nested up to `max_depth` levels.
     fn decode_write_response(
         tag: u8,
         max_depth: usize,
@@ -220,8 +226,8 @@ impl<'a> Response<'a> {
     }
 }
 
-/// Whether clients that don't support feature level 3 can't read this answer to a query: it contains
-/// the answer to a transaction with nested ones.
+/// Whether a query response embeds the response to a transaction that has nested transactions.
+/// Clients that don't support feature level 3 can't decode such a response.
 #[must_use]
 pub fn has_nested_response(response: &[u8]) -> bool {
     if !SessionResponse::is_outcome(response) {
@@ -239,17 +245,18 @@ pub fn has_nested_response(response: &[u8]) -> bool {
         if responses.iter().any(is_nested))
 }
 
-/// Whether an answer to a query contains that to an executed batch, which needs feature level 7.
+/// Whether a query response embeds the response to a leader-executed batch, which requires feature
+/// level 7.
 pub fn has_executed_response(response: &[u8]) -> bool {
     SessionResponse::is_outcome(response)
         && matches!(Response::decode(response), Ok(Response::Outcome(SequenceOutcome::Done { answer: response, .. }))
             if response.first() == Some(&super::effect::EXECUTED_RESPONSE))
 }
 
-/// Where the count is in the answer to a transaction.
+/// The offset of the action count in an encoded transaction response.
 pub(super) const TXN_COUNT_OFFSET: usize = 2;
 
-/// Begins the answer to a transaction; that to each of its steps comes next.
+/// Appends the header of a transaction response. The responses to its actions must follow.
 pub(super) fn put_txn_header(matched: bool, count: u8, out: &mut impl PutBytes) {
     out.put_u8(TRANSACTED);
     out.put_bool(matched);

@@ -1,14 +1,17 @@
-//! Writes and reads the store's share of a snapshot. That is a sequence of [*parts*](StorePart). For each key, in order:
+//! Writes and reads the store's section of a snapshot, which is a sequence of [*parts*](StorePart).
+//! For each key, in order:
 //!
 //! ```text
-//! Key (with its value) | KeyEnd, if the key expires | a Field for each field, if the key holds a map
+//! Key (with its value) | Expiry, if the key expires | a Field for each field, if the key holds a map
 //! ```
 //!
-//! [`encode_chunks`] writes them, a chunk at a time, and [`StoreRestorer`] checks them and builds a store from them.
-//! [`Loader`] is the public way to read a whole snapshot, including the parts that aren't the store's.
+//! [`encode_chunks`] writes the parts one chunk at a time, and [`StoreRestorer`] validates them and
+//! rebuilds a store. [`Loader`] is the public API for reading a whole snapshot, including the parts
+//! that don't belong to the store.
 //!
-//! The store's share of the state hash is a wrapping sum, with one *element* for each key, for each expiry, and
-//! for each creation index that is stored. Writing a snapshot computes that sum anew, to detect damaged memory.
+//! The store's contribution to the state hash is a wrapping sum with one term for each key, each
+//! expiry and each stored creation index. Writing a snapshot recomputes that sum to detect memory
+//! corruption.
 
 use std::iter;
 use std::ops::Bound;
@@ -25,27 +28,28 @@ use crate::machine::snapshot::{self, LoadError, PartError, ensure_field};
 use crate::machine::state::CommonState;
 use crate::machine::{Error, SnapshotChunks, custom};
 
-// The first byte of each part.
+// The tag with which each part starts.
 const KEY: u8 = 4;
 const EXPIRY: u8 = 6;
-/// A key that was written again after its creation, and whose part therefore also has its creation index.
+/// A key that was overwritten after its creation, so that its part also contains the creation
+/// index.
 const KEY_WITH_CREATE_INDEX: u8 = 8;
 const FIELD: u8 = 10;
 
-/// A chunk ends with the key that makes it this long. That much stays in the processor's cache.
+/// A chunk ends with the first key that takes it to this size, which fits in the CPU cache.
 const CHUNK_BYTES: usize = 32 << 10;
 
-/// A part, borrowed from its encoding or from the store.
+/// One part of the store's snapshot section, borrowed from its encoding or from the store.
 pub(super) enum StorePart<'a> {
     Key(&'a [u8], StoredItem<'a>),
-    /// When the key before it expires.
+    /// The expiry of the preceding key.
     Expiry(Expiry<'a>),
-    /// The next field of the last key's map, and its value.
+    /// The next field of the preceding key's map, and the field's value.
     Field(MapKind, &'a [u8], &'a [u8]),
 }
 
 impl<'a> StorePart<'a> {
-    /// Appends the encoding to `out`. docs/state-machine.md describes it byte by byte.
+    /// Appends the encoding to `out`. docs/state-machine.md specifies the format.
     fn encode(&self, out: &mut impl PutBytes) {
         match self {
             StorePart::Key(key, stored) => {
@@ -73,7 +77,7 @@ impl<'a> StorePart<'a> {
         }
     }
 
-    /// Reads the part at the beginning of `bytes`, and returns its length.
+    /// Decodes the part at the start of `bytes`, and returns it with its encoded length.
     #[inline]
     pub(super) fn decode(bytes: &'a [u8]) -> Result<(StorePart<'a>, usize), DecodeError> {
         let mut reader = ByteReader::new(bytes);
@@ -118,8 +122,9 @@ fn read_key_and_value<'a>(
     Ok((read_key(reader)?, reader.long_bytes("value", MAX_ENCODED_VALUE_BYTES)?))
 }
 
-/// The parts of all keys, in chunks. `store` is a clone of the node's store. In the end, the hashes of the parts
-/// must add up to the sum that the store has updated with each change; otherwise the last chunk is an error.
+/// Encodes all keys as a sequence of chunks. `store` is a clone of the node's store. If the hashes
+/// of the parts don't add up to the store's incrementally maintained hash sum, the last chunk is an
+/// error.
 pub(super) fn encode_chunks(mut store: Store) -> SnapshotChunks {
     // This becomes `None` with the last chunk, which is empty.
     let mut cursor = Some(SnapshotCursor::default());
@@ -127,8 +132,8 @@ pub(super) fn encode_chunks(mut store: Store) -> SnapshotChunks {
     Box::new(iter::from_fn(move || {
         let mut chunk = Vec::with_capacity(2 * CHUNK_BYTES);
         cursor = put_keys(&store, cursor.take()?, &mut chunk, &mut hash_sum);
-        // Release the pages that are written. While this clone shares a page with the node's store, a write to
-        // that page must copy it, and both copies take memory.
+        // Release the pages that have been written. While this clone shares a page with the node's
+        // store, a write to that page must copy it, and both copies take memory.
         if let Some(cursor) = &mut cursor {
             store.records.release_before(&cursor.last_key);
             release_fields(&mut store, cursor);
@@ -138,7 +143,8 @@ pub(super) fn encode_chunks(mut store: Store) -> SnapshotChunks {
     }))
 }
 
-/// Releases the written fields of a map that was written only in part. One map may be most of the data.
+/// Releases the written fields of a partially written map, because a single map may hold most of
+/// the data.
 fn release_fields(store: &mut Store, cursor: &mut SnapshotCursor) {
     let Some(written_count) = cursor.next_field.filter(|rank| *rank > 0) else { return };
     store.records.update(&cursor.last_key, |mut slot| {
@@ -149,17 +155,17 @@ fn release_fields(store: &mut Store, cursor: &mut SnapshotCursor) {
     cursor.next_field = Some(0);
 }
 
-/// Where the next chunk begins.
+/// Where the next chunk starts.
 #[derive(Default)]
 struct SnapshotCursor {
-    /// The last key that was written. At first it is empty, which is before all keys.
+    /// The last key that was written. Initially empty, which sorts before all keys.
     last_key: Vec<u8>,
-    /// If that key holds a map that was written only in part, the rank of the next field.
+    /// The rank of the next field, if `last_key` holds a partially written map.
     next_field: Option<usize>,
 }
 
-/// Appends the next parts, and adds their hashes to `hash_sum`. Returns where the next chunk begins, or `None` if
-/// nothing was left to append.
+/// Appends the next parts to `chunk`, and adds their hashes to `hash_sum`. Returns where the next
+/// chunk starts, or `None` if there was nothing left to append.
 fn put_keys(
     store: &Store,
     cursor: SnapshotCursor,
@@ -169,12 +175,12 @@ fn put_keys(
     if let (Some(rank), Some((TypedValue::Map(map), _))) =
         (cursor.next_field, store.get_typed(&cursor.last_key))
     {
-        // The previous chunk has ended within this map.
+        // The previous chunk ended inside this map.
         let next_field = put_fields(map, rank, chunk, hash_sum);
         return Some(SnapshotCursor { next_field, ..cursor });
     }
     let mut expiries = store.expiry_index.iter_from(&cursor.last_key).peekable();
-    // The previous chunk has this one.
+    // Skip the expiry that the previous chunk already contains.
     expiries.next_if(|(key, _)| *key == cursor.last_key);
     let mut last_key = None;
     let mut count = 0;
@@ -186,8 +192,9 @@ fn put_keys(
             StorePart::Expiry(expiry).encode(chunk);
         }
         if let Some(map) = map {
-            // The upper 64 bits of `hash_sum` also check the map: subtract its stored sum here, and `put_fields` adds
-            // the hash of each field. The two cancel out, unless a field is damaged.
+            // The upper 64 bits of `hash_sum` also verify the map: its stored sum is subtracted
+            // here, and `put_fields` adds the hash of each field. The two cancel out unless a field
+            // is corrupt.
             *hash_sum = hash_sum.wrapping_sub(u128::from(map.hash_sum()) << 64);
             next_field = put_fields(map, 0, chunk, hash_sum);
         }
@@ -197,7 +204,8 @@ fn put_keys(
             break;
         }
     }
-    // A second pass hashes the same keys. Their values are in the processor's cache by now, which halves its time.
+    // Hash the same keys in a second pass. Their values are in the CPU cache by now, which halves
+    // the hashing time.
     for (key, stored, map) in store.iter_with_maps(Bound::Excluded(&cursor.last_key)).take(count) {
         *hash_sum = hash_sum.wrapping_add(store::key_hash(key, stored.item, map));
         *hash_sum = hash_sum.wrapping_add(store::create_index_hash(key, stored));
@@ -205,7 +213,7 @@ fn put_keys(
     last_key.map(|key| SnapshotCursor { last_key: key.to_vec(), next_field })
 }
 
-/// Appends fields from this rank on. Returns the next rank if the chunk is full.
+/// Appends the fields starting at `start_rank`. Returns the next rank if the chunk fills up first.
 fn put_fields(
     map: Map<'_>,
     start_rank: usize,
@@ -222,18 +230,19 @@ fn put_fields(
     None
 }
 
-/// A store while it is restored.
+/// Validates the parts of a snapshot and rebuilds a store from them.
 #[derive(Clone, Debug, Default)]
 pub(super) struct StoreRestorer {
     builder: store::StoreBuilder,
-    /// The key of the previous part, if that was a `StorePart::Key`, and otherwise empty. Only then may a
-    /// `StorePart::Expiry` follow.
+    /// The key of the previous part if that was a `StorePart::Key`, otherwise empty. A
+    /// `StorePart::Expiry` may only follow a key.
     pending_key: Vec<u8>,
 }
 
 impl StoreRestorer {
-    /// Adds the next part, unless no store could have written it there. `common` has what the snapshot has before
-    /// the keys: the last entry, the feature level and the sessions.
+    /// Adds the next part, or fails if a valid snapshot can't contain it at this position. `common`
+    /// holds the state that precedes the keys in the snapshot: the last applied entry, the feature
+    /// level and the sessions.
     pub(super) fn add_part(
         &mut self,
         part: StorePart<'_>,
@@ -269,8 +278,8 @@ impl StoreRestorer {
             ensure_field(level >= CREATE_INDEX_LEVEL, "feature level", level.into())?;
             ensure_field(create_index <= mod_index, "creation index", create_index.0)?;
         }
-        // The version counts the writes since the key was created. Each entry from `create_index` through `mod_index`
-        // can have written the key at most once in each step of a transaction.
+        // The version counts the writes since the key was created. Each entry in
+        // `create_index..=mod_index` can have written the key at most once per transaction action.
         let entry_count = mod_index.0.saturating_add(1).saturating_sub(create_index.0.max(1));
         let max_version = entry_count.saturating_mul(MAX_STEPS as u64);
         ensure_field((1..=max_version).contains(&version), "version", version)?;
@@ -305,11 +314,12 @@ impl StoreRestorer {
     }
 }
 
-/// Builds a machine from the bytes of an [`SnapshotImage`](super::SnapshotImage), which may arrive in chunks of any
-/// size. In addition to the state, the loader holds at most one part of the content: 8 MiB.
+/// Rebuilds a state machine from the bytes of a [snapshot image](super::SnapshotImage), which may
+/// arrive in chunks of any size. Besides the state itself, the loader buffers at most one snapshot
+/// part (8 MiB).
 ///
-/// The machine equals the one that the image was taken of, in every respect. Bytes that no image
-/// can contain are refused; see [`LoadError`].
+/// The result is identical to the state machine from which the image was taken. Invalid input is
+/// rejected; see [`LoadError`].
 #[derive(Debug, Default)]
 pub struct Loader {
     inner: snapshot::ImageLoader<Store>,
@@ -318,18 +328,18 @@ pub struct Loader {
 }
 
 impl Loader {
-    /// A loader that has read nothing.
+    /// Creates a loader that hasn't read anything yet.
     #[must_use]
     pub fn new() -> Loader {
         Loader::default()
     }
 
-    /// Reads the next bytes.
+    /// Processes the next chunk of the snapshot.
     ///
     /// # Errors
     ///
-    /// The bytes so far can't be the content of a snapshot. Every later call returns the same
-    /// error.
+    /// Fails if the bytes so far aren't a prefix of a valid snapshot. Every later call returns the
+    /// same error.
     pub fn feed(&mut self, bytes: &[u8]) -> Result<(), LoadError> {
         if self.error.is_none() {
             self.error = self.inner.feed(bytes).err().map(into_load_error);
@@ -340,11 +350,11 @@ impl Loader {
         }
     }
 
-    /// The machine, once all bytes have been read.
+    /// Returns the state machine once all bytes have been processed.
     ///
     /// # Errors
     ///
-    /// The content isn't complete, or an earlier call has returned an error.
+    /// Fails if the snapshot is incomplete, or if an earlier call failed.
     pub fn finish(self) -> Result<Machine, LoadError> {
         if let Some(error) = self.error {
             return Err(error);
@@ -354,8 +364,8 @@ impl Loader {
     }
 }
 
-/// Converts an error of the generic loader. Each is a [`LoadError`] already, except the one which says that the
-/// snapshot belongs to another state machine.
+/// Converts an error of the generic loader. Every such error is already a [`LoadError`], except the
+/// one for a snapshot of a different state machine.
 fn into_load_error(error: Error) -> LoadError {
     error.downcast().map_or(LoadError::UnknownLayout { layout: custom::CUSTOM_TAG }, |error| *error)
 }

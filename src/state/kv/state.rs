@@ -1,4 +1,5 @@
-//! The store with its sessions and users, as programs and tools read it and apply entries to it.
+//! The public API for reading the store with its sessions and users, and for applying entries to
+//! it.
 
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
@@ -19,15 +20,16 @@ use crate::machine::key::Key;
 use crate::machine::prefetch::prefetch;
 use crate::machine::state::ReplicatedState;
 
-/// So much of an entry is prefetched, and so much of the next one, which follows it in memory.
+/// The maximum number of bytes of an entry to prefetch.
 const MAX_PREFETCHED_BYTES: usize = 64 << 10;
+/// The number of bytes to prefetch from the next entry, which follows the current one in memory.
 const NEXT_ENTRY_PREFETCH_BYTES: usize = 384;
 
-/// The state after one entry.
+/// The replicated state as of one log entry.
 ///
-/// A clone is a view of that moment. Cloning takes no time, since the view shares everything that
-/// hasn't changed since. While a view lives, the machine copies what it changes, so drop a view
-/// when it is no longer needed.
+/// A clone is a point-in-time view. Cloning is O(1), because the view shares all data that hasn't
+/// changed since. While a view exists, the state machine must copy the data that it modifies, so
+/// drop views when they are no longer needed.
 #[derive(Clone, Debug, Default)]
 pub struct State(#[doc(hidden)] pub ReplicatedState<Store>);
 
@@ -47,13 +49,13 @@ impl State {
         self.0.common.applied()
     }
 
-    /// Log time at that entry.
+    /// The log time as of the last applied entry.
     #[must_use]
     pub const fn log_time(&self) -> LogTime {
         self.0.common.log_time()
     }
 
-    /// The settings in force.
+    /// The current settings.
     #[must_use]
     pub const fn settings(&self) -> Settings {
         self.0.common.settings()
@@ -65,19 +67,19 @@ impl State {
         self.0.common.permissions()
     }
 
-    /// The feature level in force.
+    /// The current feature level.
     #[must_use]
     pub const fn feature_level(&self) -> u32 {
         self.0.common.feature_level()
     }
 
-    /// How many sessions are remembered.
+    /// The number of sessions in the session table.
     #[must_use]
     pub fn session_count(&self) -> u64 {
         self.0.common.session_count()
     }
 
-    /// The bytes of all answers that sessions remember, with an overhead for each.
+    /// The total size of the responses that sessions cache, including a per-response overhead.
     #[must_use]
     pub const fn cached_response_bytes(&self) -> u64 {
         self.0.common.cached_response_bytes()
@@ -101,30 +103,30 @@ impl State {
         self.0.image()
     }
 
-    /// What is remembered of the session of this name.
+    /// The state of the named session, if it is known.
     #[must_use]
     pub fn session(&self, name: &[u8]) -> Option<SessionState> {
         self.0.session(name)
     }
 
-    /// Appends the answer to a [`Query`](super::Query), a [`Lookup`](super::Lookup) or a query for
-    /// users to `out`. The query is answered without a user.
+    /// Appends the response to a [`Query`](super::Query), a [`Lookup`](super::Lookup) or a user
+    /// query to `out`. The query is evaluated without a user identity.
     ///
     /// # Errors
     ///
-    /// Nothing is appended if the query is malformed.
+    /// Fails, without appending anything, if the query is malformed.
     pub fn query(&self, query: &[u8], out: &mut BytesMut) -> Result<(), DecodeError> {
         self.query_as(None, query, out)
             .map_err(|error| *error.downcast().expect("it is the store's"))
     }
 
-    /// Appends the answer to a scan to `out`, and returns where the page ends.
+    /// Appends the response to a scan to `out`, and returns where the page ends.
     pub fn scan(&self, scan: &Scan<'_>, out: &mut BytesMut) -> PageEnd<'_> {
         self.live_view().scan(scan, EmptyPagePolicy::Forbidden, out)
     }
 
-    /// The keys that queries show. [`State::get`] and the like also have those that have expired and
-    /// aren't deleted yet.
+    /// Returns a view of the keys that are visible to queries. [`State::get`] and similar methods
+    /// also return keys that have expired but haven't been deleted yet.
     #[doc(hidden)]
     pub const fn live_view(&self) -> LiveView<'_> {
         self.0.machine.live_view(&self.0.common)
@@ -136,51 +138,52 @@ impl State {
         self.machine.get(key)
     }
 
-    /// When `key` expires; `None` if there is no such key.
+    /// The expiry of `key`, or `None` if the key doesn't exist.
     #[must_use]
     pub fn expiry(&self, key: &[u8]) -> Option<Expiry<'_>> {
         self.get(key).map(|_| self.machine.expiry(key))
     }
 
-    /// All keys from `from` on, in order, with their values.
+    /// Iterates over the keys >= `from` and their values, in ascending order.
     pub fn range(&self, from: &[u8]) -> impl Iterator<Item = (&[u8], Item<'_>)> {
         self.machine.iter_from(from)
     }
 
-    /// Of the keys that are deleted when the session of this name ends, the first one that isn't
-    /// below `from`.
+    /// The first key >= `from` that is attached to the named session, and so is deleted when that
+    /// session ends.
     #[must_use]
     pub fn next_session_key(&self, name: &[u8], from: &[u8]) -> Option<&[u8]> {
         self.machine.expiry_index.session_keys(name, from).next().map(Key::as_bytes)
     }
 
-    /// The keys of the session of this name, in order.
+    /// Iterates over the keys attached to the named session, in ascending order.
     #[doc(hidden)]
     pub fn session_keys<'a>(&'a self, name: &[u8]) -> impl Iterator<Item = &'a [u8]> + use<'a> {
         self.machine.expiry_index.session_keys(name, b"").map(Key::as_bytes)
     }
 
-    /// How many keys there are.
+    /// The number of keys.
     #[must_use]
     pub fn key_count(&self) -> u64 {
         self.machine.len()
     }
 
-    /// The bytes of all keys and values.
+    /// The total size of all keys and values.
     #[must_use]
     pub const fn bytes(&self) -> u64 {
         self.0.machine.bytes()
     }
 
-    /// How many keys expire, by time or with their sessions.
+    /// The number of keys that have a TTL or are attached to a session.
     #[must_use]
     pub fn expiring_key_count(&self) -> u64 {
         self.machine.expiry_index.len()
     }
 }
 
-/// The replicated state machine. It applies every committed entry exactly once, in order. Nothing
-/// else changes it, so the same entries give the same state and the same answers on every node.
+/// The key-value state machine. It applies every committed entry exactly once, in order. Nothing
+/// else modifies it, so the same entries produce the same state and the same responses on every
+/// node.
 ///
 /// ```
 /// # mod raft_node { pub use raft_state::kv; pub use raft_model as model; }
@@ -198,9 +201,9 @@ impl State {
 ///
 /// let mut machine = Machine::new();
 /// let before = machine.view();
-/// let mut answer = BytesMut::new();
-/// machine.apply(EntryRef::read(&entry)?, &mut answer)?;
-/// assert_eq!(Response::decode(&answer)?, Response::Put { version: 1 });
+/// let mut response = BytesMut::new();
+/// machine.apply(EntryRef::read(&entry)?, &mut response)?;
+/// assert_eq!(Response::decode(&response)?, Response::Put { version: 1 });
 /// assert_eq!((machine.key_count(), before.key_count()), (1, 0));
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
@@ -208,18 +211,19 @@ impl State {
 pub struct Machine {
     #[doc(hidden)]
     pub state: State,
-    /// Made from the record of changes when [`Machine::creation_indexes`] is called, which a node never does.
+    /// Computed lazily from the change records by [`Machine::creation_indexes`], which a node never
+    /// calls.
     creation_indexes: OnceLock<Vec<Index>>,
 }
 
 impl Machine {
-    /// The machine before the first entry.
+    /// Creates an empty state machine that hasn't applied any entry.
     #[must_use]
     pub fn new() -> Machine {
         Machine::default()
     }
 
-    /// The machine that continues from this state.
+    /// Creates a state machine that continues from `state`.
     #[doc(hidden)]
     pub const fn from_state(state: State) -> Machine {
         Machine { state, creation_indexes: OnceLock::new() }
@@ -230,22 +234,23 @@ impl Machine {
         &mut self.state.0.machine
     }
 
-    /// Applies the next entry. The answer to a command is appended to `out`.
+    /// Applies the next entry. For a command entry, appends the response to `out`.
     ///
     /// # Errors
     ///
-    /// An entry of a newer version, or one that can't be read, changes nothing.
+    /// Fails if the entry comes from a newer version or can't be decoded. The state is then
+    /// unchanged.
     ///
     /// # Panics
     ///
-    /// If the entry isn't the next one.
+    /// Panics if the entry doesn't directly follow the last applied entry.
     #[inline]
     pub fn apply(
         &mut self,
         entry: EntryRef<'_>,
         out: &mut BytesMut,
     ) -> Result<ApplyResult, ApplyError> {
-        // While the entry waited for its commit, it has left the processor's cache.
+        // The entry was evicted from the CPU cache while it waited to be committed.
         let bytes = entry.bytes();
         prefetch(bytes, bytes.len().min(MAX_PREFETCHED_BYTES) + NEXT_ENTRY_PREFETCH_BYTES);
         // Drop what was cached for the previous entry.
@@ -257,8 +262,8 @@ impl Machine {
             .map_err(|error| *error.downcast().expect("it is the store's"))
     }
 
-    /// The keys that the last entry deleted because they had expired or their session had ended:
-    /// first those deleted before the entry's own work, then those deleted after it.
+    /// The keys that the last entry deleted because their TTL had elapsed or their session had
+    /// ended. Returns the keys deleted before the entry's command, and those deleted after it.
     pub fn expired(
         &self,
     ) -> (impl Iterator<Item = &[u8]> + Clone, impl Iterator<Item = &[u8]> + Clone) {
@@ -269,8 +274,8 @@ impl Machine {
         )
     }
 
-    /// The keys that `entry`, which was applied last, has changed, and how. `None` means that only the
-    /// expiry has changed.
+    /// Iterates over the keys changed by `entry`, which must be the last applied entry, with the
+    /// kind of each change. `None` means that only the expiry changed.
     #[doc(hidden)]
     pub fn changes<'a>(
         &'a self,
@@ -280,31 +285,38 @@ impl Machine {
         changes.map(|change| (change.key, change.to_event().map(|detailed| detailed.event.kind)))
     }
 
-    /// The creation indexes of the keys that the last entry has written and not created, in the order
-    /// of the writes. [`DetailedEvent::collect_from_entry`](super::DetailedEvent::collect_from_entry) needs them.
+    /// The creation indexes of the existing keys that the last entry overwrote, in write order.
+    /// This is an input to
+    /// [`DetailedEvent::collect_from_entry`](super::DetailedEvent::collect_from_entry).
     #[must_use]
     pub fn creation_indexes(&self) -> &[Index] {
         self.creation_indexes.get_or_init(|| self.machine.changes.creation_indexes().collect())
     }
 
-    /// The keys that the last entry has deleted with ranges, in order. An empty one follows those of
-    /// each step. [`DetailedEvent::collect_from_entry`](super::DetailedEvent::collect_from_entry) needs them.
+    /// The keys removed by the last entry's range deletions, in order. An empty key terminates each
+    /// range. This is an input to
+    /// [`DetailedEvent::collect_from_entry`](super::DetailedEvent::collect_from_entry).
     pub fn range_deleted_keys(&self) -> impl Iterator<Item = &[u8]> + Clone {
         self.machine.changes.range_deleted_keys()
     }
 
-    /// How much work the last entry was, for callers that limit how long they apply entries. An
-    /// entry counts 1, and so does each comparison and step of its transaction, each key of a range
-    /// that it compares or deletes, each key, session and remembered answer that was removed automatically, and
-    /// each user, role and token that a change of them has copied.
+    /// The amount of work done by the last entry, for callers that bound the time spent applying
+    /// entries. Each of these counts as one step:
+    ///
+    /// - the entry itself;
+    /// - each condition and action of its transaction;
+    /// - each key in a range that it compares or deletes;
+    /// - each key, session and cached response that was removed automatically;
+    /// - each user, role and token that a permission change copied.
     #[must_use]
     pub const fn steps(&self) -> usize {
         self.state.0.steps
     }
 
-    /// Defragments memory: copies the values of the keys after `after` to new allocations, until that has taken
-    /// about as long as copying `max_bytes` bytes. The allocator fills gaps with them, so sparsely used memory becomes
-    /// free. The state doesn't change. Returns the last key that was moved, or `None` if no more follow.
+    /// Defragments memory by copying the values of the keys > `after` to new allocations, for about
+    /// as long as copying `max_bytes` takes. The allocator places the copies in gaps, which frees
+    /// sparsely used memory. The state is unchanged. Returns the last key that was moved, or `None`
+    /// if no keys remain.
     ///
     /// Call it only while no view exists: a view would keep the old copies alive.
     pub fn relocate_values(&mut self, after: &[u8], max_bytes: usize) -> Option<Vec<u8>> {
@@ -321,7 +333,7 @@ impl Machine {
     }
 }
 
-/// A machine is read in the same way as a view of it.
+/// A state machine has all the read methods of its state.
 impl Deref for Machine {
     type Target = State;
 

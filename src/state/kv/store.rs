@@ -1,4 +1,6 @@
-//! The ordered map of keys to values.
+//! The in-memory store: an ordered copy-on-write map from keys to values. Every write also
+//! maintains the expiry index, the change records, and the store's contribution to the *state
+//! hash*, which nodes compare to detect divergence.
 
 mod effects;
 pub(super) mod journal;
@@ -24,47 +26,49 @@ use super::records::{self, Record, RecordMap, RecordRef};
 use super::snapshot::StoreRestorer;
 use super::value::{Value, ValueRef};
 
-/// The tags of a key's element in the state hash, of that of a key with a map, and of that with its
-/// creation index.
+/// The tags that distinguish the elements of the state hash: a key with a plain value, a key with a
+/// map, and a key's creation index.
 const KEY_HASH_TAG: u8 = 1;
 const MAP_HASH_TAG: u8 = 12;
 const CREATE_INDEX_HASH_TAG: u8 = 10;
 
-/// What a key takes at most in addition to its own bytes and those of its value. A key that expires takes as
-/// much again, since it is also found by its end.
+/// The maximum memory overhead of a key, beyond the bytes of the key and its value. An expiring key
+/// has twice this overhead, because it is also in the expiry index.
 pub const KEY_OVERHEAD_BYTES: u64 = 96;
 
-/// The map. Cloning it takes no time and shares all nodes.
+/// The key-value store. Cloning is O(1), and the clone shares all tree nodes.
 #[derive(Clone, Debug, Default)]
 pub struct Store {
     pub(super) records: RecordMap,
-    /// Which keys expire. All of them are in the map.
+    /// The keys that expire. Each of them is also in `records`.
     pub(super) expiry_index: ExpiryIndex,
     /// The undo log for reads at earlier revisions.
     pub journal: ChangeJournal,
-    /// Whether the creation index of a key is kept when the key is written again.
+    /// Whether a key's creation index is preserved when the key is overwritten.
     pub(super) keeps_create_index: bool,
-    /// What the present entry has changed.
+    /// The changes made by the current entry.
     pub changes: EntryChanges,
     pending_changes: PendingChanges,
-    /// Whether the present entry has finished deleting expired keys, and has reached its command.
+    /// Whether the current entry has finished deleting expired keys and has reached its command.
     pub(super) has_started_command: bool,
-    /// The large maps that the present entry has dropped. A node frees them on another thread.
+    /// The large maps that the current entry has discarded. A node frees them on another thread.
     pub garbage: Vec<Value>,
-    /// While a snapshot is loaded, the keys that were read so far.
+    /// The keys restored so far, while a snapshot is being loaded.
     pub(super) restorer: Option<Box<StoreRestorer>>,
-    /// The store after the next entry, if this node has executed that.
+    /// The store as of the next entry, if this node has already executed that entry.
     pub prepared: Option<PreparedStore>,
-    /// Whether applying the next entry leaves its result in `prepared`. Only for a clone.
+    /// Whether applying the next entry saves its result in `prepared`. Only set on a clone.
     pub(super) is_preparing: bool,
-    /// How often values were moved to defragment memory. A prepared store from before such a move is dropped.
+    /// The number of times that values were moved to defragment memory. A store prepared before
+    /// such a move is discarded.
     pub(super) relocation_count: u64,
-    /// How many keys have expired since the store was loaded. It isn't replicated state.
+    /// The number of keys that have expired since the store was loaded. Not part of the replicated
+    /// state.
     pub expired_key_count: u64,
-    /// The bytes of all keys and values.
+    /// The total size of all keys and values.
     bytes: u64,
-    /// The keys' share of the state hash: the wrapping sum of the hashes of their *elements*. A change subtracts
-    /// the old hash and adds the new one.
+    /// The keys' contribution to the state hash: the wrapping sum of their hashes. A write
+    /// subtracts the old hash and adds the new one.
     hash_sum: u128,
 }
 
@@ -87,7 +91,7 @@ impl<'a> RecordRef<'a> {
         KeyVersion { key, value, version, mod_index, create_index, expiry }
     }
 
-    /// The record's share of the state hash, without the element for its creation index.
+    /// The record's contribution to the state hash, excluding its creation index.
     fn hash_with_key(self, key: &[u8]) -> u128 {
         key_hash(key, self.item(), self.value.as_map())
     }
@@ -98,17 +102,17 @@ impl Store {
         self.records.get(key).map(Record::item)
     }
 
-    /// All that is known of a key.
+    /// The current value and metadata of `key`.
     pub fn key_version<'a>(&'a self, key: &'a [u8]) -> Option<KeyVersion<'a>> {
         Some(self.records.get(key)?.to_key_version(key, self.expiry(key)))
     }
 
-    /// The keys from `from` on, in order.
+    /// Iterates over the keys >= `from` in ascending order.
     pub(super) fn iter_from(&self, from: &[u8]) -> impl Iterator<Item = (&[u8], Item<'_>)> {
         self.iter_stored(Bound::Included(from)).map(|(key, stored)| (key, stored.item))
     }
 
-    /// The keys from this bound on, in order, with their creation indexes.
+    /// Iterates over the keys starting at `bound` in ascending order, with their creation indexes.
     pub(super) fn iter_stored<'a>(
         &'a self,
         bound: Bound<&[u8]>,
@@ -116,7 +120,7 @@ impl Store {
         self.records.iter_from(bound).map(|(key, record)| (key, record.stored_item()))
     }
 
-    /// Like [`Store::iter_stored`], and with the map of each key that holds one.
+    /// Like [`Store::iter_stored`], but also yields the map of each key that holds one.
     pub(super) fn iter_with_maps<'a>(
         &'a self,
         bound: Bound<&[u8]>,
@@ -126,7 +130,7 @@ impl Store {
             .map(|(key, record)| (key, record.stored_item(), record.value.as_map()))
     }
 
-    /// The keys before `to`, the last one first; all keys if it is `None`.
+    /// Iterates over the keys < `to` in descending order. `None` means unbounded.
     pub(super) fn iter_before<'a>(
         &'a self,
         to: Option<&[u8]>,
@@ -134,8 +138,8 @@ impl Store {
         self.records.iter_before(to).map(|(key, record)| (key, record.item()))
     }
 
-    /// Sets the value of `key` and when it expires, and returns its new version. Without an `expiry`, the key
-    /// keeps its expiry.
+    /// Sets the value and the expiry of `key`, and returns its new version. If `expiry` is `None`,
+    /// the key keeps its current expiry.
     pub(super) fn put(
         &mut self,
         key: &[u8],
@@ -147,7 +151,8 @@ impl Store {
         version
     }
 
-    /// Like [`Store::put`], but `compute_value` computes the new value from the present one. If it fails, nothing changes.
+    /// Like [`Store::put`], but `compute_value` derives the new value from the current one. If it
+    /// fails, nothing changes.
     pub(super) fn put_with<V: AsRef<[u8]>, E>(
         &mut self,
         key: &[u8],
@@ -201,7 +206,7 @@ impl Store {
         self.record_change(key, ChangeKind::ExpiryChanged, previous);
     }
 
-    /// Removes `key` for this reason, and returns whether it existed.
+    /// Removes `key` and records the change as `reason`. Returns whether the key existed.
     pub(super) fn remove(&mut self, key: &[u8], reason: ChangeKind) -> bool {
         let previous = self.capture_previous(key);
         let existed = self.remove_unrecorded(key);
@@ -211,12 +216,12 @@ impl Store {
         existed
     }
 
-    /// Removes the keys of a session that has ended, and returns how many they were.
+    /// Removes the keys attached to a session that has ended, and returns their number.
     pub(super) fn remove_session_keys(&mut self, session: &[u8]) -> usize {
         let Some(keys) = self.expiry_index.take_session_keys(session) else { return 0 };
         let reason = self.expiry_kind();
         for (key, ()) in keys.iter() {
-            // One entry may do this for very many keys, so it seeks each only once.
+            // One entry may remove a very large number of keys here, so look up each key only once.
             let key = key.as_bytes();
             let record = self.records.remove(key).expect("the keys that expire are in the map");
             self.subtract_from_totals(key, record.as_ref());
@@ -237,9 +242,10 @@ impl Store {
         if self.has_started_command { ChangeKind::ExpiredAfter } else { ChangeKind::ExpiredBefore }
     }
 
-    /// Removes `key` and returns whether it existed. The caller records that.
+    /// Removes `key` and returns whether it existed. The caller must record the change.
     fn remove_unrecorded(&mut self, key: &[u8]) -> bool {
-        // Look first, because `take` copies the nodes that a clone shares even if it finds no key.
+        // Check first, because `remove` copies the nodes shared with a clone even if the key is
+        // absent.
         if self.records.get(key).is_none() {
             return false;
         }
@@ -250,7 +256,7 @@ impl Store {
         true
     }
 
-    /// Takes a key that was removed out of the hash and the size.
+    /// Subtracts a removed key from the hash sum and the total size.
     fn subtract_from_totals(&mut self, key: &[u8], record: RecordRef<'_>) {
         self.hash_sum = self.hash_sum.wrapping_sub(record.hash_with_key(key));
         self.hash_sum = self.hash_sum.wrapping_sub(create_index_hash(key, record.stored_item()));
@@ -268,41 +274,42 @@ impl Store {
         self.expiry_index.get(key)
     }
 
-    /// How many keys expire, by time or with their sessions.
+    /// The number of keys that have a TTL or are attached to a session.
     pub const fn expiring_key_count(&self) -> u64 {
         self.expiry_index.len()
     }
 
-    /// The earliest end of a time to live.
+    /// The earliest time at which a key's TTL elapses.
     pub(crate) fn next_expiry(&self) -> Option<LogTime> {
         self.expiry_index.next_expiry()
     }
 
-    /// The bytes of all keys and values.
+    /// The total size of all keys and values.
     pub const fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// What the keys and values take in memory, with the structures around them.
+    /// The estimated memory used by the keys and values, including data structure overhead.
     pub fn memory_usage(&self) -> u64 {
         self.bytes + (self.len() + self.expiring_key_count()) * KEY_OVERHEAD_BYTES
     }
 
-    /// The sum of the hashes of all keys and their expirations.
+    /// The store's contribution to the state hash: the sum of the hashes of all keys and their
+    /// expiries.
     pub(super) const fn hash_sum(&self) -> u128 {
         self.hash_sum.wrapping_add(self.expiry_index.hash_sum())
     }
 }
 
-/// Builds a map from the keys of a snapshot, which come in order.
+/// Builds a store from the keys of a snapshot, which arrive in ascending order.
 #[derive(Clone, Debug, Default)]
 pub(super) struct StoreBuilder {
     records: records::RecordMapBuilder,
     last_key: Vec<u8>,
-    /// The record of the last key, if its value is empty. Fields may follow and make it a map, so it isn't in
-    /// `map` yet.
+    /// The record of the last key, if its value is empty. It isn't in `records` yet, because fields
+    /// may follow and turn it into a map.
     pending_record: Option<Record<Value>>,
-    /// The fields of that key so far.
+    /// The fields of the pending record so far.
     fields: MapBuilder,
     expiry_index: expiry_index::ExpiryIndexBuilder,
     bytes: u64,
@@ -310,7 +317,7 @@ pub(super) struct StoreBuilder {
 }
 
 impl StoreBuilder {
-    /// Adds a key. Returns false if it doesn't come after the last one.
+    /// Adds a key. Returns false if it isn't greater than the previous key.
     pub(super) fn push(&mut self, key: &[u8], stored: StoredItem<'_>) -> bool {
         if *key <= *self.last_key {
             return false;
@@ -318,20 +325,20 @@ impl StoreBuilder {
         self.flush_pending();
         key.clone_into(&mut self.last_key);
         match stored.item.value {
-            // A snapshot has a map as a key with an empty value, followed by its fields.
+            // A snapshot encodes a map as a key with an empty value, followed by its fields.
             [] => self.pending_record = Some(Record::new(stored).with_value(Value::Empty)),
             _ => self.add_last_key(Record::new(stored)),
         }
         true
     }
 
-    /// Adds a field to the last key. Returns false unless that has an empty value, or a map of this kind
-    /// whose fields are all less.
+    /// Adds a field to the last key. Returns false unless that key has an empty value, or holds a
+    /// map of the same kind whose fields are all less than `field`.
     pub(super) fn push_field(&mut self, kind: MapKind, field: &[u8], value: &[u8]) -> bool {
         self.pending_record.is_some() && self.fields.push(kind, field, value)
     }
 
-    /// Adds the last key to the map, if it was held back for its fields.
+    /// Adds the pending record, if any, together with its fields.
     fn flush_pending(&mut self) {
         let Some(mut record) = self.pending_record.take() else { return };
         if let Some((kind, root)) = self.fields.finish() {
@@ -348,12 +355,12 @@ impl StoreBuilder {
         self.bytes += key.len() as u64 + record.value.size();
     }
 
-    /// How many keys belong to this session so far.
+    /// The number of keys attached to `session` so far.
     pub(super) fn session_key_count(&self, session: &[u8]) -> u32 {
         self.expiry_index.session_key_count(session)
     }
 
-    /// Sets when a key that was added expires.
+    /// Sets the expiry of a key that has already been added.
     pub(super) fn set_expiry(&mut self, key: &[u8], expiry: Expiry<'_>) {
         self.expiry_index.push(key, expiry);
     }
@@ -371,21 +378,21 @@ impl StoreBuilder {
     }
 }
 
-/// The hash of the element of a key, which may have a map.
+/// The contribution to the state hash of a key that holds either a plain value or a map.
 pub(super) fn key_hash(key: &[u8], item: Item<'_>, map: Option<Map<'_>>) -> u128 {
     let Some(map) = map else { return plain_key_hash(key, item) };
     let hasher = Hash128::element(MAP_HASH_TAG).u64(item.version).u64(item.mod_index.0);
     hasher.bytes(&[map.kind() as u8]).u64(map.hash_sum()).bytes(key).finish()
 }
 
-/// The hash of the element of a key with a plain value.
+/// The contribution to the state hash of a key with a plain value.
 fn plain_key_hash(key: &[u8], item: Item<'_>) -> u128 {
     let hasher = Hash128::element(KEY_HASH_TAG).u64(item.version).u64(item.mod_index.0);
     hasher.u32(key.len() as u32).bytes(key).bytes(item.value).finish()
 }
 
-/// The hash of the element with a key's creation index. If that isn't known or follows from the
-/// version, there is no such element, which counts as 0.
+/// The contribution of a key's creation index to the state hash; 0 if the index is unknown or can
+/// be inferred from the version.
 pub(super) fn create_index_hash(key: &[u8], stored: StoredItem<'_>) -> u128 {
     let create_index = stored.explicit_create_index();
     create_index
@@ -450,7 +457,7 @@ mod tests {
 
     #[test]
     fn snapshot_releases_map_fields_once_written() {
-        // Returns where the field's value is in memory afterwards.
+        // Sets a field and returns the address of its value.
         let set_field = |store: &mut Store, number: u16| {
             let field = &number.to_be_bytes();
             let effect = Effect::SetField { kind: MapKind::Hash, field, value: &[0; 300] };

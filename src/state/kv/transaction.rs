@@ -1,5 +1,5 @@
-//! Transactions: several operations that take effect together if some conditions hold, or others if
-//! they don't.
+//! Transactions: a list of conditions and two branches of actions. If all conditions hold, the
+//! `then` branch is executed atomically; if not, the `otherwise` branch is.
 
 use raft_model::{ByteReader, DecodeError, PutBytes};
 
@@ -8,13 +8,13 @@ use super::condition::Condition;
 use super::limits::{MAX_ENCODED_VALUE_BYTES, MAX_RANGE_KEYS, MAX_STEPS};
 use super::requirements::CommandRequirements;
 
-/// Compares keys, and then carries out the steps of one list or the other, all at one index. No
-/// other change comes between them, and no query sees a part of them.
+/// Evaluates conditions and then executes one of two branches, all at one log index. No other write
+/// is interleaved with the actions, and no query sees a partial result.
 ///
-/// It is made with a [`TransactionBuilder`].
+/// Use a [`TransactionBuilder`] to create one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Transaction<'a> {
-    /// Encoded like the other two lists. All were checked to be readable.
+    /// The three lists are kept in encoded form, and have been validated.
     conditions: &'a [u8],
     then: &'a [u8],
     otherwise: &'a [u8],
@@ -42,38 +42,40 @@ pub struct TransactionBuilder {
 }
 
 impl TransactionBuilder {
-    /// Adds a condition that must hold for the first list of steps to be carried out.
+    /// Adds a condition that must hold for the `then` branch to be executed.
     pub fn require(&mut self, condition: &Condition<'_>) -> &mut TransactionBuilder {
         condition.encode(&mut self.conditions);
         self
     }
 
-    /// Adds an action that is carried out if all conditions hold.
+    /// Adds an action that is executed if all conditions hold.
     pub fn then_do(&mut self, action: &Action<'_>) -> &mut TransactionBuilder {
         action.encode(&mut self.then);
         self
     }
 
-    /// Adds the actions that `other` carries out if its conditions hold, without these conditions.
+    /// Appends the `then` branch of `other`, ignoring the conditions of `other`.
     pub fn then_do_all(&mut self, other: &TransactionBuilder) -> &mut TransactionBuilder {
         self.then.extend_from_slice(&other.then);
         self
     }
 
-    /// Adds an action that is carried out if a condition doesn't hold.
+    /// Adds an action that is executed if any condition doesn't hold.
     pub fn otherwise_do(&mut self, action: &Action<'_>) -> &mut TransactionBuilder {
         action.encode(&mut self.otherwise);
         self
     }
 
-    /// The transaction.
+    /// Validates and returns the transaction.
     ///
     /// # Errors
     ///
-    /// If it has more than [`MAX_STEPS`] conditions, or one of its lists more than as many steps,
-    /// each counted with those of nested transactions. Or if its conditions on ranges, or its
-    /// deletions of ranges, have more than [`MAX_RANGE_KEYS`] keys. Or if one of them is invalid, for
-    /// example because its key is empty or too long.
+    /// Fails in these cases:
+    ///
+    /// - There are more than [`MAX_STEPS`] conditions, or more than that many actions in a branch,
+    ///   including those of nested transactions.
+    /// - The range conditions, or the range deletions, cover more than [`MAX_RANGE_KEYS`] keys.
+    /// - A condition or action is invalid, for example because its key is empty or too long.
     pub fn transaction(&self) -> Result<Transaction<'_>, DecodeError> {
         let TransactionBuilder { conditions, then, otherwise } = self;
         let transaction = Transaction { conditions, then, otherwise };
@@ -83,12 +85,13 @@ impl TransactionBuilder {
 }
 
 impl<'a> Transaction<'a> {
-    /// The conditions, in their order.
+    /// Iterates over the conditions in order.
     pub fn conditions(&self) -> impl Iterator<Item = Condition<'a>> + Clone + use<'a> {
         decode_list(self.conditions, Condition::decode)
     }
 
-    /// The list of actions that was carried out. `matched` says whether all conditions held.
+    /// Iterates over the actions of the `then` branch if `matched` is true, or else of the
+    /// `otherwise` branch.
     pub fn actions(&self, matched: bool) -> impl Iterator<Item = Action<'a>> + Clone + use<'a> {
         decode_list(if matched { self.then } else { self.otherwise }, Action::decode)
     }
@@ -99,7 +102,7 @@ impl<'a> Transaction<'a> {
         }
     }
 
-    /// Reads a transaction, and adds what it requires.
+    /// Decodes and validates a transaction, and updates `requirements`.
     pub(super) fn decode(
         reader: &mut ByteReader<'a>,
         requirements: &mut CommandRequirements,
@@ -110,7 +113,7 @@ impl<'a> Transaction<'a> {
         Ok(transaction)
     }
 
-    /// Reads the three lists, but not yet their items.
+    /// Splits off the three encoded lists without decoding their items.
     pub(super) fn decode_unvalidated(
         reader: &mut ByteReader<'a>,
     ) -> Result<Transaction<'a>, DecodeError> {
@@ -120,9 +123,9 @@ impl<'a> Transaction<'a> {
         Ok(Transaction { conditions, then, otherwise })
     }
 
-    /// Checks that all lists can be read and aren't too long, and adds what they require. Returns
-    /// how many steps the longer one has, counted with those of nested transactions. The offset of
-    /// an error counts from the first byte of the encoding.
+    /// Checks that all three lists are well-formed and within the limits, and updates
+    /// `requirements`. Returns the number of actions in the longer branch, including those of
+    /// nested transactions. Error offsets are relative to the start of the encoded transaction.
     fn validate(
         &self,
         requirements: &mut CommandRequirements,
@@ -160,8 +163,8 @@ impl<'a> Transaction<'a> {
     }
 }
 
-/// Reads and checks an action of a list, and adds what it requires. Returns for how many steps it
-/// counts.
+/// Decodes and validates one action, and updates `requirements`. Returns how much the action counts
+/// towards the length limit of its branch.
 fn validate_action(
     reader: &mut ByteReader<'_>,
     requirements: &mut CommandRequirements,
@@ -178,7 +181,7 @@ fn validate_action(
         }
         Action::Nested(transaction) => {
             let branch_len = transaction.validate(requirements, true);
-            // The lists follow the byte with the kind of the step.
+            // The nested transaction starts after the action's tag byte.
             branch_len.map(|branch_len| branch_len.max(1)).map_err(|error| error.shifted(start + 1))
         }
         _ => {
@@ -188,11 +191,11 @@ fn validate_action(
     }
 }
 
-/// Each list begins with its length, a number of 4 bytes.
+/// The size of each list's length prefix.
 const LIST_LENGTH_BYTES: usize = 4;
 
-/// Checks that the items of a list can be read, and that there are at most [`MAX_STEPS`]. `validate_item`
-/// returns how many an item counts for, and `count` is how many there are so far.
+/// Checks that the items of a list are well-formed and count for at most [`MAX_STEPS`].
+/// `validate_item` returns the weight of one item, and `count` is the running total.
 fn validate_list<'a>(
     bytes: &'a [u8],
     field: &'static str,
@@ -218,7 +221,7 @@ fn check_count(
     if found > bound { Err(DecodeError::TooLarge { field, offset, found, bound }) } else { Ok(()) }
 }
 
-/// The items of a list that was checked.
+/// Iterates over the items of a validated list.
 fn decode_list<'a, T>(
     bytes: &'a [u8],
     decode: impl Fn(&mut ByteReader<'a>) -> Result<T, DecodeError> + Clone,

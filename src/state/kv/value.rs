@@ -1,4 +1,4 @@
-//! The values of the map, as they are stored in memory.
+//! The in-memory representation of the store's values.
 
 use std::fmt;
 use std::ops::Range;
@@ -24,7 +24,8 @@ pub enum Value {
     LargeMap(MapKind, Arc<Branch>),
 }
 
-/// A borrowed value. Short values lie as bytes inside a page of the store; others are borrowed as a [`Value`].
+/// A borrowed value. A short value is borrowed as bytes inside a store page, and any other as a
+/// [`Value`].
 #[derive(Clone, Copy)]
 pub enum ValueRef<'a> {
     Plain(&'a [u8]),
@@ -45,12 +46,13 @@ impl<'a> ValueRef<'a> {
         }
     }
 
-    /// The bytes of a plain value. A map has none, so readers that don't know maps see an empty value.
+    /// The bytes of a plain value. Empty for a map, so readers that don't support maps see an empty
+    /// value.
     pub fn bytes(self) -> &'a [u8] {
         if let Some((None, bytes)) = self.as_contiguous() { bytes } else { &[] }
     }
 
-    /// Whether [`ValueRef::to_shared_bytes`] needs no copy.
+    /// Whether [`ValueRef::to_shared_bytes`] can avoid a copy.
     pub const fn is_shareable(self) -> bool {
         matches!(self, ValueRef::Owned(Value::Plain(_)))
     }
@@ -71,7 +73,7 @@ impl<'a> ValueRef<'a> {
         Some(Map::from_leaf(kind?, packed))
     }
 
-    /// What it counts for in the size of the store.
+    /// The number of bytes that the value contributes to the store's size.
     pub(super) fn size(self) -> u64 {
         self.as_map().map_or(self.bytes().len() as u64, Map::memory_usage)
     }
@@ -108,8 +110,8 @@ impl Value {
         ValueRef::Owned(self)
     }
 
-    /// A copy of the value, overwritten with these bytes at this offset. A value that is too short is first padded
-    /// with zero bytes. A map counts as an empty value.
+    /// Returns a copy of the value with `bytes` written at `offset`. A value that is too short is
+    /// first padded with zero bytes. A map counts as an empty value.
     pub(super) fn patched(&self, offset: usize, bytes: &[u8]) -> Value {
         let mut buffer = self.as_ref().bytes().to_vec();
         buffer.resize(buffer.len().max(offset + bytes.len()), 0);
@@ -117,7 +119,8 @@ impl Value {
         Value::new(&buffer)
     }
 
-    /// The map with this field. A value of another kind counts as a map without fields.
+    /// Returns the map with `field` set to `value`. A value of a different kind is treated as an
+    /// empty map.
     pub(super) fn with_field(self, kind: MapKind, field: &[u8], value: &[u8]) -> Value {
         let root = self.into_root().filter(|(current_kind, _)| *current_kind == kind);
         let root =
@@ -125,7 +128,7 @@ impl Value {
         Value::from_root(kind, root)
     }
 
-    /// The map without the fields of these ranks, which are some of its fields but not all.
+    /// Returns the map without the fields at `ranks`. At least one field must remain.
     pub(super) fn without_fields(self, ranks: Range<usize>) -> Value {
         let (kind, root) = self.into_root().expect("it is a map");
         Value::from_root(kind, root.remove(ranks).expect("a field is left"))
@@ -146,14 +149,15 @@ impl Value {
         }
     }
 
-    /// Drops the value, or adds it to `garbage` if that may take long.
+    /// Drops the value, or moves it to `garbage` if dropping it could be slow.
     pub(super) fn discard(self, garbage: &mut Vec<Value>) {
         if let Value::LargeMap(..) = self {
             garbage.push(self);
         }
     }
 
-    /// Replaces the value, in place if a plain one keeps its length and no clone shares it.
+    /// Replaces the value. A plain value is overwritten in place if its length is unchanged and it
+    /// isn't shared.
     pub(super) fn set(&mut self, value: ValueRef<'_>) {
         let is_overwritten = match (&mut *self, value) {
             (Value::Plain(old), ValueRef::Plain(new)) if old.slice.len() == new.len() => old
@@ -169,7 +173,7 @@ impl Value {
         }
     }
 
-    /// The same value at another place in memory. A large map stays where it is.
+    /// Copies the value to a new allocation. A large map is shared instead.
     pub(super) fn relocated(&self) -> Value {
         match self {
             Value::Plain(bytes) => Value::new(&bytes.slice),

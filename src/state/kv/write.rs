@@ -1,4 +1,5 @@
-//! What each operation does to the map.
+//! The write path: applies single-key operations and transactions to the store, and encodes their
+//! responses.
 
 use std::io::Write;
 
@@ -22,7 +23,7 @@ use crate::machine::Context;
 use crate::machine::key::Key;
 
 impl Store {
-    /// Applies an operation and appends the answer.
+    /// Applies an operation and appends the response to `out`.
     pub(super) fn apply_operation(
         &mut self,
         operation: &Operation<'_>,
@@ -35,7 +36,7 @@ impl Store {
         }
     }
 
-    /// Applies a transaction and appends the answer.
+    /// Applies a transaction and appends the response to `out`.
     pub(super) fn apply_transaction(
         &mut self,
         transaction: &Transaction<'_>,
@@ -47,8 +48,8 @@ impl Store {
         self.execute_transaction(transaction, requirements, context, &mut value_budget, out);
     }
 
-    /// Applies a transaction, which may be nested in another one, and appends the answer. If a
-    /// condition or a step is refused, nothing is changed, and the refusal is the answer.
+    /// Executes a top-level or nested transaction and appends the response to `out`. If a condition
+    /// or an action is rejected, nothing changes, and the rejection becomes the response.
     fn execute_transaction(
         &mut self,
         transaction: &Transaction<'_>,
@@ -58,7 +59,7 @@ impl Store {
         out: &mut BytesMut,
     ) {
         let (start, initial_budget) = (out.len(), *value_budget);
-        // Conditions after the first one that doesn't hold aren't evaluated.
+        // Conditions after the first false one aren't evaluated.
         let mut conditions = transaction.conditions();
         let matched = conditions.try_fold(true, |all_hold, condition| {
             Ok(all_hold && self.evaluate_condition(&condition, context)?)
@@ -114,8 +115,8 @@ impl Store {
         Ok(condition.sign.is_satisfied_by(ordering))
     }
 
-    /// How many keys there are from `from` up to `to`, and the highest of their modification
-    /// indexes. At most one key above `limit` is counted.
+    /// Returns the number of keys in `from..to` and their highest modification index. Visits at
+    /// most `limit + 1` keys.
     fn range_stats(
         &self,
         from: &[u8],
@@ -129,7 +130,7 @@ impl Store {
         })
     }
 
-    /// The keys from `from` up to `to`, without hidden ones.
+    /// Iterates over the keys in `from..to`, skipping hidden (expired but not yet deleted) keys.
     fn visible_range<'a>(
         &'a self,
         from: &[u8],
@@ -141,8 +142,8 @@ impl Store {
         range.filter_map(|(key, item)| Some((key, item?)))
     }
 
-    /// Removes the first keys from `from` up to `to`, `limit` of them, and returns whether there were
-    /// any.
+    /// Removes up to `limit` keys from the start of `from..to`. Returns whether any key was
+    /// removed.
     fn remove_range(&mut self, from: &[u8], to: &[u8], limit: u32, context: &Context<'_>) -> bool {
         let range = self.visible_range(from, to, context).take(limit as usize);
         let keys: Vec<Key> = range.map(|(key, _)| Key::new(key)).collect();
@@ -161,8 +162,8 @@ impl Store {
         }
     }
 
-    /// Applies a list of actions, appends their answers, and returns how many there are. A refusal
-    /// changes nothing.
+    /// Executes the actions of one branch, appends their responses to `out`, and returns the number
+    /// of actions. On rejection, the store is left unchanged.
     fn execute_branch<'a>(
         &mut self,
         actions: impl Iterator<Item = Action<'a>> + Clone,
@@ -171,8 +172,8 @@ impl Store {
         value_budget: &mut usize,
         out: &mut BytesMut,
     ) -> Result<u8, CommandRejection> {
-        // A clone takes no time, but while it lives, each change copies what it shares. So only a
-        // list that may have to be undone makes one.
+        // Cloning is O(1), but while the clone exists, each write has to copy the nodes that it
+        // shares. So clone only if the branch may have to be rolled back.
         let savepoint = (requirements.may_roll_back && may_need_rollback(actions.clone()))
             .then(|| self.clone());
         let mut count = 0;
@@ -204,8 +205,9 @@ impl Store {
                     if let Err(rejection) =
                         self.execute_operation(&operation, context, value_budget, out)
                     {
-                        // Redis has different errors for incrementing a map and a string that is no number.
-                        // For a map, answer with what was found, so that the gate can tell the two apart.
+                        // Redis returns different errors for incrementing a map and a non-numeric
+                        // string. For a map, respond with the key's state, so that the gate can
+                        // distinguish the two cases.
                         let key = operation.key();
                         match (rejection, self.get_typed(key)) {
                             (CommandRejection::NotANumber, Some((TypedValue::Map(_), _))) => {
@@ -239,7 +241,8 @@ impl Store {
         Ok(count)
     }
 
-    /// Applies an operation and appends the answer. A refusal changes and appends nothing.
+    /// Executes an operation and appends the response to `out`. On rejection, neither the store nor
+    /// `out` changes.
     fn execute_operation(
         &mut self,
         operation: &Operation<'_>,
@@ -287,6 +290,7 @@ impl Store {
         Ok(())
     }
 
+    /// Adds `delta` to the key's integer value. Returns the new value and the new version.
     fn increment(
         &mut self,
         key: &[u8],
@@ -302,7 +306,7 @@ impl Store {
         Ok((sum, version))
     }
 
-    /// The expiry of a key that gets this lifetime now.
+    /// Computes the expiry that `policy` gives `key` at the current log time.
     fn resolve_expiry<'c>(
         &self,
         key: &[u8],
@@ -320,7 +324,8 @@ impl Store {
         }
     }
 
-    /// Sets the value of a key that is to belong to the session of this name. Returns its version.
+    /// Sets the value of `key` and attaches the key to the named session. Returns the key's new
+    /// version.
     fn put_with_session(
         &mut self,
         key: &[u8],
@@ -335,7 +340,8 @@ impl Store {
         Ok(self.put(key, value, Some(expiry), context.index()))
     }
 
-    /// The expiry of a key that is to belong to the open session of this name, unless that has too many keys.
+    /// Returns the expiry that attaches `key` to the open session `name`. Fails if that would
+    /// exceed the session's key limit.
     fn session_expiry<'n>(
         &self,
         key: &[u8],
@@ -353,15 +359,15 @@ impl Store {
     }
 }
 
-/// Whether an action may be refused after others have changed something. A refused action itself
-/// changes nothing.
+/// Whether an action may be rejected after an earlier action has modified the store. The rejected
+/// action itself changes nothing.
 fn may_need_rollback<'a>(mut actions: impl Iterator<Item = Action<'a>>) -> bool {
     let has_write = actions.any(|action| !matches!(action, Action::Get { .. }));
     has_write && actions.any(|action| action.may_abort_transaction())
 }
 
 impl Action<'_> {
-    /// Whether a refusal of the action undoes those before it.
+    /// Whether the action can be rejected in a way that rolls back the preceding actions.
     pub(super) const fn may_abort_transaction(&self) -> bool {
         match self {
             Action::Change(Operation::Increment { .. }) => true,
@@ -389,7 +395,8 @@ impl ExpectedState<'_> {
     }
 }
 
-/// What the answer says about a key. The answer may contain `value_budget` more bytes of values.
+/// Builds the key state for a response. The value is included only if it fits in `value_budget`,
+/// which is then reduced by its length.
 fn to_previous_state<'a>(current: Option<Item<'a>>, value_budget: &mut usize) -> PreviousState<'a> {
     let Some(item) = current else { return PreviousState::Absent };
     if let Some(remaining) = value_budget.checked_sub(item.value.len()) {
@@ -400,20 +407,20 @@ fn to_previous_state<'a>(current: Option<Item<'a>>, value_budget: &mut usize) ->
     PreviousState::Longer { length: value.len() as u32, version, mod_index }
 }
 
-/// The number that is the key's value; an absent key counts as 0.
+/// Parses a key's value as an integer. An absent key counts as 0.
 fn integer_value(current: Option<Item<'_>>) -> Result<i64, CommandRejection> {
     current.map_or(Ok(0), |item| parse_decimal(item.value).ok_or(CommandRejection::NotANumber))
 }
 
-/// A number as text. The longest has 20 characters.
+/// Formats an integer in decimal, which takes at most 20 characters.
 fn format_decimal(number: i64) -> ArrayVec<u8, 20> {
     let mut text = ArrayVec::new();
     write!(text, "{number}").expect("no number is longer");
     text
 }
 
-/// Reads a number in the form in which increment writes it: decimal, without leading zeros or a
-/// plus sign.
+/// Parses an integer in the canonical form that an increment writes: decimal, without leading zeros
+/// or a plus sign.
 fn parse_decimal(value: &[u8]) -> Option<i64> {
     let digits = value.strip_prefix(b"-").unwrap_or(value);
     let is_canonical = match digits {

@@ -1,19 +1,20 @@
 //! Applies committed entries to the replicated state. Every node runs this on the same entries, so it
 //! must be deterministic.
 //!
-//! [`ReplicatedState`] is a *machine*, such as the key-value store, with the sessions, users and settings
-//! around it. [`ReplicatedState::apply`] takes an entry through these stages:
+//! [`ReplicatedState`] combines a state machine, such as the key-value store, with sessions, users
+//! and settings. [`ReplicatedState::apply`] takes an entry through these stages:
 //!
-//! 1. Decode it. If that fails, nothing has changed yet. Later, only the hash at a checkpoint can fail.
-//! 2. Begin it: advance log time, and remove what has expired.
-//! 3. Carry it out. For a command, its [`Envelope`] comes first: the part that names the client's
-//!    session. The session may refuse the command, or recognise a retry and repeat the earlier
-//!    answer. Otherwise the machine runs it, and the session remembers the answer.
-//! 4. After a command or new settings, tell the machine which sessions have ended, and evict sessions
-//!    if there are too many.
+//! 1. Decode the entry. If that fails, nothing has changed yet. After this, only hashing at a
+//!    checkpoint can fail.
+//! 2. Start the entry: advance log time, and remove expired sessions and keys.
+//! 3. Execute the entry. A command starts with an [`Envelope`], which identifies the client's
+//!    session. The session may reject the command, or recognise a retry and return the cached
+//!    response. Otherwise the state machine runs the command, and the session caches the response.
+//! 4. After a command or a settings change, notify the state machine of ended sessions, and evict
+//!    sessions if there are too many.
 //!
-//! Throughout, `self.steps` counts the work of the present entry. The node uses that to end its turn,
-//! and this file to bound how many sessions one entry removes.
+//! Throughout, `self.steps` counts the work done for the current entry. The node uses it to bound
+//! an event loop iteration, and this module uses it to bound how many sessions one entry removes.
 
 use std::sync::Arc;
 
@@ -34,18 +35,18 @@ use super::{Context, Error, NativeMachine};
 pub enum ApplyResult {
     /// There is nothing to report.
     Nothing,
-    /// A command was answered; the answer was appended to the caller's buffer.
+    /// The entry was a command. Its response was appended to the caller's buffer.
     Answered {
-        /// The entry that carried the command out: this one, or an earlier one that held the same
-        /// number of the same session. Send it with the answer, so that each retry gets the same
-        /// reply.
+        /// The entry that executed the command: this one, or an earlier one with the same session
+        /// and sequence number. Send it with the response, so that every retry gets the same reply.
         id: LogId,
     },
     /// The entry is a [`Checkpoint`], at which each replica reports its state hash.
+    #[doc(alias = "Checkpoint")]
     Point {
-        /// What to report.
+        /// The index and state hash to report.
         report: CheckpointReport,
-        /// Whether a snapshot is to be taken of this state.
+        /// Whether to take a snapshot of this state.
         snapshot: bool,
     },
     /// The settings changed.
@@ -54,8 +55,8 @@ pub enum ApplyResult {
     FeatureLevel(u32),
 }
 
-/// Why an entry can't be applied. The state is unchanged. The node must stop: if it skipped the
-/// entry, its state would differ from that of the others.
+/// An error applying an entry. The state is unchanged. The node must stop, because skipping the
+/// entry would make it diverge from the other replicas.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ApplyError {
     /// This version doesn't know the entry's kind.
@@ -82,10 +83,10 @@ pub enum ApplyError {
         id: LogId,
         /// The new level.
         level: u32,
-        /// The lowest version that knows the level.
+        /// The oldest version that supports the level.
         version: String,
     },
-    /// This version knows the entry's kind, but can't read its payload.
+    /// This version knows the entry's kind, but can't decode its payload.
     #[error(
         "entry {id} ({}) can't be read by version {}: {error}; nothing is lost: a newer version \
          has written it: start that one on this directory",
@@ -97,12 +98,12 @@ pub enum ApplyError {
         id: LogId,
         /// Its kind.
         kind: EntryKind,
-        /// What is wrong with its payload.
+        /// The decoding error.
         error: DecodeError,
     },
 }
 
-/// What an entry asks for.
+/// The decoded payload of an entry.
 enum DecodedEntry<'a, M: NativeMachine> {
     /// A no-op or a configuration, which concern only Raft, or a clock offset for readers of the log.
     Noop,
@@ -111,7 +112,7 @@ enum DecodedEntry<'a, M: NativeMachine> {
     Settings(Settings),
     Command {
         command: DecodedCommand<'a, M>,
-        /// The user who has sent it. An entry names one only while permissions are in force.
+        /// The user who sent the command. An entry names a user only while permissions are enabled.
         sender: Option<UserCommand<'a>>,
     },
     Permissions(PermissionChange<'a>),
@@ -119,7 +120,7 @@ enum DecodedEntry<'a, M: NativeMachine> {
     FeatureLevel(u32),
 }
 
-/// A command that has passed the checks that need no state.
+/// A command that has passed stateless validation.
 pub struct DecodedCommand<'a, M: NativeMachine> {
     /// The part of the command that concerns sessions and users.
     pub envelope: Envelope<'a>,
@@ -164,14 +165,14 @@ impl<'a, M: NativeMachine> DecodedEntry<'a, M> {
     }
 }
 
-/// Adds to an error of decoding which entry it is about, and what the operator can do.
+/// Adds the entry's id and advice for the operator to a decoding error.
 fn annotate_decode_error(entry: EntryRef<'_>, error: Error) -> Error {
     let id = entry.id();
     match error.downcast::<DecodeError>() {
         Ok(error) => ApplyError::Undecodable { id, kind: entry.kind(), error: *error }.into(),
-        // Such an error says both already.
+        // An `ApplyError` already contains both.
         Err(error) if error.is::<ApplyError>() => error,
-        // Any other error comes from the machine of an embedding program.
+        // Any other error comes from a custom state machine.
         Err(error) => format!(
             "the state machine can't decode the command in entry {id}: {error}; nothing is lost: a \
              newer version of this program has accepted it: start that one on this directory"
@@ -180,10 +181,10 @@ fn annotate_decode_error(entry: EntryRef<'_>, error: Error) -> Error {
     }
 }
 
-/// Entries.
+/// Applying entries.
 impl<M: NativeMachine> ReplicatedState<M> {
-    /// Applies the next entry, and appends the answer to a command to `out`. An entry that can't be
-    /// decoded changes nothing.
+    /// Applies the next entry. If it is a command, appends the response to `out`. An entry that
+    /// can't be decoded changes nothing.
     pub fn apply(&mut self, entry: EntryRef<'_>, out: &mut BytesMut) -> Result<ApplyResult, Error> {
         let id = entry.id();
         assert_eq!(id.index, self.applied.index.next(), "entries are applied one by one, in order");
@@ -217,12 +218,12 @@ impl<M: NativeMachine> ReplicatedState<M> {
                 self.common.feature_level = level;
                 ApplyResult::FeatureLevel(level)
             }
-            // A level may be proposed twice, and never falls.
+            // A level may be proposed twice, and the feature level never decreases.
             DecodedEntry::FeatureLevel(_) => ApplyResult::Nothing,
         })
     }
 
-    /// Begins an entry of any kind: advances the log time, and removes the sessions and keys that have expired.
+    /// Starts an entry of any kind: advances log time, and removes expired sessions and keys.
     #[inline(always)]
     pub(crate) fn start_entry(&mut self, id: LogId, time: LogTime) {
         // Each entry counts as at least one step.
@@ -233,14 +234,14 @@ impl<M: NativeMachine> ReplicatedState<M> {
         self.call_machine(M::expire);
     }
 
-    /// Sets the settings, and evicts the sessions that the new limits no longer allow.
+    /// Replaces the settings, and evicts the sessions that the new limits no longer allow.
     fn apply_settings(&mut self, settings: Settings) {
         self.common.settings = settings;
         self.expire_sessions();
         self.end_and_evict_sessions();
     }
 
-    /// Changes users and roles, unless the change is invalid, and appends the answer.
+    /// Applies a change to users and roles if it is valid, and appends the response.
     fn apply_permission_change(&mut self, change: &PermissionChange<'_>, out: &mut BytesMut) {
         // The change is made on a copy of all permissions.
         self.steps += self.permissions.item_count();
@@ -255,8 +256,8 @@ impl<M: NativeMachine> ReplicatedState<M> {
     }
 }
 
-/// Commands. The methods that return a [`LogId`] return the entry that has carried the command out:
-/// the present one, or for a retry that of the first attempt.
+/// Applying commands. A returned [`LogId`] identifies the entry that executed the command: the
+/// current entry or, for a retry, the entry of the first attempt.
 impl<M: NativeMachine> ReplicatedState<M> {
     /// Decodes a command without applying it.
     #[inline(always)]
@@ -275,7 +276,7 @@ impl<M: NativeMachine> ReplicatedState<M> {
     ) -> LogId {
         let DecodedCommand { envelope, machine_command } = command;
         self.steps += machine_command.as_ref().map_or(0, M::extra_steps);
-        // Only the machine knows to which sessions its command attaches keys.
+        // Only the state machine knows which sessions its command attaches keys to.
         let attaches_to_foreign_session = match (sender, &machine_command) {
             (Some(sender), Some(command)) => M::attaches_to_foreign_session(command, &|session| {
                 self.is_foreign_session(session, sender.user)
@@ -294,10 +295,11 @@ impl<M: NativeMachine> ReplicatedState<M> {
         )
     }
 
-    /// Stages 3 and 4 for a command: carries it out, and appends its answer or its refusal to `out`.
+    /// Runs stages 3 and 4 for a command: executes it, and appends its response or rejection to
+    /// `out`.
     ///
-    /// `run` does the machine's part, unless the command is refused or is a retry. It is a parameter
-    /// because the leader's executor comes through here too, with commands of Redis and etcd.
+    /// `run` invokes the state machine, unless the command is rejected or is a retry. It is a
+    /// parameter because the leader's executor also uses this path, for Redis and etcd commands.
     #[inline(always)]
     pub(crate) fn process_command(
         &mut self,
@@ -333,7 +335,8 @@ impl<M: NativeMachine> ReplicatedState<M> {
         self.sessions.owner(session).is_some_and(|owner| owner != user)
     }
 
-    /// Does what the envelope says, and appends the answer. After a refusal, nothing has changed.
+    /// Opens or closes a session or runs the command, and appends the response. A rejection changes
+    /// nothing.
     fn dispatch_envelope(
         &mut self,
         envelope: Envelope<'_>,
@@ -344,7 +347,7 @@ impl<M: NativeMachine> ReplicatedState<M> {
         let now = EntryStamp { id: self.applied, time: self.log_time };
         // The owner of the session, if this command opens one.
         let owner = sender.and_then(|sender| sender.session_owner());
-        // Leases of etcd are sessions with further limits.
+        // etcd leases are sessions with additional limits.
         if let Some(rejection) = self.lease_rejection(&envelope, now) {
             return Err(rejection);
         }
@@ -352,7 +355,7 @@ impl<M: NativeMachine> ReplicatedState<M> {
             Envelope::Open { id, timeout } => {
                 let timeout = self.renewed_timeout(id.name, timeout);
                 self.common.sessions.open(id, timeout, owner, now)?;
-                // The answer to an opening or a closing is the command's own first byte.
+                // The response to an open or close command is the command's tag byte.
                 out.put_u8(OPEN_SESSION);
             }
             Envelope::Close(id) => {
@@ -363,7 +366,8 @@ impl<M: NativeMachine> ReplicatedState<M> {
                 if let Some(session) = &session {
                     let admission = self.common.sessions.admit(session, owner, now)?;
                     if let Admission::Retry { id: first_attempt, response } = admission {
-                        // This is a retry: repeat the remembered answer, and don't run the command again.
+                        // This is a retry: return the cached response, and don't run the command
+                        // again.
                         out.extend_from_slice(&response);
                         return Ok(first_attempt);
                     }
@@ -381,14 +385,14 @@ impl<M: NativeMachine> ReplicatedState<M> {
         Ok(now.id)
     }
 
-    /// Stores the answer to a command in its session, for retries.
+    /// Caches a command's response in its session, for retries.
     fn cache_response(&mut self, session: &SessionHeader<'_>, now: EntryStamp, response: &[u8]) {
         let max_bytes = self.settings.max_answer_bytes;
         let is_too_long =
             response.len() as u64 > MAX_CACHED_RESPONSE_BYTES && !M::is_always_cached(response);
         if is_too_long {
-            // The session remembers a refusal in place of the answer. A retry still has no effect, but
-            // its client learns only that the outcome is unknown.
+            // Cache a rejection in place of the response. A retry still has no effect, but the
+            // client learns only that the outcome is unknown.
             let mut rejection = Vec::new();
             CommandRejection::NumberForgotten { lowest: session.number + 1 }.encode(&mut rejection);
             self.common.sessions.cache_response(session, now, &rejection, max_bytes);
@@ -398,14 +402,14 @@ impl<M: NativeMachine> ReplicatedState<M> {
     }
 }
 
-/// Calls of the machine.
+/// Calls into the state machine.
 impl<M: NativeMachine> ReplicatedState<M> {
-    /// Calls a method of the machine for no particular client, and counts its steps.
+    /// Calls a state machine method without a session or user, and counts its steps.
     fn call_machine(&mut self, method: impl FnOnce(&mut M, &Context<'_>)) {
         self.call_machine_as(None, None, method);
     }
 
-    /// Calls a method of the machine for a command of this session and user, and counts its steps.
+    /// Calls a state machine method on behalf of a session and user, and counts its steps.
     fn call_machine_as(
         &mut self,
         session: Option<&[u8]>,
@@ -414,12 +418,13 @@ impl<M: NativeMachine> ReplicatedState<M> {
     ) {
         let context = Context { session, user, ..Context::new(&self.common) };
         method(&mut self.machine, &context);
-        // A machine may report any number. The bound keeps the sum from overflowing.
+        // A state machine may report any count, so cap it to keep the sum from overflowing.
         self.steps += context.steps.get().min(u32::MAX as usize);
     }
 }
 
-/// The end of sessions. Keys can belong to a session, so the machine must learn when one ends.
+/// Ending sessions. Keys can be attached to a session, so the state machine must be notified when
+/// one ends.
 impl<M: NativeMachine> ReplicatedState<M> {
     /// Removes the sessions that have expired. The work is bounded; later entries remove the rest.
     fn expire_sessions(&mut self) {
@@ -436,8 +441,8 @@ impl<M: NativeMachine> ReplicatedState<M> {
         }
     }
 
-    /// Stage 4: tells the machine which sessions the entry has ended, and evicts sessions while there
-    /// are too many. The work is bounded; later entries evict the rest.
+    /// Stage 4: notifies the state machine of the sessions that the entry ended, and evicts
+    /// sessions while there are too many. The work is bounded; later entries evict the rest.
     fn end_and_evict_sessions(&mut self) {
         self.notify_ended_sessions();
         // This must precede the eviction, which prefers sessions without keys.
@@ -445,7 +450,7 @@ impl<M: NativeMachine> ReplicatedState<M> {
         let step_limit = self.steps + MAX_REMOVED_PER_ENTRY;
         let max_sessions = u64::from(self.settings.max_sessions);
         while self.steps < step_limit && self.evictable_session_count() > max_sessions {
-            // The session of the present entry is never evicted.
+            // The current entry's session is never evicted.
             let current_index = self.applied.index;
             let exempt_leases = self.exempts_leases();
             self.common.sessions.evict_one(current_index, exempt_leases);
@@ -453,15 +458,17 @@ impl<M: NativeMachine> ReplicatedState<M> {
         }
     }
 
-    /// Learns from the machine which sessions have got their first key or lost their last one.
+    /// Updates the sessions that, according to the state machine, gained their first key or lost
+    /// their last.
     pub(super) fn update_session_keys(&mut self) {
         while let Some((name, has_keys)) = self.machine.take_changed_session() {
             self.common.sessions.set_has_keys(name.as_bytes(), has_keys);
         }
     }
 
-    /// Tells the machine which sessions have ended since the last call, so that it deletes their keys.
-    /// Adds that work to `self.steps`, and the removals of sessions and answers that `take_removed` counts.
+    /// Notifies the state machine of the sessions that ended since the last call, so that it
+    /// deletes their keys. Adds that work, and the number of removed sessions and responses, to
+    /// `self.steps`.
     fn notify_ended_sessions(&mut self) {
         self.steps += self.common.sessions.take_removed_count();
         while let Some(name) = self.common.sessions.pop_ended() {

@@ -5,24 +5,30 @@ use raft_model::{ByteReader, ClockOffset, DecodeError, Index, PutBytes};
 
 use super::fields::read_bounded_u8;
 
-/// The highest feature level that this version supports. Level 2 added conditions on numbers and
-/// the relations "or equal", level 3 the steps of an [`Action`](crate::kv::Action) and the condition on
-/// a key's [`State`](crate::kv::Comparand::State), level 4 the users and roles of
-/// [`Permissions`](crate::kv::Permissions) and [attempts](crate::kv::Action::Attempt), level 5 conditions on
-/// [ranges](crate::kv::Comparand::Range) and [sessions](crate::kv::Comparand::SessionOpened), keys that belong
-/// to [any session](crate::kv::Action::PutWithSession), and the creation indexes of keys, level 6
-/// sessions that belong to the [user](crate::kv::UserCommand) who has opened them, level 7 values that
-/// are maps, and commands that the leader executes, level 8 the changes of etcd's clients, and their long
-/// and large leases, level 9 roles that permit monitoring and backups, level 10 restored clusters that
-/// continue at a later index than their backup, level 11 the dates of entries. An entry that raises the
-/// cluster's level above this stops the node.
+/// The highest feature level that this version supports. An entry that raises the cluster's level
+/// above this stops the node.
+///
+/// - Level 2 adds numeric conditions, and the operators `<=` and `>=`.
+/// - Level 3 adds transaction [`Action`](crate::kv::Action)s, and the condition on a key's
+///   [`State`](crate::kv::Comparand::State).
+/// - Level 4 adds users and roles ([`Permissions`](crate::kv::Permissions)), and
+///   [attempts](crate::kv::Action::Attempt).
+/// - Level 5 adds conditions on [ranges](crate::kv::Comparand::Range) and
+///   [sessions](crate::kv::Comparand::SessionOpened), attaching keys to [any
+///   session](crate::kv::Action::PutWithSession), and creation indexes.
+/// - Level 6 adds sessions owned by the [user](crate::kv::UserCommand) who opened them.
+/// - Level 7 adds map values, and leader-executed commands.
+/// - Level 8 adds etcd writes, and leases with long TTLs and many keys.
+/// - Level 9 adds roles that permit monitoring and backups.
+/// - Level 10 adds restored clusters that continue at a later index than their backup.
+/// - Level 11 adds the dates of entries.
 pub const FEATURE_LEVEL: u32 = 11;
 
 /// The first version of this program that supports [`FEATURE_LEVEL`]. A node that doesn't support the
 /// level names this version when it stops.
 pub const FEATURE_LEVEL_SINCE: &str = "0.10.0";
 
-/// The first version that supports this level, which is from 1 to [`FEATURE_LEVEL`].
+/// Returns the first version that supports `level`, which must be from 1 to [`FEATURE_LEVEL`].
 pub const fn min_version_for_level(level: u32) -> &'static str {
     const VERSIONS: [&str; FEATURE_LEVEL as usize] = [
         "0.1.0",
@@ -40,7 +46,7 @@ pub const fn min_version_for_level(level: u32) -> &'static str {
     VERSIONS[level as usize - 1]
 }
 
-/// The longest text that names a version, in bytes.
+/// The maximum length of a version string, in bytes.
 const MAX_VERSION_BYTES: u8 = 32;
 
 const TAKE_SNAPSHOT: u8 = 1;
@@ -53,12 +59,12 @@ pub struct Checkpoint {
 }
 
 impl Checkpoint {
-    /// Appends the encoding to `out`: flags (1 byte), of which bit 0 says to take a snapshot.
+    /// Appends the encoding to `out`: one flags byte, in which bit 0 requests a snapshot.
     pub fn encode(&self, out: &mut impl PutBytes) {
         out.put_u8(if self.snapshot { TAKE_SNAPSHOT } else { 0 });
     }
 
-    /// Reads what [`Checkpoint::encode`] wrote. Only the leader's clock offset may follow it.
+    /// Decodes the output of [`Checkpoint::encode`]. Only the leader's clock offset may follow it.
     pub fn decode(payload: &[u8]) -> Result<Checkpoint, DecodeError> {
         let mut reader = ByteReader::new(payload);
         let flags = read_bounded_u8(TAKE_SNAPSHOT, "flags", &mut reader)?;
@@ -70,10 +76,10 @@ impl Checkpoint {
 /// The payload of an entry that raises the feature level.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FeatureLevel<'a> {
-    /// The new level. One that isn't above the present level changes nothing.
+    /// The new level. It is ignored unless it is above the current level.
     pub level: u32,
-    /// The lowest version of this program that knows the level, for the message of one that
-    /// doesn't.
+    /// The oldest version of this program that supports the level. Older versions name it in their
+    /// error message.
     pub version: &'a str,
 }
 
@@ -82,14 +88,14 @@ impl<'a> FeatureLevel<'a> {
     ///
     /// # Panics
     ///
-    /// If the version has more than 255 bytes: no encoding exists.
+    /// Panics if the version is longer than 255 bytes.
     pub fn encode(&self, out: &mut impl PutBytes) {
         out.put_u32_le(self.level);
         out.put_short_bytes(self.version.as_bytes());
     }
 
-    /// Reads the level and the version. If this version doesn't support the level, it ignores the
-    /// bytes after them, which a newer version may need.
+    /// Decodes the level and the version. If the level is unsupported, trailing bytes are ignored,
+    /// since a newer version may have added fields.
     pub fn decode(payload: &'a [u8]) -> Result<FeatureLevel<'a>, DecodeError> {
         let mut reader = ByteReader::new(payload);
         let level = reader.u32("feature level")?;
@@ -101,7 +107,7 @@ impl<'a> FeatureLevel<'a> {
     }
 }
 
-/// What a replica reports at a checkpoint.
+/// The state hash that a replica reports at a checkpoint.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CheckpointReport {
     /// The checkpoint's index.

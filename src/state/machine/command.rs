@@ -1,15 +1,15 @@
-//! What the commands of all machines begin with, and those that open and close sessions. This beginning
-//! is the *envelope*. The node reads it without knowing the machine. It has one of these layouts:
+//! The command *envelope*: the prefix that ties a command to a session, or that opens or closes
+//! one. The node decodes it independently of the state machine. It has one of these layouts:
 //!
 //! ```text
-//! a command    kind  [name of the machine]  NO_FLAGS  ...
-//!              kind  [name of the machine]  IN_SESSION  session  number  lowest  ...
-//! an opening   OPEN_SESSION   NO_FLAGS  session  timeout
-//! a closing    CLOSE_SESSION  NO_FLAGS  session
+//! command  tag  [state machine name]  NO_FLAGS  ...
+//!          tag  [state machine name]  IN_SESSION  session  seq  lowest_seq  ...
+//! open     OPEN_SESSION   NO_FLAGS  session  timeout
+//! close    CLOSE_SESSION  NO_FLAGS  session
 //! ```
 //!
-//! A session is its name and its opening time. Only the commands of a program's own machine, whose kind
-//! is `OWN`, have the machine's name.
+//! A session is encoded as its name and open time. Only commands for a custom state machine, whose
+//! tag is `CUSTOM_TAG`, include the state machine's name.
 
 use std::time::Duration;
 
@@ -20,23 +20,23 @@ use super::fields::{put_timeout, read_bounded_timeout, read_seq, read_session_na
 use super::sessions::{level_for_timeout, max_session_timeout};
 use super::users::read_name;
 
-/// The two values of the flags, which follow a command's first byte.
+/// The two values of the flags byte, which follows a command's tag.
 const NO_FLAGS: u8 = 0;
 const IN_SESSION: u8 = 1;
 
-/// The first byte of each of these commands, and of the answer if it succeeds.
+/// The tags of the session commands, and of their success responses.
 pub(crate) const OPEN_SESSION: u8 = 16;
 pub(crate) const CLOSE_SESSION: u8 = 17;
 
-/// The beginning of a command, which says how the command relates to a session.
+/// The prefix of a command, which relates the command to a session.
 #[derive(Clone, Copy, Debug)]
 pub enum Envelope<'a> {
-    /// A command for the machine, with or without a session. The machine's own bytes follow.
+    /// A command for the state machine, with or without a session. The command's body follows.
     Command(Option<SessionHeader<'a>>),
-    /// It opens a session, or keeps it alive.
+    /// Opens a session, or keeps it alive.
     #[allow(missing_docs)]
     Open { id: SessionId<'a>, timeout: Option<Duration> },
-    /// It closes a session.
+    /// Closes a session.
     Close(SessionId<'a>),
 }
 
@@ -45,44 +45,46 @@ pub enum Envelope<'a> {
 pub struct SessionId<'a> {
     /// A name of the client's choice, 1 to [`MAX_SESSION_NAME_BYTES`](crate::kv::MAX_SESSION_NAME_BYTES) bytes.
     pub name: &'a [u8],
-    /// The log time that the cluster told the client when the session began. It is the same in
-    /// every command of the session and in every retry.
+    /// The log time that the cluster reported to the client when the session started. It is the
+    /// same in every command of the session and in every retry.
     pub opened_at: LogTime,
 }
 
-/// What makes a command take effect exactly once.
+/// The session id and sequence numbers that make a command take effect exactly once.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SessionHeader<'a> {
     /// The session.
     pub id: SessionId<'a>,
-    /// The number of this command in its session, from 1 to 2^64 - 2; the same in every retry.
-    /// Number 1 opens the session.
+    /// The command's sequence number in its session, from 1 to 2^64 - 2. Retries reuse it. Sequence
+    /// number 1 opens the session.
+    #[doc(alias = "seq")]
     pub number: u64,
-    /// The lowest number whose answer the client still waits for, at most `number`. The answers to
-    /// lower numbers are dropped.
+    /// The lowest unacknowledged sequence number: the first whose response the client still awaits.
+    /// It is at most `number`. Cached responses below it are dropped.
+    #[doc(alias = "lowest_seq")]
     pub lowest: u64,
 }
 
-/// Why bytes from a client can't be proposed.
+/// The reason why a client's request can't be proposed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum InvalidCommandError {
-    /// They aren't a command, a query or settings that this version can read.
+    /// This version can't decode the bytes as a command, a query or settings.
     #[error("{0}; nothing was changed")]
     Malformed(#[from] DecodeError),
     /// A value or the whole command is too long.
     #[error("{what} has {found} bytes, {bound} are allowed; nothing was changed")]
     TooLarge {
-        /// What is too long.
+        /// A description of the oversized item.
         what: &'static str,
-        /// How long it is.
+        /// The actual length in bytes.
         found: u64,
-        /// How long it may be.
+        /// The maximum length in bytes.
         bound: u64,
     },
 }
 
 impl InvalidCommandError {
-    /// Whether the size is the only reason.
+    /// Whether the request was rejected only because of its size.
     #[must_use]
     pub const fn is_too_large(&self) -> bool {
         matches!(
@@ -93,7 +95,7 @@ impl InvalidCommandError {
     }
 }
 
-/// Rejects something of `length` bytes if that exceeds `limit`. `subject` names it in the error.
+/// Fails if `length` exceeds `limit`. `subject` names the oversized item in the error.
 pub fn check_size(
     subject: &'static str,
     length: usize,
@@ -107,17 +109,18 @@ pub fn check_size(
 }
 
 impl<'a> Envelope<'a> {
-    /// Whether an encoded command opens or closes a session. Then the envelope is all of it.
+    /// Whether an encoded command opens or closes a session. Such a command consists only of its
+    /// envelope.
     pub fn is_session_command(command: &[u8]) -> bool {
         matches!(command.first(), Some(&(OPEN_SESSION | CLOSE_SESSION)))
     }
 
-    /// Reads the envelope of an encoded command.
+    /// Decodes the envelope of a command.
     #[inline(always)]
     pub fn decode(command: &'a [u8]) -> Result<Envelope<'a>, DecodeError> {
         match command {
-            // A fast path for most commands: those of the store, whose first byte is below `OPEN_SESSION`,
-            // without a session.
+            // Fast path for the common case: a store command (tag below `OPEN_SESSION`) without a
+            // session.
             [0..OPEN_SESSION, NO_FLAGS, ..] => Ok(Envelope::Command(None)),
             _ => Envelope::decode_slow(command),
         }
@@ -127,7 +130,7 @@ impl<'a> Envelope<'a> {
         let mut reader = ByteReader::new(command);
         let tag = reader.u8("operation")?;
         if tag == CUSTOM_TAG {
-            // Skip the machine's name.
+            // Skip the state machine's name.
             read_name(&mut reader)?;
         }
         if !Envelope::is_session_command(command) {
@@ -148,7 +151,7 @@ impl<'a> Envelope<'a> {
         Ok(envelope)
     }
 
-    /// The feature level that the cluster needs, so that all nodes can read it.
+    /// The feature level required for all nodes to decode this envelope.
     pub fn feature_level(&self) -> u32 {
         match self {
             Envelope::Open { timeout, .. } => level_for_timeout(*timeout),
@@ -191,7 +194,7 @@ impl<'a> SessionId<'a> {
 }
 
 impl<'a> SessionHeader<'a> {
-    /// Appends the flags, and the session part if there is one.
+    /// Appends the flags byte, followed by the header if there is one.
     #[doc(hidden)]
     pub fn encode(header: Option<&SessionHeader<'_>>, out: &mut impl PutBytes) {
         out.put_u8(if header.is_some() { IN_SESSION } else { NO_FLAGS });

@@ -1,4 +1,5 @@
-//! What a state machine may know beside its own state.
+//! The context passed to state machine methods: the only input besides the command or query and the
+//! state itself.
 
 use std::cell::Cell;
 use std::sync::LazyLock;
@@ -7,8 +8,8 @@ use raft_model::{Index, LogTime};
 
 use super::state::CommonState;
 
-/// The entry that is being applied; for a query or a snapshot, the last one that was applied. In a
-/// command, all of it is the same on every node.
+/// Describes the entry being applied or, for a query or a snapshot, the last applied entry. For a
+/// command, the context is identical on every node.
 #[derive(Debug)]
 pub struct Context<'a> {
     #[doc(hidden)]
@@ -32,40 +33,41 @@ impl<'a> Context<'a> {
         }
     }
 
-    /// A context with which a unit test calls a machine without a node. It has no user and no session.
+    /// Creates a context for unit-testing a state machine without a node. It has no user and no
+    /// session.
     #[must_use]
     pub fn for_test(index: Index, time: LogTime) -> Context<'a> {
         static EMPTY: LazyLock<CommonState> = LazyLock::new(CommonState::default);
         Context { index, time, ..Context::new(&EMPTY) }
     }
 
-    /// The same context [for a test](Context::for_test), with this user.
+    /// Sets the user of a [test context](Context::for_test).
     #[must_use]
     pub fn with_user(self, user: &'a str) -> Context<'a> {
         Context { user: Some(user), ..self }
     }
 
-    /// The same context [for a test](Context::for_test), with the session of this name.
+    /// Sets the session name of a [test context](Context::for_test).
     #[must_use]
     pub fn with_session(self, name: &'a [u8]) -> Context<'a> {
         Context { session: Some(name), ..self }
     }
 
-    /// The entry's index in the log. No two commands have the same, so it can serve as an id or a
-    /// fencing token.
+    /// The entry's log index. It is unique per command, so it can serve as an id or a fencing
+    /// token.
     #[must_use]
     pub const fn index(&self) -> Index {
         self.index
     }
 
-    /// The entry's log time, which comes from its leader's clock and never goes back. Use it in place
-    /// of a clock.
+    /// The entry's log time, which comes from the leader's clock and never decreases. Use it
+    /// instead of the system clock.
     #[must_use]
     pub const fn time(&self) -> LogTime {
         self.time
     }
 
-    /// The user who has sent the command or query, if permissions are in force.
+    /// The user who sent the command or query, if permissions are enabled.
     #[must_use]
     pub const fn user(&self) -> Option<&'a str> {
         self.user
@@ -77,8 +79,8 @@ impl<'a> Context<'a> {
         self.session
     }
 
-    /// Counts work beyond that of a simple command, in steps of a few microseconds. Many steps bring the next
-    /// snapshot forward, so that a start has less to replay.
+    /// Accounts for work beyond that of a simple command, in steps of a few microseconds. A high
+    /// count triggers the next snapshot earlier, so that a restart has less to replay.
     pub fn count_steps(&self, steps: usize) {
         self.steps.set(self.steps.get().saturating_add(steps));
     }

@@ -1,7 +1,8 @@
-//! The default hash of a machine, which is that of its [`SnapshotChunks`].
+//! The default state machine hash, which is computed from its [`SnapshotChunks`].
 //!
-//! [`StateMachine::hash`] can't return an error, and a panic may abort the embedding program. So its default
-//! leaves an error in a thread-local slot, where [`try_hash`] finds it.
+//! [`StateMachine::hash`] can't return an error, and a panic may abort the embedding program. So
+//! the default implementation stores any error in a thread-local slot, from which [`try_hash`]
+//! retrieves it.
 
 use std::cell::Cell;
 
@@ -22,7 +23,7 @@ pub(super) fn hash_chunks(chunks: SnapshotChunks) -> Result<u128, Error> {
     Ok(hash.finish())
 }
 
-/// The machine's hash, unless the default hash has met an error.
+/// Returns the state machine's hash, or the error that the default implementation stored.
 pub(super) fn try_hash(machine: &impl StateMachine) -> Result<u128, Error> {
     OUTCOME.set(Some(Ok(())));
     let hash = machine.hash();
@@ -30,7 +31,8 @@ pub(super) fn try_hash(machine: &impl StateMachine) -> Result<u128, Error> {
     Ok(hash)
 }
 
-/// Outside [`try_hash`] an error panics, since the caller would trust a wrong hash.
+/// Hashes the chunks. Outside [`try_hash`] an error panics, since the caller would otherwise trust
+/// a wrong hash.
 pub(super) fn hash_or_store_error(chunks: SnapshotChunks) -> u128 {
     hash_chunks(chunks).unwrap_or_else(|error| {
         let is_in_try_hash = OUTCOME.take().is_some();

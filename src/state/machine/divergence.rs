@@ -6,39 +6,39 @@ use raft_model::{Configuration, Index, Member, MemberInfo, MemberRole};
 
 use super::checkpoint::CheckpointReport;
 
-/// How many reports are kept for each member.
+/// The number of reports retained per member.
 pub const RETAINED_CHECKPOINTS: usize = 64;
 
-/// The last [`RETAINED_CHECKPOINTS`] reports of each member.
+/// Tracks the last [`RETAINED_CHECKPOINTS`] reports of each member.
 ///
-/// It finds members whose state differs. The caller decides what to do about them.
+/// It detects members whose state has diverged. The caller decides what to do about them.
 #[derive(Clone, Debug, Default)]
 pub struct DivergenceDetector {
     reports: BTreeMap<Member, VecDeque<CheckpointReport>>,
     pinned: Option<Index>,
 }
 
-/// How the state of a member compares with that of the others, by their reports at one checkpoint.
+/// How a member's state hash compares with the other members' hashes at one checkpoint.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CheckpointVerdict {
-    /// Too few members have reported to tell, and no report contradicts that of this member.
+    /// Too few members have reported to decide, and no report contradicts this member's.
     Undecided,
     /// The member has the same state as a majority.
     Agrees,
-    /// A majority has another state.
+    /// A majority has a different state.
     Differs {
         /// The hash that the majority reports.
         majority: u128,
     },
-    /// The members have different states, and none of these has a majority. So nobody can say which
-    /// members are wrong, and the cluster isn't healthy.
+    /// The members have different states, and no state has a majority. It is impossible to tell
+    /// which members are wrong, and the cluster is unhealthy.
     Disputed,
 }
 
 impl DivergenceDetector {
-    /// Records what `member`, which may be this node, reports at a committed checkpoint. The report
-    /// replaces the member's last one if both are of the same checkpoint, and is dropped if it is
-    /// of an earlier one.
+    /// Records the report of `member`, which may be the local node, for a committed checkpoint. It
+    /// replaces the member's latest report if both are for the same checkpoint, and is ignored if
+    /// it is for an earlier one.
     pub fn record_report(&mut self, member: Member, report: CheckpointReport) {
         let pinned = self.pinned;
         let reports = self.reports.entry(member).or_default();
@@ -55,13 +55,13 @@ impl DivergenceDetector {
         }
     }
 
-    /// Keeps the reports at this checkpoint from now on, however old they get. Those at the
-    /// checkpoint that was held before are kept no longer than others.
+    /// Pins the checkpoint at `index`, so that its reports are retained regardless of age. This
+    /// unpins the previously pinned checkpoint.
     pub const fn pin(&mut self, index: Option<Index>) {
         self.pinned = index;
     }
 
-    /// The checkpoint whose reports are kept, however old they get.
+    /// The pinned checkpoint, whose reports are retained regardless of age.
     #[must_use]
     pub const fn pinned(&self) -> Option<Index> {
         self.pinned
@@ -72,7 +72,7 @@ impl DivergenceDetector {
         self.reports.remove(&member);
     }
 
-    /// What `member` reported at `index`.
+    /// Returns the hash that `member` reported at `index`.
     #[must_use]
     pub fn reported_hash(&self, member: Member, index: Index) -> Option<u128> {
         let reports = self.reports.get(&member)?;
@@ -80,9 +80,9 @@ impl DivergenceDetector {
         Some(reports[position].hash)
     }
 
-    /// Compares the report of `member` at `index` with those of all members of `configuration`. A
-    /// majority is one of the voters; while the configuration is joint, it is one of each set of
-    /// voters. The verdict may change when others report.
+    /// Compares the report of `member` at `index` with the reports of all members of
+    /// `configuration`. Only voters count toward a majority, and a joint configuration needs a
+    /// majority of both voter sets. The verdict may change as more reports arrive.
     #[must_use]
     pub fn verdict(
         &self,

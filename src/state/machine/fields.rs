@@ -1,4 +1,4 @@
-//! Fields that several encodings share, and how long they may be.
+//! Codecs and size limits for the fields that several encodings share.
 
 use std::time::Duration;
 
@@ -6,29 +6,30 @@ use raft_model::{ByteReader, DecodeError, Index, LogId, MAX_ENTRY_BYTES, PutByte
 
 use super::settings::{MAX_SESSION_TIMEOUT, MIN_SESSION_TIMEOUT};
 
-/// The longest key, in bytes. The shortest has one.
+/// The maximum key length, in bytes. The minimum is 1.
 pub const MAX_KEY_BYTES: u32 = 4096;
 
-/// The longest name of a session, in bytes. The shortest has one.
+/// The maximum length of a session name, in bytes. The minimum is 1.
 pub const MAX_SESSION_NAME_BYTES: u8 = 64;
 
-/// The most bytes of an encoded command: 16 KiB below the limit of an entry. So the command's entry
-/// stays within that limit, and so does every answer with its key and value.
+/// The maximum size of an encoded command: 16 KiB below the entry size limit. This keeps the
+/// command's entry within that limit, as well as every response that contains its key and value.
 pub const MAX_COMMAND_BYTES: usize = MAX_ENTRY_BYTES - (16 << 10);
 
-/// The most keys of one query, and the most sessions or tokens.
+/// The maximum number of keys, sessions or tokens in one query.
 pub const MAX_KEYS: u32 = 1024;
 
-/// The most that one entry removes for one reason: expired keys; expired sessions, with their
-/// answers and keys; or sessions beyond the maximum, with theirs. The next entries remove the
-/// others, so that no entry takes long to apply.
+/// The maximum number of items that one entry removes in each category: expired keys, expired
+/// sessions, and sessions evicted for capacity. A session's cached responses and keys count too.
+/// Later entries remove the rest, so that no entry takes long to apply.
 pub(crate) const MAX_REMOVED_PER_ENTRY: usize = 1024;
 
-/// The longest answer that a session always remembers. A full window of such answers fits into the
-/// lowest limit that the settings can put on all answers.
+/// The size up to which a session always caches a response. A full window of such responses fits in
+/// the smallest response cache that the settings allow.
 pub(crate) const MAX_CACHED_RESPONSE_BYTES: u64 = 7360;
 
-/// Checks that the first byte is `tag`, and returns a reader for the rest. `field` names that byte in an error.
+/// Checks that the first byte is `tag`, and returns a reader for the rest. `field` names that byte
+/// in an error.
 pub fn reader_after_tag<'a>(
     tag: u8,
     field: &'static str,
@@ -41,7 +42,7 @@ pub fn reader_after_tag<'a>(
     }
 }
 
-/// One byte that is at most `max`.
+/// Reads one byte, which must not exceed `max`.
 #[inline]
 pub fn read_bounded_u8(
     max: u8,
@@ -54,7 +55,7 @@ pub fn read_bounded_u8(
     }
 }
 
-/// The number of a command in its session, from 1 to 2^64 - 2. The highest value marks a closed session.
+/// Reads a sequence number, from 1 to 2^64 - 2. `u64::MAX` is reserved to mark a closed session.
 pub(crate) fn read_seq(reader: &mut ByteReader<'_>) -> Result<u64, DecodeError> {
     match reader.u64("number")? {
         seq @ (0 | u64::MAX) => Err(reader.invalid("number", 8, seq)),
@@ -62,7 +63,7 @@ pub(crate) fn read_seq(reader: &mut ByteReader<'_>) -> Result<u64, DecodeError> 
     }
 }
 
-/// A session's name: 1 to [`MAX_SESSION_NAME_BYTES`] bytes after a one-byte length.
+/// Reads a session name: a one-byte length, then 1 to [`MAX_SESSION_NAME_BYTES`] bytes.
 pub(crate) fn read_session_name<'a>(reader: &mut ByteReader<'a>) -> Result<&'a [u8], DecodeError> {
     let name = reader.short_bytes("session name", MAX_SESSION_NAME_BYTES)?;
     if name.is_empty() {
@@ -71,14 +72,14 @@ pub(crate) fn read_session_name<'a>(reader: &mut ByteReader<'a>) -> Result<&'a [
     Ok(name)
 }
 
-/// A session's own timeout in nanoseconds, 0 if it has none.
+/// Appends a per-session timeout in nanoseconds, or 0 for none.
 pub(crate) fn put_timeout(timeout: Option<Duration>, out: &mut impl PutBytes) {
     let nanoseconds = timeout.map_or(0, |timeout| timeout.as_nanos());
     out.put_u64_le(u64::try_from(nanoseconds).unwrap_or(u64::MAX));
 }
 
-/// Like `put_timeout`, for an answer to a client. The timeout is capped at `MAX_SESSION_TIMEOUT`, because
-/// clients of earlier versions reject a longer one, which a lease may have.
+/// Like `put_timeout`, for a response to a client. A lease's timeout may exceed
+/// `MAX_SESSION_TIMEOUT`, which older clients reject, so it is capped at that value.
 pub fn put_capped_timeout(timeout: Option<Duration>, out: &mut impl PutBytes) {
     put_timeout(timeout.min(Some(MAX_SESSION_TIMEOUT)), out);
 }

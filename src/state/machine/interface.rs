@@ -1,28 +1,30 @@
-//! The trait for a machine that the program makes itself, and that may keep its state on disk.
+//! The trait for custom state machines, which the application constructs and which may keep their
+//! state on disk.
 
 use bytes::BytesMut;
 use raft_model::{Index, LogTime};
 
 use super::{Context, Error, SnapshotChunks, default_hash};
 
-/// A state that a cluster replicates, in memory or on disk. The program makes the machine and gives it to its
-/// node, so it can hold a path, a channel or a metric. For a small state,
+/// A replicated state machine, in memory or on disk. The application constructs it and passes it to
+/// the node, so it can hold a path, a channel or a metric. For a small state,
 /// [`SerdeMachine`](super::SerdeMachine) is less work.
 ///
-/// A machine must be deterministic: its state and its replies may depend only on the commands and their
-/// [`Context`]. The nodes compare their [hashes](Machine::hash) to find one that isn't.
+/// A state machine must be deterministic: its state and its replies may depend only on the commands
+/// and their [`Context`]. Nodes compare their [hashes](Machine::hash) to detect divergence.
 ///
-/// The node calls one method at a time, and never on its event loop while it serves. So a method may wait for
-/// a disk. Only `decode` and `grows`, which take no machine, must be quick.
+/// The node calls one method at a time, and never on its event loop while it is serving, so a
+/// method may block on disk I/O. Only `decode` and `grows`, which don't take `self`, must be fast.
 ///
-/// An error or a panic stops the node, unless the method says otherwise. The node then calls nothing more, so it
-/// never commits half a command.
+/// An error or a panic stops the node, unless the method's documentation says otherwise. The node
+/// then makes no further calls, so it never commits a partially applied command.
 ///
 /// # A machine on disk
 ///
-/// The node keeps a *bookmark* in such a machine: a few keys and values with the last applied entry, the
-/// clients' sessions and the users. [`commit`](Machine::commit) stores them atomically with the commands, and
-/// [`bookmark`](Machine::bookmark) returns them at the next start. The node then applies only what follows.
+/// The node stores a *bookmark* in a persistent state machine: a few key-value pairs that hold the
+/// last applied entry, the client sessions and the users. [`commit`](Machine::commit) persists them
+/// atomically with the commands, and [`bookmark`](Machine::bookmark) returns them at the next
+/// startup. The node then applies only the later entries.
 ///
 /// ```
 /// # mod raft_node { pub use raft_state::machine; }
@@ -65,27 +67,28 @@ use super::{Context, Error, SnapshotChunks, default_hash};
 /// }
 /// ```
 pub trait Machine: Send + 'static {
-    /// The machine's name, which must never change: 1 to 58 of `a-z`, `0-9`, `-` and `_`. A node
-    /// refuses data directories, peers and requests of a machine with another name.
+    /// The state machine's name, which must never change: 1 to 58 characters from `a-z`, `0-9`, `-`
+    /// and `_`. A node rejects data directories, peers and requests that belong to a state machine
+    /// with another name.
     const NAME: &'static str;
 
     /// A decoded command.
     type Command<'a>;
 
-    /// Decodes a command, and checks what doesn't depend on the state.
+    /// Decodes a command, and performs the validation that doesn't depend on the state.
     ///
     /// # Errors
     ///
-    /// The leader refuses the command. If it is in the log already, a newer version has accepted it, and
-    /// this node stops.
+    /// On error, the leader rejects the command. If the command is already in the log, a newer
+    /// version accepted it, and this node stops.
     fn decode(command: &[u8]) -> Result<Self::Command<'_>, Error>;
 
     /// Applies a committed command, and appends the reply.
     ///
     /// # Errors
     ///
-    /// Only for a failure of this host, such as a full disk. A command that no node can carry out says so in its
-    /// reply.
+    /// Return an error only for a local failure, such as a full disk. If no node could execute the
+    /// command, report that in the reply.
     fn apply(
         &mut self,
         context: &Context<'_>,
@@ -93,26 +96,28 @@ pub trait Machine: Send + 'static {
         reply: &mut BytesMut,
     ) -> Result<(), Error>;
 
-    /// Ends a batch of entries, or a restore. Clients get their replies after it. Batches end at other entries
-    /// on each node, so this must not change the state.
+    /// Finishes a batch of entries, or a restore. Clients get their replies after this returns.
+    /// Batch boundaries differ between nodes, so this must not change the state.
     ///
-    /// A machine on disk commits its transaction here, together with the
-    /// [changes of the bookmark](Commit::bookmark_changes). It needn't sync: the log has what a crash loses.
+    /// A persistent state machine commits its transaction here, together with the [bookmark
+    /// changes](Commit::bookmark_changes). It needn't sync: anything lost in a crash is still in
+    /// the log.
     fn commit(&mut self, _commit: &Commit) -> Result<(), Error> {
         Ok(())
     }
 
-    /// All keys and values of the stored bookmark, in any order; none if the machine is new. The default, `None`,
-    /// says that the machine keeps nothing on disk.
+    /// Returns all key-value pairs of the stored bookmark, in any order; the list is empty for a
+    /// new state machine. The default, `None`, means that the state machine keeps nothing on disk.
     fn bookmark(&mut self) -> Result<Option<Bookmark>, Error> {
         Ok(None)
     }
 
-    /// Appends the reply to a query, which changes nothing and isn't in the log. No batch is open.
+    /// Appends the reply to a query. Queries are read-only and aren't logged. No batch is open
+    /// during this call.
     ///
     /// # Errors
     ///
-    /// The node refuses the query, and goes on.
+    /// On error, the node rejects the query and keeps running.
     fn query(
         &mut self,
         context: &Context<'_>,
@@ -120,46 +125,56 @@ pub trait Machine: Send + 'static {
         reply: &mut BytesMut,
     ) -> Result<(), Error>;
 
-    /// Begins a snapshot of the present state. Another thread reads the chunks while the machine goes on
-    /// changing, and they may take any time. No batch is open, unless the default `hash` calls this.
+    /// Starts a snapshot of the current state. Another thread reads the chunks, without a time
+    /// limit, while the state machine keeps applying commands. No batch is open, unless the caller
+    /// is the default `hash`.
     ///
-    /// With a `hash` of your own, the chunks of the same state may differ between nodes.
+    /// If you override `hash`, the chunks for the same state may differ between nodes.
     ///
-    /// A machine on disk should sync here. If a crash sets it back behind the snapshot, it is restored from that.
+    /// A persistent state machine should sync here. If a crash rolls it back to before the
+    /// snapshot, it is restored from the snapshot.
     fn snapshot(&mut self) -> Result<SnapshotChunks, Error>;
 
-    /// Deletes the whole state, and the bookmark. The node calls this before a restore, and whenever it starts
-    /// without a bookmark that it can use: **also at the very first start**.
+    /// Deletes the whole state, including the bookmark. The node calls this before a restore, and
+    /// whenever it starts without a usable bookmark, **including the very first startup**.
     fn clear(&mut self) -> Result<(), Error>;
 
-    /// Takes the next chunk of a snapshot, whole.
+    /// Restores the next complete chunk of a snapshot.
     fn restore(&mut self, context: &Context<'_>, chunk: &[u8]) -> Result<(), Error>;
 
-    /// Called after the last chunk. If the chunks contain the bookmark of their writer, delete that here.
+    /// Finishes a restore, after the last chunk. If the chunks contain the bookmark of the node
+    /// that wrote them, delete it here.
+    #[doc(alias = "finish_restore")]
     fn restored(&mut self) -> Result<(), Error> {
         Ok(())
     }
 
-    /// A hash of the state, with the open batch and without the bookmark. The nodes compare it after 1,024 commands
-    /// or a quiet second. A machine on disk is also asked before each commit, and at its start.
+    /// Returns a hash of the state, including the open batch and excluding the bookmark. Nodes
+    /// compare it after 1,024 commands or one idle second. For a persistent state machine, it is
+    /// also called before each commit and at startup.
     ///
-    /// The default hashes a whole snapshot, so the same state must then give the same chunks. Commands and queries
-    /// wait meanwhile. If snapshots are large or slow, update a hash of the data with each command instead.
+    /// The default hashes a full snapshot, so equal states must produce equal chunks, and it blocks
+    /// commands and queries. If snapshots are large or slow, update a hash incrementally with each
+    /// command instead.
     fn hash(&mut self) -> Result<u128, Error> {
         default_hash::hash_chunks(self.snapshot()?)
     }
 
-    /// About how much memory the state takes, for the node's status and its `MaxMemory`.
+    /// Returns the approximate memory usage of the state, for the node's status and its `MaxMemory`
+    /// limit.
+    #[doc(alias = "memory_usage")]
     fn bytes(&self) -> u64 {
         0
     }
 
-    /// About how much of the state is on disk. The node keeps room for snapshots of that size.
+    /// Returns the approximate on-disk size of the state. The node reserves free space for
+    /// snapshots of that size.
     fn disk_bytes(&mut self) -> Result<u64, Error> {
         Ok(0)
     }
 
-    /// Whether a command may make the state larger. While memory or disk are full, the leader refuses those.
+    /// Whether a command may make the state larger. The leader rejects such commands while memory
+    /// or disk is full.
     fn grows(_command: &Self::Command<'_>) -> bool {
         true
     }
@@ -170,24 +185,26 @@ pub trait Machine: Send + 'static {
         Ok(None)
     }
 
-    /// Does what is due by [`Context::time`]. It is called before every entry.
+    /// Processes everything that has expired by [`Context::time`]. Called before every entry.
     fn expire(&mut self, _context: &Context<'_>) -> Result<(), Error> {
         Ok(())
     }
 
-    /// The session of this name was closed or replaced, or has expired.
+    /// Called when the named session is closed, is replaced or expires.
     fn end_session(&mut self, _context: &Context<'_>, _name: &[u8]) -> Result<(), Error> {
         Ok(())
     }
 }
 
-/// The keys and values by which a [machine on disk](Machine#a-machine-on-disk) resumes. Only the node reads them.
+/// The key-value pairs from which a [persistent state machine](Machine#a-machine-on-disk) resumes.
+/// Only the node interprets them.
 pub type Bookmark = Vec<(Vec<u8>, Vec<u8>)>;
 
-/// Keys of a bookmark, each with its new value, or with `None` if it is to be deleted.
+/// Bookmark keys, each with its new value, or `None` to delete it.
 pub(crate) type BookmarkChanges = Vec<(Vec<u8>, Option<Vec<u8>>)>;
 
-/// The end of a batch. The default, which changes no bookmark, is for unit tests.
+/// Describes the batch being committed. The default value, which has no bookmark changes, is for
+/// unit tests.
 #[derive(Debug, Default)]
 pub struct Commit {
     #[doc(hidden)]
@@ -203,8 +220,8 @@ impl Commit {
         self.index
     }
 
-    /// The keys of the bookmark that have changed: each with its new value, or with `None` if it is to be deleted.
-    /// A machine in memory gets none.
+    /// The changed bookmark keys, each with its new value, or `None` to delete it. Empty for an
+    /// in-memory state machine.
     pub fn bookmark_changes(&self) -> impl Iterator<Item = (&[u8], Option<&[u8]>)> {
         self.changes.iter().map(|(key, value)| (key.as_slice(), value.as_deref()))
     }

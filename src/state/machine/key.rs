@@ -1,4 +1,4 @@
-//! The keys of the map, as they are stored in memory.
+//! The in-memory representation of tree keys, optimized for fast comparison.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -8,17 +8,17 @@ use raft_model::read_uint_le;
 
 use super::tree::KeyComparator;
 
-/// A key of at most this many bytes is stored in the map's node itself.
+/// Keys up to this length are stored inline in the tree node.
 const INLINE_BYTES: usize = 22;
 
-/// The first bytes of a key, which are compared as one number.
+/// The length of the key prefix that is compared as one integer.
 const HEAD_BYTES: usize = size_of::<u128>();
 
 /// A key, ordered by its bytes.
 ///
-/// A look-up spends most of its time comparing keys. A short key is stored in the node, so
-/// comparing it follows no pointer. With a million keys of 16 bytes, this halves the time of a
-/// look-up, and saves an allocation and about 35 bytes of memory for each key.
+/// A lookup spends most of its time comparing keys. A short key is stored inline, so comparing it
+/// follows no pointer. With a million 16-byte keys, this halves the lookup time, and saves an
+/// allocation and about 35 bytes per key.
 #[derive(Clone)]
 pub enum Key {
     /// A key that is stored inline.
@@ -47,7 +47,7 @@ impl Key {
         }
     }
 
-    /// The first 16 bytes of a short key, as a number. They decide most comparisons.
+    /// The first 16 bytes of an inline key as an integer. They decide most comparisons.
     #[inline(always)]
     fn inline_head(&self) -> Option<u128> {
         let Key::Inline { bytes, .. } = self else { return None };
@@ -62,12 +62,12 @@ impl KeyComparator<Key> for [u8] {
     }
 }
 
-/// A key that is sought among many. Comparing it with a short one takes two comparisons of numbers
-/// instead of a call that goes through the bytes.
+/// A key prepared for searching. Comparing it with an inline key takes two integer comparisons
+/// instead of a bytewise comparison.
 #[derive(Debug)]
 pub(crate) struct SearchKey<'a> {
     bytes: &'a [u8],
-    /// The [`to_integers`] of its first bytes.
+    /// The key's first bytes, as converted by [`to_integers`].
     head: u128,
     tail: u64,
 }
@@ -84,8 +84,8 @@ impl KeyComparator<Key> for SearchKey<'_> {
     #[inline(never)]
     fn compare_key(&self, key: &Key) -> Ordering {
         match key {
-            // Zero bytes fill up a short key. If the numbers are equal, one of both keys is the
-            // beginning of the other, but for such bytes: the shorter one comes first.
+            // Inline keys are zero-padded. If the integers are equal, one key is a prefix of the
+            // other, apart from padding, so the shorter key sorts first.
             Key::Inline { length, bytes } => {
                 let length = usize::from(*length);
                 to_integers(bytes)
@@ -105,7 +105,8 @@ impl KeyComparator<Key> for SearchKey<'_> {
     }
 }
 
-/// The position of `target` among `len` ordered keys, or as the error, the position where it would be inserted.
+/// Searches `len` sorted keys for `target`. Returns its position, or `Err` with the position where
+/// it would be inserted.
 #[inline(always)]
 pub(crate) fn binary_search<'a>(
     len: usize,
@@ -125,7 +126,7 @@ pub(crate) fn binary_search<'a>(
     Err(low)
 }
 
-/// Compares as `cmp` does. Most keys are short or differ early, so the call of `memcmp` would cost more.
+/// Equivalent to `cmp`. Most keys are short or differ early, so calling `memcmp` would be slower.
 #[inline(always)]
 fn compare_bytes(left: &[u8], right: &[u8]) -> Ordering {
     if let (Some(left_head), Some(right_head)) = (left.first_chunk(), right.first_chunk())
@@ -149,7 +150,7 @@ fn compare_bytes(left: &[u8], right: &[u8]) -> Ordering {
     word(left, offset).cmp(&word(right, offset)).then(left.len().cmp(&right.len()))
 }
 
-/// Two numbers that are ordered as the bytes of a short key are, if zeros fill those up.
+/// Converts an inline key to two integers that sort like its zero-padded bytes.
 #[inline(always)]
 fn to_integers(bytes: &[u8]) -> (u128, u64) {
     let (head, tail) = bytes.split_at(bytes.len().min(HEAD_BYTES));

@@ -31,67 +31,74 @@ pub use self::native::NativeMachine;
 #[cfg(feature = "serde")]
 pub use self::serde_machine::SerdeMachine;
 
-/// Why a method of a machine has failed. Its text is shown to the client or the
-/// operator.
+/// The error type of state machine methods. Its message is shown to the client or the operator.
 pub type Error = Box<dyn std::error::Error + Send + Sync>;
 
-/// A snapshot, one chunk after the other. A thread of the node takes them while the machine goes on
-/// changing. An error stops the node, and its text becomes part of the reason.
+/// A snapshot as a sequence of chunks. A background thread consumes them while the state machine
+/// keeps applying commands. An error stops the node, and its message becomes part of the exit
+/// reason.
 pub type SnapshotChunks = Box<dyn Iterator<Item = Result<Vec<u8>, Error>> + Send>;
 
-/// A [`Machine`] that lives in memory, begins as its [`Default`], and can't fail. The same rules hold for it.
-/// Every [`SerdeMachine`] is one. For anything else, prefer [`Machine`].
+/// An infallible in-memory [`Machine`] whose initial state is its [`Default`]. The same rules apply
+/// to both traits. Every [`SerdeMachine`] implements this trait; for anything else, prefer
+/// [`Machine`].
 pub trait StateMachine: Default + Send + 'static {
-    /// The machine's name, which must never change: 1 to 58 of `a-z`, `0-9`, `-` and `_`. A node
-    /// refuses data directories, peers and requests of a machine with another name.
+    /// The state machine's name, which must never change: 1 to 58 characters from `a-z`, `0-9`, `-`
+    /// and `_`. A node rejects data directories, peers and requests that belong to a state machine
+    /// with another name.
     const NAME: &'static str;
 
     /// A decoded command.
     type Command<'a>;
 
-    /// Decodes a command, and checks what doesn't depend on the state.
+    /// Decodes a command, and performs the validation that doesn't depend on the state.
     ///
     /// # Errors
     ///
-    /// The leader refuses the command. If it is in the log already, a newer version has accepted it:
-    /// then this node stops, with its state unchanged.
+    /// On error, the leader rejects the command. If the command is already in the log, a newer
+    /// version accepted it, and this node stops with its state unchanged.
     fn decode(command: &[u8]) -> Result<Self::Command<'_>, Error>;
 
-    /// Applies a committed command, and appends the reply. A command that can't be carried out says so
-    /// in its reply.
+    /// Applies a committed command, and appends the reply. If the command can't be executed, report
+    /// that in the reply.
     fn apply(&mut self, context: &Context<'_>, command: Self::Command<'_>, reply: &mut BytesMut);
 
-    /// Appends the reply to a query, which changes nothing and isn't in the log.
+    /// Appends the reply to a query. Queries are read-only and aren't logged.
     ///
     /// # Errors
     ///
-    /// The node refuses the query.
+    /// On error, the node rejects the query.
     fn query(&self, context: &Context<'_>, query: &[u8], reply: &mut BytesMut)
     -> Result<(), Error>;
 
-    /// Begins a snapshot of the present state. The same state must give the same chunks on every node.
-    /// Commands wait meanwhile, so only clone here, and encode in the iterator.
+    /// Starts a snapshot of the current state. Equal states must produce equal chunks on every
+    /// node. This call blocks commands, so only clone here, and encode in the iterator.
     fn snapshot(&self) -> SnapshotChunks;
 
-    /// Takes the next chunk of a snapshot, whole. The first one goes to the [`Default`].
+    /// Restores the next complete chunk of a snapshot. The first chunk is passed to a [`Default`]
+    /// instance.
     ///
     /// # Errors
     ///
-    /// The node doesn't use the snapshot, and leaves it as it is.
+    /// On error, the node doesn't use the snapshot, and leaves it unmodified.
     fn restore(&mut self, context: &Context<'_>, chunk: &[u8]) -> Result<(), Error>;
 
-    /// A hash of the state, which the nodes compare after 1,024 commands or a quiet second. The default
-    /// hashes a whole snapshot. For a large state, keep a sum of the hashes of its elements instead.
+    /// Returns a hash of the state, which nodes compare after 1,024 commands or one idle second.
+    /// The default hashes a full snapshot. For a large state, maintain a sum of per-element hashes
+    /// instead.
     fn hash(&self) -> u128 {
         default_hash::hash_or_store_error(self.snapshot())
     }
 
-    /// About how much memory the state takes, for the node's status and its `MaxMemory`.
+    /// Returns the approximate memory usage of the state, for the node's status and its `MaxMemory`
+    /// limit.
+    #[doc(alias = "memory_usage")]
     fn bytes(&self) -> u64 {
         0
     }
 
-    /// Whether a command may make the state larger. While memory is full, the leader refuses those.
+    /// Whether a command may make the state larger. The leader rejects such commands while memory
+    /// is full.
     fn grows(_command: &Self::Command<'_>) -> bool {
         true
     }
@@ -102,9 +109,9 @@ pub trait StateMachine: Default + Send + 'static {
         None
     }
 
-    /// Does what is due by [`Context::time`]. It is called before every entry.
+    /// Processes everything that has expired by [`Context::time`]. Called before every entry.
     fn expire(&mut self, _context: &Context<'_>) {}
 
-    /// The session of this name was closed or replaced, or has expired.
+    /// Called when the named session is closed, is replaced or expires.
     fn end_session(&mut self, _context: &Context<'_>, _name: &[u8]) {}
 }

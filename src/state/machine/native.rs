@@ -1,4 +1,5 @@
-//! What [`ReplicatedState`](super::state::ReplicatedState) needs of a machine.
+//! The internal trait that [`ReplicatedState`](super::state::ReplicatedState) requires of a state
+//! machine.
 
 #![allow(missing_docs, reason = "this is no stable API")]
 
@@ -8,13 +9,15 @@ use raft_model::{DecodeError, LogTime};
 use super::key::Key;
 use super::{Context, Error, SnapshotChunks};
 
-/// A machine that handles the node's formats itself: it decodes whole commands, including their
-/// [envelope](super::command::Envelope), and the chunks of its snapshots go into the file unwrapped. The key-value
-/// store implements this directly. Every other machine is wrapped in [`CustomMachine`](super::custom::CustomMachine), which does.
+/// A state machine that handles the node's formats directly: it decodes complete commands,
+/// including their [envelope](super::command::Envelope), and its snapshot chunks are written to the
+/// file without framing. The key-value store implements this trait. Every other state machine is
+/// adapted by [`CustomMachine`](super::custom::CustomMachine).
 ///
-/// The items without a description mean the same as in [`Machine`](super::Machine).
+/// Undocumented items mean the same as their counterparts in [`Machine`](super::Machine).
 pub trait NativeMachine: Send + Sized + 'static {
-    /// The machine's name, which prefixes its commands, queries and snapshots. The key-value store has no prefix.
+    /// The name of a custom state machine, which prefixes its commands, queries and snapshots.
+    /// `None` for the key-value store.
     const CUSTOM_NAME: Option<&'static str>;
 
     type Command<'a>;
@@ -31,7 +34,8 @@ pub trait NativeMachine: Send + Sized + 'static {
     fn expire(&mut self, context: &Context<'_>);
     fn end_session(&mut self, context: &Context<'_>, name: &[u8]);
 
-    /// The length of the part at the beginning of `bytes`; [`DecodeError::Short`] if it is incomplete.
+    /// Returns the length of the snapshot part at the start of `bytes`, or [`DecodeError::Short`]
+    /// if it is incomplete.
     fn part_len(bytes: &[u8]) -> Result<usize, DecodeError>;
 
     /// Whether these bytes are a command that may make the state larger.
@@ -39,31 +43,32 @@ pub trait NativeMachine: Send + Sized + 'static {
         Self::decode(command).is_ok_and(|command| Self::grows(&command))
     }
 
-    /// Like [`NativeMachine::hash`], but fails if the machine can't encode its state. After a success, `hash` can't
-    /// fail until the next entry.
+    /// Like [`NativeMachine::hash`], but fails if the state machine can't encode its state. After a
+    /// success, `hash` can't fail until the next entry.
     fn try_hash(&mut self) -> Result<u128, Error> {
         Ok(self.hash())
     }
 
-    /// Called once all parts of a snapshot were restored.
+    /// Called after all parts of a snapshot have been restored.
     fn finish_restore(&mut self) {}
 
     /// Called when a checkpoint is applied. No client waits for that entry, so it suits deferred work, such as
     /// deleting many expired keys.
     fn clean_up(&mut self, _context: &Context<'_>) {}
 
-    /// How many keys there are.
+    /// The number of keys.
     fn key_count(&self) -> u64 {
         0
     }
 
-    /// How many steps a command takes beyond the first, whether it is carried out or repeated.
+    /// The number of steps that a command costs beyond the first, whether it is executed or is a
+    /// retry.
     fn extra_steps(_command: &Self::Command<'_>) -> usize {
         0
     }
 
-    /// Whether a session remembers this answer however long it is: the leader has checked that there is
-    /// room for it.
+    /// Whether a session caches this response regardless of its size, because the leader has
+    /// checked that it fits.
     fn is_always_cached(_response: &[u8]) -> bool {
         false
     }
@@ -76,7 +81,8 @@ pub trait NativeMachine: Send + Sized + 'static {
         false
     }
 
-    /// Takes a session that has got its first key or lost its last one, and whether it has any now.
+    /// Pops a session that gained its first key or lost its last. Returns its name, and whether it
+    /// now has keys.
     fn take_changed_session(&mut self) -> Option<(Key, bool)> {
         None
     }

@@ -1,7 +1,7 @@
-//! Asks the processor to load memory that is needed soon.
+//! CPU cache prefetching.
 //!
-//! A large state is seldom in the processor's cache, so each step of a search would wait for memory. Prefetching lets
-//! these waits overlap.
+//! A large state is rarely in the CPU cache, so each step of a search would stall on memory.
+//! Prefetching lets these stalls overlap.
 
 use std::slice;
 
@@ -9,19 +9,20 @@ use prefetch_index::prefetch_index;
 
 const CACHE_LINE_BYTES: usize = 64;
 
-/// Begins to load the first `count` items. That may be more than there are, so a caller needn't wait for a length
-/// that is stored beside them.
+/// Prefetches the first `count` items. `count` may exceed the slice's length, so the caller needn't
+/// wait to load a length that is stored next to the items.
 #[inline(always)]
 pub(crate) fn prefetch<T>(items: &[T], count: usize) {
     let items_per_line = (CACHE_LINE_BYTES / size_of::<T>()).max(1);
     for line in 0..count.div_ceil(items_per_line) {
         prefetch_index(items, line.wrapping_mul(items_per_line));
     }
-    // The items seldom begin with a line, so they may reach into a further one.
+    // The items are rarely aligned to a cache line, so they may extend into one more line.
     prefetch_index(items, count.saturating_sub(1));
 }
 
-/// Begins to load the start of a value. For the content of an `Arc`, that usually includes the reference count.
+/// Prefetches the start of a value. For the contents of an `Arc`, that usually includes the
+/// reference count.
 #[inline(always)]
 pub(crate) fn prefetch_start<T>(value: &T) {
     prefetch_index(slice::from_ref(value), 0);

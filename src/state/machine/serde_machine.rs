@@ -1,4 +1,4 @@
-//! A state machine that needs no encodings of its own.
+//! A state machine trait that uses serde for all encoding.
 
 use std::iter;
 
@@ -9,9 +9,10 @@ use serde::de::DeserializeOwned;
 use super::custom::{from_cbor, to_cbor};
 use super::{Context, Error, SnapshotChunks, StateMachine};
 
-/// A [`StateMachine`] whose state, commands and queries have serde's traits, and are encoded as CBOR.
-/// The node encodes the whole state for each [hash](StateMachine::hash), so this is for states of
-/// up to a few megabytes. Use `BTreeMap` and `BTreeSet`: the order of a `HashMap` differs between nodes.
+/// A [`StateMachine`] whose state, commands and queries implement serde's traits and are encoded as
+/// CBOR. The node encodes the whole state for each [hash](StateMachine::hash), so this suits states
+/// of up to a few megabytes. Use `BTreeMap` and `BTreeSet`: the iteration order of a `HashMap`
+/// differs between nodes.
 ///
 /// ```
 /// # mod raft_node { pub use raft_state::machine; }
@@ -40,19 +41,19 @@ pub trait SerdeMachine: Clone + Default + Serialize + DeserializeOwned + Send + 
     /// See [`StateMachine::NAME`].
     const NAME: &'static str;
 
-    /// What changes the state.
+    /// A request that modifies the state.
     type Command: Serialize + DeserializeOwned;
     /// The reply to a command.
     type Reply: Serialize + DeserializeOwned;
-    /// What reads the state.
+    /// A read-only request.
     type Query: Serialize + DeserializeOwned;
-    /// The answer to a query.
+    /// The response to a query.
     type Answer: Serialize + DeserializeOwned;
 
     /// Applies a committed command. It must be deterministic, see [`StateMachine`].
     fn apply(&mut self, context: &Context<'_>, command: Self::Command) -> Self::Reply;
 
-    /// Answers a query.
+    /// Executes a query.
     fn query(&self, context: &Context<'_>, query: Self::Query) -> Self::Answer;
 }
 

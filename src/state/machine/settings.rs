@@ -10,19 +10,19 @@ use super::command::InvalidCommandError;
 use super::custom::split_name;
 use super::fields::reader_after_tag;
 
-/// The layout of the settings that this version writes and reads.
+/// The version of the settings encoding.
 const FORMAT_VERSION: u8 = 1;
 
 const ENCODED_BYTES: usize = 21;
 
-/// The lowest feature level that a bootstrap entry can record: earlier versions can't read it
-/// there.
+/// The lowest feature level that a bootstrap entry can record. Older versions can't decode that
+/// field.
 const FIRST_RECORDED_LEVEL: u32 = 6;
 
 pub(crate) const MIN_SESSION_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) const MAX_SESSION_TIMEOUT: Duration = Duration::from_secs(366 * 24 * 3600);
 const MAX_SESSIONS: u32 = 1 << 20;
-/// The answers of one session alone never exceed this: see the assertion in `sessions/table.rs`.
+/// A single session's cached responses never exceed this: see the assertion in `sessions/table.rs`.
 pub(crate) const MIN_RESPONSE_CACHE_BYTES: u64 = 8 << 20;
 const MAX_RESPONSE_CACHE_BYTES: u64 = 16 << 30;
 
@@ -39,12 +39,13 @@ const MAX_RESPONSE_CACHE_BYTES: u64 = 16 << 30;
 pub struct Settings {
     /// A session expires when this much log time has passed since its last command.
     pub session_timeout: Duration,
-    /// The most sessions that are remembered. Beyond it, the session that has been inactive for
-    /// longest is evicted; sessions with keys come last.
+    /// The maximum number of sessions. Above it, the least recently active session is evicted;
+    /// sessions with keys are evicted last.
     pub max_sessions: u32,
-    /// The most bytes of remembered answers of all sessions, each counted with
-    /// [`CACHED_RESPONSE_OVERHEAD`](crate::kv::CACHED_RESPONSE_OVERHEAD) bytes more. Beyond it, a session that gets a new
-    /// answer drops earlier ones.
+    /// The response cache limit in bytes, across all sessions. Each response counts as its length
+    /// plus [`CACHED_RESPONSE_OVERHEAD`](crate::kv::CACHED_RESPONSE_OVERHEAD). Above the limit, a
+    /// session that caches a new response drops its older ones.
+    #[doc(alias = "max_response_cache_bytes")]
     pub max_answer_bytes: u64,
 }
 
@@ -60,8 +61,8 @@ impl Default for Settings {
 }
 
 impl Settings {
-    /// The encoding, the payload of a settings entry and a part of the bootstrap entry: layout (1
-    /// byte: 1), session timeout in nanoseconds (8), sessions (4), answer bytes (8).
+    /// Encodes the settings for a settings entry or the bootstrap entry: format version (1 byte,
+    /// always 1), session timeout in nanoseconds (8), session limit (4), response cache limit (8).
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(ENCODED_BYTES);
@@ -73,8 +74,7 @@ impl Settings {
         out
     }
 
-    /// Reads what [`Settings::encode`] wrote; nothing may follow it, and each value must be in
-    /// its range.
+    /// Decodes the output of [`Settings::encode`]. Rejects trailing bytes and out-of-range values.
     pub fn decode(bytes: &[u8]) -> Result<Settings, DecodeError> {
         let mut reader = reader_after_tag(FORMAT_VERSION, "layout", bytes)?;
         let nanoseconds = reader.u64("session timeout")?;
@@ -103,8 +103,8 @@ impl Settings {
         }
     }
 
-    /// Reads the settings of a bootstrap entry, and the feature level that all initial members
-    /// support if the entry records it. The name of an own state machine before them is skipped.
+    /// Decodes the settings of a bootstrap entry and, if recorded, the feature level that all
+    /// initial members support. Skips a leading custom state machine name.
     pub fn decode_bootstrap(bytes: &[u8]) -> Result<(Settings, Option<u32>), DecodeError> {
         let (_, bytes) = split_name(bytes)?;
         match bytes.split_last_chunk().filter(|(settings, _)| settings.len() == ENCODED_BYTES) {

@@ -1,4 +1,5 @@
-//! The replicated state: a machine's own, and what all machines have in common.
+//! The replicated state: a state machine, plus the sessions, users and settings common to all state
+//! machines.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -11,16 +12,16 @@ use super::settings::Settings;
 use super::users::{Permissions, UserQuery};
 use super::{Context, Error, NativeMachine};
 
-/// The tags of the elements that the state hash always contains: the settings, the latest opening
-/// time of an evicted session, and the feature level.
+/// The tags of the elements that the state hash always contains: the settings, the eviction
+/// watermark (the latest open time of an evicted session), and the feature level.
 const SETTINGS_HASH_TAG: u8 = 4;
 const WATERMARK_HASH_TAG: u8 = 5;
 const FEATURE_LEVEL_HASH_TAG: u8 = 6;
 
-/// The part of the state that doesn't depend on the machine. Cloning it takes no time.
+/// The part of the state that is independent of the state machine. Cloning takes constant time.
 #[derive(Clone, Debug, Default)]
 pub struct CommonState {
-    /// The open sessions, with their stored replies.
+    /// The sessions, with their cached responses.
     #[doc(hidden)]
     pub sessions: SessionTable,
     /// The replicated settings.
@@ -43,18 +44,19 @@ pub struct CommonState {
 /// The whole state after one entry.
 #[derive(Clone, Debug, Default)]
 pub struct ReplicatedState<M> {
-    /// What every state machine has.
+    /// The sessions, users and settings.
     #[doc(hidden)]
     pub common: CommonState,
     /// The state machine itself.
     #[doc(hidden)]
     pub machine: M,
-    /// How much work applying that entry was, in the steps of [`Context::count_steps`].
+    /// The work done to apply the last entry, in the steps of [`Context::count_steps`].
     #[doc(hidden)]
     pub steps: usize,
 }
 
-/// For reading, the common part is reached directly: `state.sessions`. A change needs `state.common`.
+/// Allows reading the common state directly, as in `state.sessions`. Mutation goes through
+/// `state.common`.
 impl<M> Deref for ReplicatedState<M> {
     type Target = CommonState;
 
@@ -76,7 +78,7 @@ impl<M: NativeMachine> ReplicatedState<M> {
         self.machine.hash().wrapping_add(self.hash_sum())
     }
 
-    /// The same, by [`NativeMachine::try_hash`].
+    /// Like `state_hash`, but uses the fallible [`NativeMachine::try_hash`].
     #[doc(hidden)]
     pub fn try_state_hash(&mut self) -> Result<u128, Error> {
         Ok(self.machine.try_hash()?.wrapping_add(self.hash_sum()))
@@ -90,7 +92,8 @@ impl<M: NativeMachine> ReplicatedState<M> {
         session_deadline.into_iter().chain(self.machine.deadline()).min()
     }
 
-    /// Appends the answer to a query of this user. After an error, `out` may have a part of it.
+    /// Runs a query on behalf of `user`, and appends the response. On error, `out` may contain a
+    /// partial response.
     #[doc(hidden)]
     pub fn query_as(
         &self,
@@ -107,14 +110,14 @@ impl<M: NativeMachine> ReplicatedState<M> {
 }
 
 impl CommonState {
-    /// What is remembered of the session of this name.
+    /// Returns the state of the named session.
     #[must_use]
     pub fn session(&self, name: &[u8]) -> Option<SessionState> {
         self.sessions.state(name)
     }
 
-    /// The user to whom the session of this name belongs. `None` if it isn't open, or was opened
-    /// without an owner.
+    /// Returns the owner of the named session, or `None` if it isn't open or was opened without an
+    /// owner.
     #[must_use]
     pub fn session_owner(&self, name: &[u8]) -> Option<&str> {
         self.sessions.owner(name)
@@ -126,46 +129,46 @@ impl CommonState {
         self.applied
     }
 
-    /// Log time at that entry. Clients are told it when they begin a session.
+    /// The log time of the last applied entry. Clients receive it when they start a session.
     #[must_use]
     pub const fn log_time(&self) -> LogTime {
         self.log_time
     }
 
-    /// The settings in force.
+    /// The current settings.
     #[must_use]
     pub const fn settings(&self) -> Settings {
         self.settings
     }
 
-    /// The users and roles. Each change makes a new `Arc`, so a comparison of pointers finds out
-    /// whether there was one.
+    /// The users and roles. Each change creates a new `Arc`, so a pointer comparison detects
+    /// changes.
     #[must_use]
     pub const fn permissions(&self) -> &Arc<Permissions> {
         &self.permissions
     }
 
-    /// The feature level in force.
+    /// The current feature level.
     #[must_use]
     pub const fn feature_level(&self) -> u32 {
         self.feature_level
     }
 
-    /// How many sessions are remembered.
+    /// The number of sessions, including closed ones.
     #[must_use]
     pub fn session_count(&self) -> u64 {
         self.sessions.len()
     }
 
-    /// The bytes of all answers that sessions remember, with [`CACHED_RESPONSE_OVERHEAD`](crate::kv::CACHED_RESPONSE_OVERHEAD)
-    /// for each.
+    /// The total size of all cached responses, including
+    /// [`CACHED_RESPONSE_OVERHEAD`](crate::kv::CACHED_RESPONSE_OVERHEAD) for each.
     #[must_use]
     pub const fn cached_response_bytes(&self) -> u64 {
         self.sessions.cached_response_bytes()
     }
 
-    /// The share in the state hash of the three elements that every state has. They are in the head of
-    /// a snapshot. The state hash is the sum of the hashes of all elements.
+    /// The contribution to the state hash of the three elements in a snapshot header, which every
+    /// state has. The state hash is the sum of the hashes of all elements.
     pub(super) fn header_hash_sum(&self) -> u128 {
         let settings = Hash128::element(SETTINGS_HASH_TAG).bytes(&self.settings.encode()).finish();
         let watermark =
@@ -174,7 +177,7 @@ impl CommonState {
         settings.wrapping_add(watermark).wrapping_add(level)
     }
 
-    /// The share of the sessions, users and settings in the state hash.
+    /// The contribution of the sessions, users and settings to the state hash.
     pub(super) fn hash_sum(&self) -> u128 {
         self.sessions
             .hash_sum()
@@ -182,7 +185,7 @@ impl CommonState {
             .wrapping_add(self.header_hash_sum())
     }
 
-    /// Whether a query is about sessions or users, and so not for the machine.
+    /// Whether a query concerns sessions or users, and so bypasses the state machine.
     #[doc(hidden)]
     pub fn handles_query(query: &[u8]) -> bool {
         SessionQuery::matches_tag(query)

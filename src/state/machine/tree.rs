@@ -1,11 +1,12 @@
-//! An ordered map whose clones share everything that hasn't changed since.
+//! A copy-on-write ordered map whose clones share all unmodified nodes.
 //!
-//! It is a B+ tree with reference-counted nodes. A change copies the nodes on its path that a clone
-//! shares, and modifies the others in place. Keys that are inserted in order
-//! leave full leaves instead of half-empty ones.
+//! It is a B+ tree with reference-counted nodes. A write copies the shared nodes on its path, and
+//! modifies unshared nodes in place. Sequential inserts leave full leaves instead of half-empty
+//! ones.
 //!
-//! Each value has a *weight*, which is 1 unless it stands for several items, as a page of the store's
-//! keys does. Each node knows the weight below it, which gives lengths and `ranks`.
+//! Each value has a *weight*, which is 1 unless the value represents several items, as a page of
+//! store keys does. Each node stores the total weight of its subtree, which supports length and
+//! rank queries.
 
 mod builder;
 mod diff;
@@ -25,16 +26,16 @@ pub(crate) use self::diff::ValueDiff;
 use self::ranks::{sum_child_weights, sum_item_weights};
 use super::prefetch::{prefetch, prefetch_start};
 
-/// The most items of a leaf, and children of a branch. With the store's items of 40 bytes, a node just fits
-/// into the 640 bytes that the allocator has for it.
+/// The maximum number of items in a leaf, or children in a branch. With the store's 40-byte items,
+/// a node just fits in the allocator's 640-byte size class.
 const NODE_CAPACITY: usize = 15;
 
-/// A node with fewer items is merged with its neighbour, or filled up from it.
+/// A node with fewer items is merged with its sibling, or borrows items from it.
 const MIN_LEN: usize = NODE_CAPACITY / 3;
 
-/// A full node is split where the new item goes, but within these bounds. So keys that are inserted
-/// in order at many places at once fill their leaves more than half, and random keys fill them
-/// nearly as well as if nodes were split in the middle.
+/// A full node is split at the insertion point, clamped to these bounds. Interleaved sequential
+/// inserts then fill their leaves more than half, and random inserts fill them nearly as well as
+/// with a split in the middle.
 const MIN_SPLIT_INDEX: usize = 5;
 const MAX_SPLIT_INDEX: usize = 10;
 
@@ -44,8 +45,8 @@ pub struct Tree<K, V> {
     root: Option<Node<K, V>>,
 }
 
-/// The `u32` is the total [weight](TreeValue::weight) of the items below the node. It fits beside the
-/// variant's tag, so it takes no memory.
+/// The `u32` is the total [weight](TreeValue::weight) of the subtree. It fits next to the enum tag,
+/// so it takes no extra memory.
 #[derive(Debug)]
 enum Node<K, V> {
     Leaf(u32, Arc<Leaf<K, V>>),
@@ -54,8 +55,8 @@ enum Node<K, V> {
 
 type Leaf<K, V> = ArrayVec<(K, V), NODE_CAPACITY>;
 
-/// Children, each with the least key below it. A search never compares with the first child's
-/// key, so that one may be wrong.
+/// Children, each paired with the minimum key of its subtree. A search never compares with the
+/// first child's key, so that key may be wrong.
 type Branch<K, V> = ArrayVec<Child<K, V>, NODE_CAPACITY>;
 
 /// An item that is to be inserted into a leaf.
@@ -71,12 +72,12 @@ enum NodePosition {
     Inner,
 }
 
-/// What a node contains beside the keys: values or children.
+/// A value that a node stores with a key: a map value in a leaf, or a child in a branch.
 pub trait TreeValue: Clone {
     /// Prefetches the reference count, if there is one.
     fn prefetch_refcount(&self) {}
 
-    /// How many items it counts for in lengths and ranks.
+    /// The number of items that this value represents in lengths and ranks.
     fn weight(&self) -> u32 {
         1
     }
@@ -91,13 +92,13 @@ impl<K, V> TreeValue for Node<K, V> {
     }
 }
 
-/// The items of a node, to be changed. If a clone of the tree shares the node, it is copied first.
+/// Returns a node's items for mutation, copying the node first if a clone of the tree shares it.
 ///
-/// A copy increments the reference count of each item, one after the other, and each count may be
-/// anywhere in memory. So all of them are prefetched first.
+/// Copying increments each item's reference count in turn, and the counts are scattered in memory,
+/// so they are all prefetched first.
 ///
-/// `Arc` is that of triomphe, which has no weak references. So a plain read tells that nobody shares the
-/// node. The standard one needs atomic writes for that, which wait until the memory has answered.
+/// This is triomphe's `Arc`, which has no weak references, so a plain load shows whether the node
+/// is shared. The standard `Arc` needs atomic writes for that check, which stall on memory.
 #[inline(always)]
 fn make_mut<K: Clone, V: TreeValue>(
     node: &mut Arc<ArrayVec<(K, V), NODE_CAPACITY>>,
@@ -118,10 +119,10 @@ fn clone_node<K: Clone, V: TreeValue>(
 
 /// A type that can be used to look up keys of type `K`, such as a byte slice for an owned key.
 pub trait KeyComparator<K> {
-    /// How `key` compares with the one that is sought.
+    /// Returns the ordering of `key` relative to `self`.
     fn compare_key(&self, key: &K) -> Ordering;
 
-    /// Whether the one that is sought is at least `key`. A search asks only this, until its last step.
+    /// Whether `self >= key`. A search uses only this method until its last step.
     #[inline(always)]
     fn is_at_least(&self, key: &K) -> bool {
         self.compare_key(key).is_le()
@@ -164,7 +165,7 @@ impl<K, V> Clone for Node<K, V> {
 }
 
 impl<K: Ord + Clone, V: TreeValue> Tree<K, V> {
-    /// The total weight of its items.
+    /// The total weight of all items.
     #[expect(clippy::len_without_is_empty, reason = "no caller needs it")]
     pub const fn len(&self) -> usize {
         if let Some(root) = &self.root { root.total_weight() as usize } else { 0 }
@@ -208,7 +209,8 @@ impl<K: Ord + Clone, V: TreeValue> Tree<K, V> {
         self.replace(&key.clone(), key, value);
     }
 
-    /// Like [`Tree::insert`], but returns the old item, whose key stays in the tree. `search_key` is the same key.
+    /// Like [`Tree::insert`], but returns the old item, whose key stays in the tree. `search_key`
+    /// must equal `key`.
     pub(crate) fn replace(
         &mut self,
         search_key: &impl KeyComparator<K>,
@@ -231,8 +233,9 @@ impl<K: Ord + Clone, V: TreeValue> Tree<K, V> {
         replaced
     }
 
-    /// Lets `update` change the leaf that `key` belongs to. It may return an item to insert, for
-    /// which the leaf is split if it is full. It must update the leaf's weight, also for that item.
+    /// Calls `update` on the leaf that `key` belongs to. The closure may return an item to insert,
+    /// which splits the leaf if it is full. It must update the leaf's weight, including for that
+    /// item.
     fn update_leaf<Q: KeyComparator<K> + ?Sized>(
         &mut self,
         key: &Q,
@@ -252,7 +255,7 @@ impl<K: Ord + Clone, V: TreeValue> Tree<K, V> {
 
     /// Removes a key, and returns its value.
     pub fn remove<Q: KeyComparator<K> + ?Sized>(&mut self, key: &Q) -> Option<V> {
-        // If the key doesn't exist, no node may be copied.
+        // Check first, so that no node is copied if the key doesn't exist.
         self.get(key)?;
         self.remove_existing(key)
     }
@@ -261,7 +264,7 @@ impl<K: Ord + Clone, V: TreeValue> Tree<K, V> {
     pub(crate) fn remove_existing<Q: KeyComparator<K> + ?Sized>(&mut self, key: &Q) -> Option<V> {
         let root = self.root.as_mut()?;
         let removed = root.remove(key)?;
-        // A root with a single child gives way to it, and an empty tree has no root.
+        // Replace a root that has a single child with that child. An empty tree has no root.
         while let Some(Node::Branch(_, branch)) = &self.root
             && branch.len() <= 1
         {
@@ -287,7 +290,7 @@ impl<K: Ord + Clone, V: TreeValue> Tree<K, V> {
         iter
     }
 
-    /// The items from this bound on, in order.
+    /// Iterates in ascending order, starting at `bound`.
     pub(crate) fn iter_from<Q: KeyComparator<K> + ?Sized>(
         &self,
         bound: Bound<&Q>,
@@ -315,7 +318,7 @@ impl<K: Ord + Clone, V: TreeValue> Tree<K, V> {
         iter
     }
 
-    /// The items before this key, in descending order; all items if it is `None`.
+    /// Iterates in descending order over the items before `key`, or over all items if it is `None`.
     pub(crate) fn iter_before<Q: KeyComparator<K> + ?Sized>(
         &self,
         key: Option<&Q>,
@@ -344,7 +347,7 @@ impl<K: Ord + Clone, V: TreeValue> Tree<K, V> {
 }
 
 impl<K: Ord + Clone, V: TreeValue> Node<K, V> {
-    /// The number of its own items or children.
+    /// The number of items or direct children in this node.
     fn len(&self) -> usize {
         match self {
             Node::Leaf(_, leaf) => leaf.len(),
@@ -359,7 +362,7 @@ impl<K: Ord + Clone, V: TreeValue> Node<K, V> {
         }
     }
 
-    /// See [`Tree::update_leaf`]. If the node is split, returns its new right neighbour.
+    /// See [`Tree::update_leaf`]. If the node is split, returns its new right sibling.
     fn update_leaf<Q: KeyComparator<K> + ?Sized>(
         &mut self,
         key: &Q,
@@ -410,14 +413,14 @@ impl<K: Ord + Clone, V: TreeValue> Node<K, V> {
                 child.prefetch();
                 let removed = child.remove(key)?;
                 let child_len = child.len();
-                // The search for a floor relies on each child's key being exactly its least one.
+                // Floor searches rely on each child's key being exactly the minimum of its subtree.
                 if child_len > 0 && key.compare_key(min_key).is_eq() {
                     *min_key = child.first().0.clone();
                 }
                 if child_len == 0 {
                     branch.remove(index);
                 } else if child_len < MIN_LEN && branch.len() > 1 {
-                    // The first child has no left neighbour, so it is paired with the second.
+                    // The first child has no left sibling, so it is paired with the second.
                     rebalance_children(branch, index.max(1));
                 }
                 *weight -= removed.weight();
@@ -426,8 +429,8 @@ impl<K: Ord + Clone, V: TreeValue> Node<K, V> {
         }
     }
 
-    /// Merges the right neighbour, whose least key is `right_key`, into this node. If not
-    /// everything fits, returns what is left of the neighbour.
+    /// Merges the right sibling, whose minimum key is `right_key`, into this node. If not
+    /// everything fits, returns the remainder of the sibling.
     fn merge(&mut self, right_key: K, right: Node<K, V>) -> Option<Child<K, V>> {
         match (self, right) {
             (Node::Leaf(weight, left), Node::Leaf(_, right)) => {
@@ -437,7 +440,8 @@ impl<K: Ord + Clone, V: TreeValue> Node<K, V> {
             }
             (Node::Branch(weight, left), Node::Branch(_, right)) => {
                 let mut right = Arc::unwrap_or_clone(right);
-                // Its first child may not stay the first, and then needs a real key.
+                // The sibling's first child may no longer be first afterwards, so it needs a
+                // correct key.
                 right[0].0 = right_key;
                 let rest = merge_or_redistribute(make_mut(left), right);
                 *weight = sum_child_weights(left);
@@ -484,9 +488,10 @@ fn child_for<'a, K, V, Q: KeyComparator<K> + ?Sized>(
     child
 }
 
-/// How many items of a node are on the left side: those for which `is_left` is true, which come first.
+/// Returns the number of leading items for which `is_left` is true. The items must be partitioned.
 ///
-/// This binary search always takes the same steps, so the processor has no branch to mispredict.
+/// This binary search is branchless and has a fixed number of steps, which avoids CPU branch
+/// mispredictions.
 #[inline(always)]
 fn partition_point<T>(items: &[T], is_left: impl Fn(&T) -> bool) -> usize {
     let Some(last) = items.len().checked_sub(1) else { return 0 };
@@ -498,8 +503,8 @@ fn partition_point<T>(items: &[T], is_left: impl Fn(&T) -> bool) -> usize {
     left.min(items.len())
 }
 
-/// Inserts into a node. If there is no room, splits it and returns the items of its new right
-/// neighbour.
+/// Inserts into a node. If the node is full, splits it and returns the items of its new right
+/// sibling.
 fn insert_or_split<T>(
     node: &mut ArrayVec<T, NODE_CAPACITY>,
     index: usize,
@@ -534,7 +539,8 @@ fn rebalance_children<K: Ord + Clone, V: TreeValue>(branch: &mut Branch<K, V>, r
     }
 }
 
-/// Moves all items to the left node. If there are too many, both get half of them.
+/// Moves all items to the left node. If they don't fit, splits them evenly and returns the right
+/// half.
 fn merge_or_redistribute<T>(
     left: &mut ArrayVec<T, NODE_CAPACITY>,
     mut right: ArrayVec<T, NODE_CAPACITY>,
@@ -556,9 +562,9 @@ fn merge_or_redistribute<T>(
 
 pub(crate) type ReverseIter<'a, K, V> = Iter<'a, K, V, true>;
 
-/// Items in order, or in reverse order.
+/// An iterator over a tree's items, in ascending or descending order.
 pub struct Iter<'a, K, V, const BACKWARD: bool = false> {
-    /// The children still to be visited, for each branch above the present leaf.
+    /// The children still to be visited, for each branch above the current leaf.
     branches: Vec<slice::Iter<'a, Child<K, V>>>,
     items: slice::Iter<'a, (K, V)>,
 }

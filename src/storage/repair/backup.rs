@@ -1,16 +1,15 @@
-//! Keeps a copy of a damaged segment, as far as it can be read.
+//! Saves a best-effort backup of a corrupt segment before it is replaced.
 
 use crate::layout::DirectoryLayout;
 use crate::{AccessMode, Disk, DiskFile, StorageError};
 
-/// How many bytes are copied at once.
 const COPY_BUFFER_BYTES: u64 = 1 << 20;
 
-/// Unreadable parts are skipped in steps of a page.
+/// The granularity at which unreadable data is skipped.
 const PAGE_BYTES: u64 = 4096;
 
-/// Durably copies the segment with this name to a file that ends in `.bad`, and returns the name of
-/// the copy. Unreadable pages are zeros there.
+/// Durably copies the segment `name` to a `.bad` file, and returns the name of the copy. Unreadable
+/// pages are replaced with zeros.
 pub(super) fn back_up_segment<D: Disk>(
     disk: &D,
     layout: &DirectoryLayout,

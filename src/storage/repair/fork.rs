@@ -1,5 +1,6 @@
-//! Keeps a repair on the branch of the damaged log. Entries of another branch would be spliced into it, or replace
-//! the only copy of acknowledged writes.
+//! Prevents a repair from using a node whose log has forked from the corrupt one. Entries from
+//! another branch would be spliced into the log, or would replace the only copy of acknowledged
+//! writes.
 
 use raft_model::Lineage;
 
@@ -7,11 +8,11 @@ use super::{LogProvider, LogRepair};
 use crate::hard_state::HardStateFile;
 use crate::{Disk, QuarantineReason, StorageError, lineage};
 
-/// The branch of another node's log.
+/// The lineage (recent terms) of another node's log, which identifies its branch.
 #[derive(Clone, Debug, Default)]
 pub struct PeerLineage {
     pub lineage: Lineage,
-    /// Whether that node leads a quorum.
+    /// Whether that node is a leader with a quorum.
     pub is_serving_leader: bool,
 }
 
@@ -28,8 +29,8 @@ impl<D: Disk> LogRepair<D> {
         }
     }
 
-    /// Has the next start quarantine the log if most holders, and all leaders, are on other branches. Returns whether
-    /// it will.
+    /// Schedules the log for quarantine at the next startup if most sources, and all leaders, are
+    /// on other branches. Returns whether it did.
     pub fn quarantine_if_forked(
         &self,
         sources: &mut [impl LogProvider],

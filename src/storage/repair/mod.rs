@@ -1,13 +1,11 @@
-//! Repairs a damaged log from its intact parts and from what other nodes hold.
+//! Repairs a corrupt log from its intact parts and from the logs of other nodes.
 //!
-//! The repair writes a new segment that replaces the damaged one by a rename. Until then nothing
-//! has changed, and afterwards everything is good. So a crash at any moment leaves a directory that
-//! is either still damaged or repaired.
+//! A repair writes a new segment and atomically renames it over the corrupt one. A crash at any
+//! point therefore leaves the directory either unchanged or repaired.
 //!
-//! How a repair knows which entries were lost: the block after a gap names the entry before it, and
-//! logs that hold the same entry are the same up to it. So any node that holds this entry has the
-//! lost ones. If nothing names the last lost entry, or no node holds it, the whole log is copied
-//! from a leader: see [`Resync`].
+//! The block after a gap records the id of the entry that precedes it. By the Log Matching
+//! property, any node that has this entry also has the lost ones. If the last lost entry is
+//! unknown, or no node has it, the entire log is copied from a leader: see [`Resync`].
 
 mod backup;
 mod fork;
@@ -38,10 +36,10 @@ use super::startup::{
 };
 use super::{AccessMode, Corruption, Disk, DiskFile, OpenOptions, SnapshotSink, StorageError};
 
-/// How many entries a request names at most, after any of which the answer may begin.
+/// The maximum number of entries that a request offers as starting points for the response.
 const MAX_PREV_CANDIDATES: usize = 64;
 
-/// A directory with a damaged log, locked for this process.
+/// A repair in progress. It holds the lock on the directory with the corrupt log.
 #[derive(Debug)]
 pub struct LogRepair<D: Disk> {
     disk: D,
@@ -50,21 +48,20 @@ pub struct LogRepair<D: Disk> {
     seed: u64,
     hard_state: LoadedHardState,
     corruption: Corruption,
-    /// The configurations before the damage.
+    /// The configurations before the corruption.
     configurations: Vec<(Index, Configuration)>,
-    /// The repaired log, as far as it is known yet.
+    /// The repaired log, as far as it has been reconstructed.
     map: LogMap,
     salvaged: Option<SalvagedSegment>,
     /// Blocks of the new segment that aren't written yet.
     pending_blocks: Vec<PendingBlock>,
-    /// The new segment, once entries were fetched for it.
+    /// The writer for the new segment, created once entries have been fetched.
     writer: Option<SegmentWriter<D>>,
-    /// The number of entries that came from other nodes.
     fetched_entries: u64,
     sink_factory: SinkFactory,
 }
 
-/// Makes the sink for a snapshot, to check whether it can be loaded.
+/// Creates sinks for checking whether a snapshot can be loaded.
 struct SinkFactory(Box<dyn Fn() -> Box<dyn SnapshotSink>>);
 
 impl std::fmt::Debug for SinkFactory {
@@ -73,14 +70,14 @@ impl std::fmt::Debug for SinkFactory {
     }
 }
 
-/// What [`LogRepair::diagnose`] found in a directory that a start has refused as damaged.
+/// What [`LogRepair::diagnose`] found in a directory that startup rejected as corrupt.
 #[derive(Debug)]
 pub enum Diagnosis<D: Disk> {
-    /// There is no damage, or it has been repaired.
+    /// There is no corruption, or it has been repaired.
     Whole,
-    /// The damage can be repaired.
+    /// The corruption can be repaired.
     Damaged(Box<LogRepair<D>>),
-    /// There is damage that no other node can help with.
+    /// The corruption can't be repaired from other nodes.
     BeyondRepair,
 }
 
@@ -89,28 +86,29 @@ pub enum Diagnosis<D: Disk> {
 pub enum RepairNeed {
     /// Nothing. Call [`LogRepair::finish`].
     Nothing,
-    /// Entries of another node.
+    /// A range of entries from another node.
     Entries(MissingEntries),
-    /// The whole log of a leader, because the end of this one isn't known, or nothing is left that
-    /// it could continue from. See [`LogRepair::start_resync`].
+    /// A leader's entire log, because the end of the local log is unknown or nothing is left to
+    /// continue from. See [`LogRepair::start_resync`].
     Everything,
 }
 
-/// Lost entries. A node that holds `until` and one of `behind` has all entries between them.
+/// A range of lost entries. A node that has the last of them and one of the candidate predecessors
+/// has all entries in between.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MissingEntries {
-    /// Entries that are left and after which the lost ones may begin, the latest first.
+    /// Intact local entries that may directly precede the lost range, newest first.
     pub behind: Vec<LogId>,
     /// The last lost entry.
     pub until: LogId,
 }
 
-/// What a repair has changed.
+/// The result of a completed repair.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RepairReport {
     /// The file name of the new segment.
     pub segment: String,
-    /// The file name under which the damaged segment is kept, if there was one.
+    /// The file name of the corrupt segment's backup, if that segment existed.
     pub kept: Option<String>,
     /// The number of entries that came from other nodes.
     pub fetched: u64,
@@ -119,18 +117,18 @@ pub struct RepairReport {
 /// A block of the new segment that needs nothing from other nodes.
 #[derive(Debug)]
 enum PendingBlock {
-    /// A whole block of the old segment.
+    /// An intact block of the old segment.
     Salvaged(BlockHeader),
-    /// The entries after this one are removed. The block that replaced them is lost, and nothing of
-    /// it is needed.
+    /// An empty block that truncates the log after this entry. It stands in for a lost block that
+    /// overwrote later entries, and whose own entries aren't needed.
     Truncate(LogId),
 }
 
 impl<D: Disk> LogRepair<D> {
-    /// Locks the directory at `path`, which a start has refused as damaged, and looks for what can
-    /// be repaired. Changes nothing.
+    /// Locks the directory at `path`, which startup rejected as corrupt, and determines whether it
+    /// can be repaired. Modifies nothing.
     ///
-    /// The hard state holds what the node has promised. If it is lost, or older than the log, no
+    /// The hard state records the node's own promises. If it is lost or older than the log, no
     /// other node can replace it.
     pub fn diagnose(
         disk: D,
@@ -139,7 +137,7 @@ impl<D: Disk> LogRepair<D> {
         make_sink: impl Fn() -> Box<dyn SnapshotSink> + 'static,
     ) -> Result<Diagnosis<D>, StorageError> {
         let layout = DirectoryLayout::new(path);
-        // Without an identity, this may not be the directory of a node at all.
+        // Without an identity file, this may not be a data directory at all.
         if identity::read(&disk, &layout, AccessMode::Read)?.is_none() {
             return Ok(Diagnosis::BeyondRepair);
         }
@@ -214,13 +212,13 @@ impl<D: Disk> LogRepair<D> {
         self.hard_state.record.hard_state.term
     }
 
-    /// The latest configuration before the damage.
+    /// The latest configuration before the corruption.
     #[must_use]
     pub fn configuration(&self) -> Option<&Configuration> {
         self.configurations.last().map(|(_, configuration)| configuration)
     }
 
-    /// What the repair needs next.
+    /// Advances over the intact parts of the segment, and returns what the repair needs next.
     #[must_use]
     pub fn next_need(&mut self) -> RepairNeed {
         let Some(salvaged) = &mut self.salvaged else { return RepairNeed::Everything };
@@ -255,11 +253,11 @@ impl<D: Disk> LogRepair<D> {
         if salvaged.is_tail_lost { RepairNeed::Everything } else { RepairNeed::Nothing }
     }
 
-    /// Writes the next missing entries, which follow the entry `prev`.
+    /// Writes the next batch of missing entries, which follows the entry `prev`.
     ///
     /// # Errors
     ///
-    /// The inner one if these aren't the missing entries. Then nothing has changed.
+    /// Returns the inner error, without changing anything, if these aren't the missing entries.
     pub fn append_fetched(
         &mut self,
         prev: LogId,
@@ -277,7 +275,7 @@ impl<D: Disk> LogRepair<D> {
         Ok(Ok(()))
     }
 
-    /// Checks that these are missing entries after `prev`. Returns their terms.
+    /// Checks that `batch` holds missing entries that follow `prev`, and returns their term runs.
     fn check_fetched(&mut self, prev: LogId, batch: &Batch) -> Result<Vec<TermRun>, String> {
         let RepairNeed::Entries(missing) = self.next_need() else {
             return Err("no entries are missing".to_owned());
@@ -305,8 +303,8 @@ impl<D: Disk> LogRepair<D> {
         Ok(runs)
     }
 
-    /// Writes the known blocks, so that fetched entries can be written after them instead of
-    /// waiting in memory.
+    /// Writes the pending blocks, so that fetched entries can be written after them instead of
+    /// being buffered in memory.
     fn flush_pending(&mut self) -> Result<&mut SegmentWriter<D>, StorageError> {
         let LogRepair { disk, layout, hard_state, seed, salvaged, pending_blocks, writer, .. } =
             self;
@@ -340,11 +338,11 @@ impl<D: Disk> LogRepair<D> {
         Ok(writer)
     }
 
-    /// Durably replaces the damaged segment, of which a copy is kept.
+    /// Durably replaces the corrupt segment, and keeps a backup of it.
     ///
     /// # Panics
     ///
-    /// If anything is missing.
+    /// Panics if entries are still missing.
     pub fn finish(mut self) -> Result<RepairReport, StorageError> {
         assert_eq!(
             self.next_need(),
@@ -367,7 +365,7 @@ impl<D: Disk> LogRepair<D> {
     }
 }
 
-/// The damage to the snapshots, if the log is whole but no snapshot reaches its beginning.
+/// Returns the corruption if the log is intact but no usable snapshot covers the entries before it.
 fn find_snapshot_loss<D: Disk>(
     disk: &D,
     layout: &DirectoryLayout,
@@ -387,7 +385,7 @@ fn find_snapshot_loss<D: Disk>(
     }
 }
 
-/// Reads the entries of a whole block.
+/// Reads the entries of an intact block.
 fn read_entries<D: Disk>(
     disk: &D,
     path: &Path,
@@ -399,14 +397,14 @@ fn read_entries<D: Disk>(
     Ok(entries)
 }
 
-/// A block for the map, which only needs its ids here.
+/// A block without a file position. During a repair, the map only needs the entry ids.
 fn placeholder_block(prev: LogId, last: LogId, runs: Vec<TermRun>) -> BlockLocation {
     let header = BlockHeader { offset: 0, prev, entry_count: 0, entry_bytes: 0, watermark: 0 };
     BlockLocation { header, last, runs, extents: Vec::new() }
 }
 
-/// The entries of the log after which those up to `last_missing` may continue, the latest first: the last
-/// one, or the one just before `last_missing`, and the last entries of the earlier terms.
+/// The local entries that may directly precede a lost range ending at `last_missing`, newest first:
+/// the last entry before `last_missing`, and then the last entry of each earlier term.
 fn prev_candidates(map: &LogMap, last_missing: LogId) -> Vec<LogId> {
     let latest = map.last().index.min(last_missing.index.previous());
     let term_ends = map.runs().iter().rev().map(|run| run.first.previous());

@@ -1,4 +1,5 @@
-//! The steps of a repair with the help of other nodes.
+//! Drives a repair: fetches the missing entries from other nodes, or falls back to a full resync
+//! from the leader.
 
 use bytes::Bytes;
 use raft_model::{Batch, Index, LogId, SnapshotId, Term};
@@ -7,29 +8,29 @@ use super::{LogRepair, MissingEntries, PeerLineage, RepairNeed, RepairReport, Re
 use crate::startup::remove_temp_files_in;
 use crate::{Disk, StorageError};
 
-/// How often in a row a leader is asked for entries that aren't on its disk yet.
+/// How many times in a row to retry a request for entries that aren't on the leader's disk yet.
 const MAX_EMPTY_RESPONSES: u32 = 1000;
 
-/// Another node of the same cluster and epoch, which is asked after this one has stopped. Its
-/// errors are texts for the operator.
+/// Another node of the same cluster and epoch, which is queried after the local node has stopped.
+/// Errors are messages for the operator.
 pub trait LogProvider {
     /// The name of the node, for messages.
     fn name(&self) -> String;
 
-    /// What the node's log holds after the first of the entries in `prev_candidates` that it holds, and the
-    /// state of the node at the same moment. With `until`, the node returns entries only if it
-    /// holds that one, and none after it.
+    /// Fetches the entries after the first of `prev_candidates` that the node has, together with
+    /// the node's state at the same moment. If `until` is given, the node returns entries only if
+    /// it has that entry, and none beyond it.
     fn log(&mut self, prev_candidates: &[LogId], until: Option<LogId>)
     -> Result<RemoteLog, String>;
 
-    /// The branch of the node's log. It is empty if the node can't tell.
+    /// Fetches the lineage of the node's log. It is empty if the node can't provide one.
     fn fetch_lineage(&mut self) -> Result<PeerLineage, String> {
         Ok(PeerLineage::default())
     }
 
     fn newest_snapshot(&mut self) -> Result<Option<SnapshotId>, String>;
 
-    /// Bytes of a snapshot's file from an offset on. The `raft-ctl` of version 0.1 uses this name.
+    /// Fetches the chunk of a snapshot file that starts at `offset`.
     fn piece(&mut self, snapshot: SnapshotId, offset: u64) -> Result<Bytes, String>;
 
     /// Waits a moment, so that the node's disk can finish a write.
@@ -40,36 +41,36 @@ pub trait LogProvider {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RemoteLog {
     pub term: Term,
-    /// Whether it leads in that term.
+    /// Whether the node is the leader of `term`.
     pub leads: bool,
     pub last: LogId,
-    /// The entry that the returned ones follow. `None` if the node holds none of the entries that
-    /// were named, or not the one in `until`.
+    /// The entry that precedes `entries`. `None` if the node has none of the candidates, or lacks
+    /// the `until` entry.
     pub behind: Option<LogId>,
-    /// Consecutive entries: as many as are on the node's disk and fit into one answer.
+    /// Consecutive entries: as many as are on the node's disk and fit in one response.
     pub entries: Bytes,
 }
 
 /// The outcome of one attempt at a repair.
 #[derive(Debug)]
 pub enum RepairOutcome<D: Disk> {
-    /// This damage is repaired. Read the directory again, because there may be more.
+    /// This corruption is repaired. Read the directory again, because there may be more.
     Done(RepairReport),
-    /// No node could help now. `None`: what was begun is discarded, and the directory must be
-    /// looked at again.
+    /// No node can help at the moment. `None` means that the partial repair was discarded, and the
+    /// directory must be diagnosed again.
     Waits(Option<Box<LogRepair<D>>>),
 }
 
 impl<D: Disk> LogRepair<D> {
-    /// Tries to repair with the help of these nodes. The reasons of those that don't help are added
-    /// to `failures`.
+    /// Attempts the repair with data from `sources`. For each source that can't help, the reason is
+    /// appended to `failures`.
     pub fn attempt<H: LogProvider>(
         mut self,
         sources: &mut [H],
         failures: &mut Vec<String>,
     ) -> Result<RepairOutcome<D>, StorageError> {
-        // These files are from an earlier attempt or from the damaged node. A partly fetched
-        // snapshot may take as much space as is free.
+        // Remove temporary files left by an earlier attempt or by the node itself. A partially
+        // fetched snapshot may occupy all free space.
         remove_temp_files_in(&self.disk, &self.layout.snapshots)?;
         if self.writer.is_none() {
             remove_temp_files_in(&self.disk, &self.layout.log)?;
@@ -133,12 +134,12 @@ impl<D: Disk> LogRepair<D> {
         Ok(Ok(()))
     }
 
-    /// Checks that the log of a node in this state holds everything that this node has ever
+    /// Checks that the remote node's log contains everything that the local node has ever
     /// acknowledged.
     ///
     /// # Errors
     ///
-    /// The reason if it doesn't, or if that isn't known.
+    /// Returns the reason if that can't be guaranteed.
     pub fn check_leader(&self, remote: &RemoteLog) -> Result<(), String> {
         let (term, local_term) = (remote.term, self.term());
         match remote.leads {
@@ -151,7 +152,7 @@ impl<D: Disk> LogRepair<D> {
         }
     }
 
-    /// The node that leads in this node's term or a later one.
+    /// Finds a leader whose term is at least the local term.
     fn find_leader<'a, H: LogProvider>(
         &self,
         sources: &'a mut [H],
@@ -182,14 +183,14 @@ impl<D: Disk> LogRepair<D> {
             Ok(remote) => remote,
             Err(reason) => return Ok(Err(reason)),
         };
-        // Asked after the log, so that it includes the leader's term.
+        // Fetch the lineage after the log, so that it includes the leader's term.
         match self.check_lineage(leader) {
             Ok(lineage) => self.record_terms(&lineage)?,
             Err(reason) => return Ok(Err(reason)),
         }
         let base = match remote.behind {
             Some(base) => base,
-            // The leader's log begins after everything that is left here.
+            // The leader's log starts after every local snapshot.
             None => match leader.newest_snapshot() {
                 Ok(Some(id)) => {
                     if let Err(reason) =
@@ -211,7 +212,8 @@ impl<D: Disk> LogRepair<D> {
     }
 }
 
-/// The next lost entries, if `source` has all of them, and the entry that they follow.
+/// Fetches the next batch of missing entries and its predecessor. Fails unless `source` has the
+/// entire missing range.
 fn fetch_batch<H: LogProvider>(
     source: &mut H,
     missing: &MissingEntries,
@@ -226,8 +228,8 @@ fn fetch_batch<H: LogProvider>(
     Ok((prev, batch))
 }
 
-/// Copies the log of a leader, at least up to `until`, where it ended when the leader was first
-/// asked. It must lead in the same term until the copy is complete.
+/// Copies the leader's log at least up to `until`, its last index when it was first queried. It
+/// must remain leader in the same term until the copy is complete.
 fn copy_log<D: Disk, H: LogProvider>(
     resync: &mut Resync<D>,
     leader: &mut H,

@@ -1,4 +1,4 @@
-//! Replaces a whole log with that of a leader.
+//! Full resync: replaces the entire log with a copy of the leader's.
 
 use bytes::Bytes;
 use raft_model::{Batch, HardState, LogId, SnapshotId, Term};
@@ -10,13 +10,13 @@ use crate::layout::{DirectoryLayout, parse_segment_name};
 use crate::segment::{SegmentHeader, SegmentSpec};
 use crate::{AccessMode, DirectoryIdentity, Disk, DiskFile, SnapshotFile, StorageError, snapshot};
 
-/// A new log that is copied from a leader. It begins after a snapshot or at the origin.
+/// A new log that is copied from a leader. It starts after a snapshot or at index 1.
 ///
-/// This is safe if the leader's term is this node's or a later one, and if the leader was asked
-/// after this node had stopped. Its log then holds everything that was committed with this node's
-/// help: it held what was committed in earlier terms when it was elected, and in its own term this
-/// node has only acknowledged entries that came from it. So the log must be copied up to where it
-/// ended when the leader was asked.
+/// This is safe if the leader's term is at least this node's, and the leader was queried after this
+/// node stopped. The leader's log then contains every entry that this node helped to commit: it had
+/// all entries committed in earlier terms when it was elected, and in its own term this node has
+/// only acknowledged entries that the leader sent. The log must therefore be copied up to the
+/// leader's last index at the time of the query.
 #[derive(Debug)]
 pub struct Resync<D: Disk> {
     repair: LogRepair<D>,
@@ -28,7 +28,7 @@ pub struct Resync<D: Disk> {
 }
 
 impl<D: Disk> LogRepair<D> {
-    /// The last entries of the good snapshots, the newest first. Each of these entries is
+    /// Returns the last entry of each valid snapshot, newest first. All of these entries are
     /// committed.
     pub fn valid_snapshots(&self) -> Result<Vec<LogId>, StorageError> {
         let listing = snapshot::list(&self.disk, &self.layout, AccessMode::ReadDirect)?;
@@ -50,13 +50,13 @@ impl<D: Disk> LogRepair<D> {
         Ok(valid)
     }
 
-    /// Stores and verifies a snapshot of the leader. `fetch_chunk` returns its bytes from an offset on.
-    /// The snapshot stays even if the repair doesn't finish. Whether it can be loaded is decided by
-    /// the next start.
+    /// Downloads and verifies a snapshot from the leader. `fetch_chunk` returns the bytes at a
+    /// given offset. The snapshot is kept even if the repair doesn't finish. The next startup
+    /// determines whether it can be loaded.
     ///
     /// # Errors
     ///
-    /// The inner one if no more chunks come, or if the snapshot isn't good.
+    /// Returns the inner error if a chunk can't be fetched or the snapshot is invalid.
     pub fn store_snapshot(
         &self,
         id: SnapshotId,
@@ -93,13 +93,13 @@ impl<D: Disk> LogRepair<D> {
         Ok(Ok(()))
     }
 
-    /// Begins a new log after `base`, which is the last entry of a good snapshot or the origin. It
-    /// will be filled with the entries of the leader of `term`. It doesn't count before
-    /// [`Resync::finish`].
+    /// Starts a new log after `base`, which is the last entry of a valid snapshot or
+    /// `LogId::ORIGIN`. It will be filled with entries from the leader of `term`, and takes effect
+    /// only on [`Resync::finish`].
     ///
     /// # Panics
     ///
-    /// If `term` is lower than the node's.
+    /// Panics if `term` is lower than the node's.
     pub fn start_resync(self, base: LogId, term: Term) -> Result<Resync<D>, StorageError> {
         assert!(term >= self.term(), "a leader of term {term}, and the node's is {}", self.term());
         let record = &self.hard_state.record;
@@ -137,7 +137,7 @@ impl<D: Disk> Resync<D> {
     ///
     /// # Errors
     ///
-    /// The inner one if they can't follow the previous ones.
+    /// Returns the inner error if the entries can't follow those already copied.
     pub fn push(&mut self, batch: &Batch) -> Result<Result<(), String>, StorageError> {
         let (first, last) = (batch.first(), batch.last());
         if first.index != self.last.index + 1 || first.term < self.last.term {
@@ -153,7 +153,8 @@ impl<D: Disk> Resync<D> {
         Ok(Ok(()))
     }
 
-    /// Durably replaces the log and adopts the leader's term. The damaged segment is kept.
+    /// Durably replaces the log and adopts the leader's term. A backup of the corrupt segment is
+    /// kept.
     pub fn finish(self) -> Result<RepairReport, StorageError> {
         let Resync { repair, mut writer, header, term, last, fetched_entries } = self;
         writer.pad_to(last, 0)?;

@@ -1,4 +1,4 @@
-//! Finds the intact parts of a damaged segment, and the gaps between them.
+//! Finds the intact parts of a corrupt segment, and the gaps between them.
 
 use std::collections::VecDeque;
 
@@ -13,17 +13,17 @@ use crate::scan::{ReadWindow, SegmentScan, scan_past_corruption};
 use crate::segment::{BLOCK_ALIGNMENT, FIRST_BLOCK_OFFSET, SegmentHeader};
 use crate::{AccessMode, Disk, StorageError};
 
-/// What the new segment will be made of.
+/// The intact blocks and the gaps of a corrupt segment, from which its replacement is built.
 #[derive(Debug)]
 pub(super) struct SalvagedSegment {
-    /// The head of the new segment. Salt and length will change.
+    /// The header of the new segment. Salt and length will change.
     pub(super) header: SegmentHeader,
     /// The name of the old file, if it exists.
     pub(super) name: Option<String>,
-    /// Blocks before this offset are already in the map of the damaged log.
+    /// Blocks before this offset are already in the map of the corrupt log.
     pub(super) indexed_end: u64,
     pub(super) parts: VecDeque<SegmentPart>,
-    /// Whether something is lost after the last part, and it isn't known what.
+    /// Whether an unknown amount of data is lost after the last part.
     pub(super) is_tail_lost: bool,
 }
 
@@ -31,16 +31,16 @@ pub(super) struct SalvagedSegment {
 pub(super) enum SegmentPart {
     /// A block of the old segment.
     Block(BlockLocation),
-    /// A gap. The log continues after this entry.
+    /// A gap that ends with this entry.
     GapUntil(LogId),
 }
 
-/// No disk causes such damage, so nothing may be repaired.
+/// The corruption can't have been caused by a disk fault, so it must not be repaired.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct UnrepairableError;
 
-/// Looks for the intact parts of the damaged segment. `map` is the log up to the damage. `None` if
-/// the segment can't be repaired from parts.
+/// Finds the intact parts of the corrupt segment. `map` is the log up to the corruption. Returns
+/// `None` if the segment can't be rebuilt from parts.
 pub(super) fn salvage_segment<D: Disk>(
     disk: &D,
     layout: &DirectoryLayout,
@@ -69,8 +69,8 @@ pub(super) fn salvage_segment<D: Disk>(
     }
 }
 
-/// What replaces a segment that is missing, or whose head is bad, so that none of its blocks can be
-/// recognised.
+/// Plans the replacement for a segment that is missing, or whose blocks can't be recognized because
+/// its header is invalid.
 fn rebuild_without_header(
     record: &HardStateRecord,
     map: &LogMap,
@@ -96,8 +96,8 @@ fn rebuild_without_header(
         reset: false,
         ..prev_header
     };
-    // If the previous segment was repaired, it may contain entries that belong to this one, because
-    // nothing named its end. So the log is first cut back to `prev`.
+    // If the previous segment was repaired while its end was unknown, it may contain entries that
+    // belong to this one. The log is therefore first truncated back to `prev`.
     let parts = VecDeque::from([SegmentPart::GapUntil(prev), SegmentPart::GapUntil(gap_end)]);
     let name = lost.name.clone();
     Some(SalvagedSegment { header, name, indexed_end: 0, parts, is_tail_lost: false })
@@ -108,7 +108,7 @@ struct SegmentSalvager<'a, D: Disk> {
     layout: &'a DirectoryLayout,
     record: &'a HardStateRecord,
     header: SegmentHeader,
-    /// The last entry of this segment, as the next segment's head names it.
+    /// The last entry of this segment, according to the next segment's header.
     expected_last: Option<LogId>,
     is_last: bool,
 }
@@ -145,13 +145,13 @@ impl<D: Disk> SegmentSalvager<'_, D> {
             |scan: &SegmentScan| is_truncated || scan.is_tail_lost(&self.header, floor);
         let is_tail_lost = self.is_last && scans.last().is_some_and(has_lost_tail);
         let (header, name) = (self.header, Some(name.to_owned()));
-        // What comes before the first gap is already in the map.
+        // The blocks before the first gap are already in the map.
         let indexed_end = scans.first().map_or(FIRST_BLOCK_OFFSET, |scan| scan.end);
         Ok(Ok(Some(SalvagedSegment { header, name, indexed_end, parts, is_tail_lost })))
     }
 }
 
-/// Adds a gap that ends with `id`, the entry that the next good block follows.
+/// Adds a gap that ends with `id`, the entry that the next valid block follows.
 fn push_gap(parts: &mut VecDeque<SegmentPart>, id: LogId) {
     if let Some(SegmentPart::GapUntil(gap_end)) = parts.back_mut() {
         *gap_end = id;
@@ -161,7 +161,7 @@ fn push_gap(parts: &mut VecDeque<SegmentPart>, id: LogId) {
 }
 
 /// Removes the parts after the last block that ends with `id`, where the segment ended according to
-/// the next head.
+/// the next header.
 fn truncate_after(parts: &mut VecDeque<SegmentPart>, id: LogId, map: &LogMap) {
     let ends_at_id =
         |part: &SegmentPart| matches!(part, SegmentPart::Block(location) if location.last == id);

@@ -1,4 +1,4 @@
-//! Writes a whole segment before it gets its final name.
+//! Writes and verifies a replacement segment under a temporary name, and then publishes it.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -11,13 +11,13 @@ use crate::scan::{ReadWindow, scan_segment};
 use crate::segment::{FIRST_BLOCK_OFFSET, SegmentHeader};
 use crate::{AccessMode, Disk, DiskFile, StorageError};
 
-/// The file of a segment that doesn't count yet. Its name ends in `.tmp`.
+/// Writes a segment to a `.tmp` file, which isn't part of the log yet.
 #[derive(Debug)]
 pub(super) struct SegmentWriter<D: Disk> {
     disk: D,
     file: D::File,
     path: PathBuf,
-    /// The head that it will get. The length is known only at the end.
+    /// The header to write at the end, once the file length is known.
     header: SegmentHeader,
     end: u64,
     block_count: usize,
@@ -43,7 +43,7 @@ impl<D: Disk> SegmentWriter<D> {
         })
     }
 
-    /// Adds a block after `prev` with `entry_count` entries, which are encoded in `entries`.
+    /// Appends a block with the encoded `entries`, which follow the entry `prev`.
     pub(super) fn append_block(
         &mut self,
         prev: LogId,
@@ -52,7 +52,8 @@ impl<D: Disk> SegmentWriter<D> {
     ) -> Result<(), StorageError> {
         let offset = self.header.align_up(self.end);
         let entry_bytes = u32::try_from(entries.len()).expect("a block has less than 4 GiB");
-        // The watermark is right, because the whole file is synced before it counts.
+        // This watermark is valid, because the whole file is synced before it becomes part of the
+        // log.
         let block = BlockHeader { offset, prev, entry_count, entry_bytes, watermark: offset };
         self.write(offset, &block.encode(self.header.salt))?;
         self.write(block.entries_offset(), entries)?;
@@ -61,7 +62,7 @@ impl<D: Disk> SegmentWriter<D> {
         Ok(())
     }
 
-    /// Ends the segment with as many marks as it takes to reach `floor`, at least one.
+    /// Appends marks (empty blocks) until the segment reaches the offset `floor`, and at least one.
     pub(super) fn pad_to(&mut self, last: LogId, floor: u64) -> Result<(), StorageError> {
         self.append_block(last, 0, &[])?;
         while self.header.align_up(self.end) < floor {
@@ -74,7 +75,7 @@ impl<D: Disk> SegmentWriter<D> {
     /// `last`.
     pub(super) fn finish(mut self, last: LogId) -> Result<VerifiedSegment<D>, StorageError> {
         self.header.file_bytes = self.end.next_multiple_of(FIRST_BLOCK_OFFSET);
-        // The last byte is written so that the file gets its length.
+        // Writing the last byte extends the file to its full length.
         let (header, length) = (self.header.encode(), self.header.file_bytes);
         self.write(0, &header)?;
         if length > self.end {

@@ -1,4 +1,5 @@
-//! Writes a snapshot in short steps. It gets its final name after it was read back from the device.
+//! Writes a snapshot incrementally. The file gets its final name only after it has been read back
+//! from the device and verified.
 
 use std::path::PathBuf;
 
@@ -12,7 +13,6 @@ use crate::layout::DirectoryLayout;
 use crate::shared::SharedStorage;
 use crate::{AccessMode, Disk, DiskFile, StorageError};
 
-/// The file is synced each time this many bytes were written.
 const SYNC_INTERVAL_BYTES: u64 = 1 << 20;
 
 /// A snapshot that is being written.
@@ -42,9 +42,9 @@ enum BuildPhase<D: Disk> {
 
 /// The progress of a snapshot after one step.
 pub(super) enum BuildProgress {
-    /// It isn't finished yet. The source is returned once it has been read completely.
+    /// The snapshot isn't finished yet. The source is returned once it has been read completely.
     Pending(Option<Box<dyn SnapshotSource>>),
-    /// It is finished and counts.
+    /// The snapshot is complete and published.
     Saved(SnapshotId),
 }
 
@@ -116,7 +116,7 @@ impl<D: Disk> SnapshotBuilder<D> {
         result
     }
 
-    /// Continues for about `budget` bytes.
+    /// Writes or verifies approximately `budget` bytes.
     ///
     /// After an error of class [`NoSpace`](crate::ErrorClass::NoSpace) the unfinished file
     /// is removed.
@@ -154,7 +154,8 @@ impl<D: Disk> SnapshotBuilder<D> {
         }
     }
 
-    /// Writes about `budget` bytes. `true`: everything is written and synced.
+    /// Writes approximately `budget` bytes. Returns `true` once the entire file is written and
+    /// synced.
     fn write_step(&mut self, shared: &SharedStorage<D>, budget: u64) -> Result<bool, StorageError> {
         shared.check_space(&shared.layout.snapshots, budget)?;
         let mut state = SourceState::Ready;
@@ -204,7 +205,7 @@ impl<D: Disk> SnapshotBuilder<D> {
         Ok(())
     }
 
-    /// Begins to read the written file back from the device.
+    /// Starts reading the written file back from the device.
     fn start_verification(
         &self,
         shared: &SharedStorage<D>,
@@ -221,8 +222,8 @@ impl<D: Disk> SnapshotBuilder<D> {
         }
     }
 
-    /// The error of a device that returns other bytes than were synced. Nothing on it can be
-    /// trusted.
+    /// The error for a device that returns different bytes than were synced, and so can't be
+    /// trusted at all.
     fn verification_error(
         &self,
         shared: &SharedStorage<D>,

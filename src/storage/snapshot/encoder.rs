@@ -1,4 +1,4 @@
-//! Turns a [`SnapshotSource`] into the bytes of a snapshot's file. It does no I/O.
+//! Encodes a [`SnapshotSource`] in the snapshot file format, without doing any I/O.
 
 use std::mem;
 
@@ -8,7 +8,7 @@ use raft_model::Hash128;
 use super::SnapshotSource;
 use super::format::{CHUNK_PAYLOAD_BYTES, SnapshotFooter, SnapshotHeader, encode_chunk};
 
-/// Each method appends the next bytes of the file to `out`.
+/// An incremental encoder. Each method appends the next bytes of the file to `out`.
 #[derive(Debug)]
 pub(super) struct SnapshotEncoder {
     /// Payload that doesn't fill a chunk yet.
@@ -21,7 +21,7 @@ pub(super) struct SnapshotEncoder {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum SourceState {
     Ready,
-    /// It has more, but nothing right now.
+    /// The source has more data, but none is available right now.
     Pending,
     Finished,
 }
@@ -34,7 +34,7 @@ impl SnapshotEncoder {
         SnapshotEncoder { payload: BytesMut::new(), chunk_count: 0, payload_bytes: 0, hash }
     }
 
-    /// Reads about one chunk from the source.
+    /// Reads roughly one chunk of payload from the source, and appends all complete chunks.
     pub(super) fn encode_chunks(
         &mut self,
         source: &mut dyn SnapshotSource,
@@ -59,7 +59,8 @@ impl SnapshotEncoder {
         state
     }
 
-    /// The foot makes the file valid, so the source must have ended, and be sound.
+    /// Appends the footer. This makes the file valid, so the source must have finished and be
+    /// intact.
     pub(super) fn encode_footer(&mut self, out: &mut Vec<u8>) {
         let hash = mem::take(&mut self.hash).finish();
         let footer = SnapshotFooter {

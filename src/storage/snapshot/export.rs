@@ -1,4 +1,4 @@
-//! Writes a snapshot outside a data directory, all at once.
+//! Exports a snapshot to an arbitrary writer, outside any data directory.
 
 use std::io::{self, Write};
 

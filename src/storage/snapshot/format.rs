@@ -1,4 +1,4 @@
-//! The file of a snapshot: a head, chunks of equal length, and a foot.
+//! The snapshot file format: a header, fixed-size chunks, and a footer.
 
 use std::ops::Range;
 
@@ -13,8 +13,7 @@ use crate::page::{PAGE_BODY_OFFSET, PAGE_BYTES, PageError, PageKind, checksum, r
 
 pub(crate) const PAGE: PageKind = PageKind { magic: "RAFTSNAP", format: 1 };
 
-/// The longest head that is read. It has space for any configuration, and for additions of newer
-/// formats.
+/// The maximum header size. It is enough for any configuration and for additions in newer formats.
 const MAX_HEADER_BYTES: usize = 65_536;
 
 /// The length of a chunk in the file. Only the last one may be shorter. A snapshot transfer sends
@@ -30,7 +29,7 @@ pub(crate) const FOOTER_BYTES: usize = 64;
 
 const FOOTER_MAGIC: &[u8; 8] = b"RAFTFOOT";
 
-/// The fields of a snapshot's head. They are the same on every node.
+/// The header of a snapshot file. It is the same on every node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SnapshotHeader {
     pub cluster: ClusterId,
@@ -42,20 +41,20 @@ pub struct SnapshotHeader {
     /// The configuration as of that entry, and the index of the entry that holds it, which is at
     /// most that of `last`.
     pub configuration: (Index, Configuration),
-    /// The bootstrap entry. The log may have dropped it, but an initial member that comes late
-    /// needs it. The `raft-ctl` of version 0.1 uses the field by this name.
+    /// The bootstrap entry. The log may have been compacted past it, but an initial member that
+    /// starts late still needs it.
     pub founding: BootstrapEntry,
 }
 
 impl SnapshotHeader {
-    /// Reads the head from the first bytes of a file. `None` if it is damaged or incomplete.
+    /// Reads the header from the first bytes of a file. `None` if it is corrupt or incomplete.
     #[must_use]
     pub fn from_prefix(bytes: &[u8]) -> Option<SnapshotHeader> {
         SnapshotHeader::decode(bytes.get(..header_length(bytes)?)?).ok()
     }
 
-    /// Whether the snapshot belongs to this cluster and was taken in this epoch or an earlier one.
-    /// An epoch begins with the state that the previous ones have left.
+    /// Returns whether the snapshot belongs to the given cluster and was taken in the given epoch
+    /// or an earlier one. An epoch inherits the state of its predecessors.
     pub(crate) fn belongs_to(&self, cluster: Option<(ClusterId, Epoch)>) -> bool {
         cluster.is_some_and(|(cluster, epoch)| cluster == self.cluster && self.epoch <= epoch)
     }
@@ -108,7 +107,7 @@ impl SnapshotHeader {
 
 fn read_bootstrap(reader: &mut ByteReader<'_>) -> Result<BootstrapEntry, PageError> {
     const FIELD: &str = "bootstrap entry";
-    // An entry begins with its own length.
+    // An entry starts with its own length.
     let length = reader.u32(FIELD)?;
     let rest = reader.take(FIELD, (length as usize).saturating_sub(4))?;
     let bytes = Bytes::from([&length.to_le_bytes(), rest].concat());
@@ -116,7 +115,7 @@ fn read_bootstrap(reader: &mut ByteReader<'_>) -> Result<BootstrapEntry, PageErr
     entry.map_err(|_| reader.invalid(FIELD, rest.len() + 4, u64::from(length)).into())
 }
 
-/// The length of the head that begins with this page; `None` if this isn't the page of a head.
+/// Reads the header length from the first page. Returns `None` if it isn't a valid header length.
 pub(crate) fn header_length(first_page: &[u8]) -> Option<usize> {
     let length =
         LittleEndian::read_u32(first_page.get(PAGE_BODY_OFFSET..PAGE_BODY_OFFSET + 4)?) as usize;
@@ -128,12 +127,12 @@ pub(crate) fn header_length(first_page: &[u8]) -> Option<usize> {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum SnapshotSection {
     Header,
-    /// The chunk with this number, from 0.
+    /// The chunk with this zero-based number.
     Chunk(u64),
     Footer,
 }
 
-/// The places of the parts in a file.
+/// The positions of the sections in a snapshot file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct SnapshotLayout {
     header_bytes: u64,
@@ -141,7 +140,7 @@ pub(crate) struct SnapshotLayout {
 }
 
 impl SnapshotLayout {
-    /// The shape of a file of `file_bytes` with such a head; `None` if no valid file has this length.
+    /// Returns `None` if no valid snapshot has this combination of header and file length.
     pub(crate) fn new(header_bytes: u64, file_bytes: u64) -> Option<SnapshotLayout> {
         let body_bytes = file_bytes.checked_sub(header_bytes + FOOTER_BYTES as u64)?;
         let remainder = body_bytes % CHUNK_BYTES as u64;
@@ -153,7 +152,7 @@ impl SnapshotLayout {
         self.file_bytes
     }
 
-    /// Where the first chunk begins.
+    /// Where the first chunk starts.
     pub(crate) fn header_bytes(&self) -> u64 {
         self.header_bytes
     }
@@ -170,7 +169,8 @@ impl SnapshotLayout {
         self.footer_offset() - self.header_bytes - self.chunk_count() * CHUNK_HEADER_BYTES as u64
     }
 
-    /// The part that contains the byte at `offset`, and its place. The offset must be in the file.
+    /// Returns the section that contains `offset`, and its byte range. The offset must be within
+    /// the file.
     pub(crate) fn section_at(&self, offset: u64) -> (SnapshotSection, Range<u64>) {
         if offset < self.header_bytes {
             return (SnapshotSection::Header, 0..self.header_bytes);
@@ -191,7 +191,7 @@ impl SnapshotLayout {
 pub(crate) struct SnapshotFooter {
     pub(crate) chunk_count: u64,
     pub(crate) payload_bytes: u64,
-    /// The hash of everything before the foot.
+    /// The hash of everything before the footer.
     pub(crate) hash: u128,
 }
 
@@ -207,7 +207,7 @@ impl SnapshotFooter {
         footer
     }
 
-    /// Reads the foot of a file with this shape, or says what is wrong with it.
+    /// Decodes the footer and checks it against the file's layout.
     pub(crate) fn decode(footer: &[u8], layout: &SnapshotLayout) -> Result<SnapshotFooter, String> {
         if footer.len() != FOOTER_BYTES || &footer[..8] != FOOTER_MAGIC {
             return Err("the foot is missing: the file is cut off, or damaged".to_owned());
@@ -243,8 +243,7 @@ pub(crate) fn encode_chunk(out: &mut Vec<u8>, number: u64, payload: &[u8]) {
     out.put_slice(payload);
 }
 
-/// Reads the chunk with this number, which takes all of `chunk`. Returns its payload, or what is
-/// wrong with it.
+/// Verifies that `chunk` is exactly the chunk with the given number, and returns its payload.
 pub(crate) fn decode_chunk(number: u64, chunk: &[u8]) -> Result<&[u8], String> {
     let (header, payload) = chunk.split_at(CHUNK_HEADER_BYTES);
     let length = LittleEndian::read_u32(&header[..4]);
@@ -258,7 +257,7 @@ pub(crate) fn decode_chunk(number: u64, chunk: &[u8]) -> Result<&[u8], String> {
     Ok(payload)
 }
 
-/// The checksum includes the chunk's number, so a chunk in the wrong place is a bad one.
+/// The checksum covers the chunk number, so a misplaced chunk fails verification.
 fn chunk_checksum(number: u64, payload: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(&number.to_le_bytes());

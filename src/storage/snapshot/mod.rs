@@ -1,15 +1,16 @@
-//! Snapshots. Each contains the state up to one entry. The store's files are the same on every node.
+//! Snapshot files. A snapshot contains the state up to one log entry. Snapshots of the key-value
+//! store are byte-identical on every node.
 //!
-//! - `format`: the head, the chunks and the foot of the file;
-//! - `encoder`: makes these from a [`SnapshotSource`];
-//! - `build`: writes a snapshot in short steps and reads it back;
-//! - `export`: writes one to any file;
-//! - `receipt`: receives a snapshot from a peer, chunk by chunk;
-//! - `read`: reads a file forward into a [`SnapshotSink`];
-//! - `examine`: finds everything that is wrong with a file;
-//! - `kept`: the work of the file thread on snapshots;
-//! - `selection`: chooses the snapshots that a start loads and keeps;
-//! - `aside`: renames snapshots that don't count any more.
+//! - `format`: the header, chunks and footer of the file;
+//! - `encoder`: produces that format from a [`SnapshotSource`];
+//! - `builder`: writes a snapshot incrementally and verifies it;
+//! - `export`: writes a snapshot to any writer;
+//! - `receiver`: receives a snapshot from a peer, chunk by chunk;
+//! - `reader`: streams a file into a [`SnapshotSink`];
+//! - `verify`: finds all corruption in a file;
+//! - `worker`: the file thread's snapshot operations;
+//! - `selection`: chooses the snapshots to load and retain at startup;
+//! - `quarantine`: renames snapshots that must no longer be used.
 
 mod builder;
 mod encoder;
@@ -41,29 +42,30 @@ pub(super) use worker::SnapshotWorker;
 
 use super::StorageError;
 
-/// Loads a snapshot. When it is complete, its owner gets it back and finds its type by [`Any`].
+/// Consumes the payload of a snapshot that is being loaded. Afterwards the sink is returned to its
+/// owner, which downcasts it through [`Any`].
 pub trait SnapshotSink: Any + Send + Debug {
-    /// If this is false, a start reads only the head and the foot of the file.
+    /// If this returns `false`, startup reads only the header and footer of the file.
     fn wants_payload(&self) -> bool {
         true
     }
 
-    /// Takes the next bytes of the payload. They may be divided anywhere.
+    /// Consumes the next bytes of the payload, which may be split at any offset.
     ///
     /// # Errors
     ///
-    /// If the bytes are invalid. The sink is then dropped.
+    /// Fails if the bytes are invalid. The sink is then dropped.
     fn take(&mut self, payload: &[u8]) -> Result<(), PayloadError>;
 
-    /// Ends the payload.
+    /// Signals the end of the payload.
     ///
     /// # Errors
     ///
-    /// If something is missing or inconsistent.
+    /// Fails if something is missing or inconsistent.
     fn finish(&mut self) -> Result<(), PayloadError>;
 }
 
-/// Why a sink refuses the payload of a snapshot.
+/// Why a sink rejected a snapshot's payload.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum PayloadError {
     /// The payload is invalid.
@@ -72,7 +74,7 @@ pub enum PayloadError {
     /// The payload is intact, but this program's state machine can't use it.
     #[error("{0}")]
     Incompatible(String),
-    /// It was written by a newer version of this program.
+    /// The payload was written by a newer version of this program.
     #[error("{component} has format {found}, and this program reads up to {supported}")]
     UnsupportedFormat {
         /// The part of the payload with this format.
@@ -87,21 +89,21 @@ pub enum PayloadError {
 /// Why a snapshot file can't be used.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum SnapshotFileError {
-    /// Its bytes differ from those that were written.
+    /// The file's contents differ from what was written.
     #[error("offset {offset:#x}: {what}")]
     Damaged {
-        /// Where the damage begins; 0 if that isn't known.
+        /// Where the corruption starts; 0 if that isn't known.
         offset: u64,
         what: String,
     },
-    /// Its bytes are good, but the sink refuses the payload.
+    /// The file is intact, but the sink rejected the payload.
     #[error(transparent)]
     Refused(#[from] PayloadError),
 }
 
 impl SnapshotFileError {
-    /// Returns the fault if it is damage, which a repair can mend. If the file at `path` is intact and
-    /// needs another program, returns the error that says so.
+    /// Returns `Ok(self)` for corruption, which a repair can fix. If the file at `path` is intact
+    /// but needs a different program, returns the corresponding storage error.
     fn into_corruption(self, path: &Path) -> Result<SnapshotFileError, StorageError> {
         let path = path.to_owned();
         match self {
@@ -117,7 +119,7 @@ impl SnapshotFileError {
         }
     }
 
-    /// Where the damage begins; 0 if that isn't known.
+    /// Where the corruption starts; 0 if that isn't known.
     fn offset(&self) -> u64 {
         match self {
             SnapshotFileError::Damaged { offset, .. } => *offset,

@@ -1,5 +1,5 @@
-//! Sets aside snapshots that don't count any more: damaged ones, and those of a node whose state
-//! differs from that of the others.
+//! Quarantines snapshots that must no longer be used, because they are corrupt or the node's state
+//! has diverged from the cluster's.
 
 use std::path::Path;
 
@@ -13,7 +13,8 @@ use crate::{AccessMode, Disk, StorageError};
 /// See [`crate::StorageDirectory::quarantine_snapshots`].
 pub(crate) fn quarantine_all<D: Disk>(disk: &D, path: &Path) -> Result<usize, StorageError> {
     let layout = DirectoryLayout::new(path);
-    // The file thread may be about to rename an unfinished file. It then fails, or was just faster.
+    // The file thread may be about to publish a temporary file. Either its rename fails, or it wins
+    // the race and the second listing sees the file.
     for name in list(disk, &layout, AccessMode::Read)?.temp_files {
         let path = layout.snapshots.join(name);
         ignore_not_found(disk.remove(&path)).map_err(StorageError::disk("remove", &path))?;
@@ -25,7 +26,7 @@ pub(crate) fn quarantine_all<D: Disk>(disk: &D, path: &Path) -> Result<usize, St
     Ok(listing.complete.len())
 }
 
-/// Durably renames a snapshot to the name of a damaged one.
+/// Durably renames a snapshot to a `.bad` file.
 pub(super) fn quarantine_snapshot<D: Disk>(
     disk: &D,
     layout: &DirectoryLayout,

@@ -1,4 +1,4 @@
-//! Reads the file of a snapshot forward and verifies all of it.
+//! Reads a snapshot file sequentially and verifies it.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -14,13 +14,13 @@ use super::{PayloadError, SnapshotFileError};
 use crate::page::{PAGE_BYTES, PageError};
 use crate::{AccessMode, Disk, DiskFile, StorageError};
 
-/// How much is read at once, in whole chunks: 1 MiB or a little more.
+/// The size of one read: a whole number of chunks, slightly over 1 MiB.
 pub(crate) const READ_STEP_BYTES: u64 = 18 * CHUNK_BYTES as u64;
 
-/// The outer error is a failed read, the inner one is a bad file.
+/// The outer error is an I/O failure, and the inner error is an invalid file.
 pub(crate) type SnapshotResult<T> = Result<Result<T, SnapshotFileError>, StorageError>;
 
-/// The file of a snapshot. Its head and its foot are good.
+/// An open snapshot file whose header and footer have been verified.
 #[derive(Debug)]
 pub struct SnapshotFile<D: Disk> {
     file: D::File,
@@ -31,13 +31,13 @@ pub struct SnapshotFile<D: Disk> {
 }
 
 impl<D: Disk> SnapshotFile<D> {
-    /// Opens the file at `path`, which may be anywhere, and reads the head and the foot. The chunks
-    /// aren't read.
+    /// Opens the file at `path`, which may be anywhere, and reads the header and the footer. The
+    /// chunks aren't read.
     ///
     /// # Errors
     ///
-    /// The outer one if the file can't be read or has a newer format, the inner one if it is
-    /// damaged.
+    /// Returns the outer error if the file can't be read or has a newer format, and the inner error
+    /// if it is corrupt.
     pub fn open(
         disk: &D,
         path: &Path,
@@ -87,7 +87,7 @@ impl<D: Disk> SnapshotFile<D> {
         (self.footer.chunk_count, self.footer.payload_bytes)
     }
 
-    /// Reads and verifies the whole file, and passes the payload to `visit` in order.
+    /// Reads and verifies the entire file, and passes the payload to `visit` in order.
     ///
     /// # Errors
     ///
@@ -110,9 +110,9 @@ impl<D: Disk> SnapshotFile<D> {
         SnapshotReader { snapshot: self, position: 0, hash: Hash128::new(), buffer: Vec::new() }
     }
 
-    /// Reads the part that contains `offset` into `buffer` and verifies it. Returns the range
-    /// of the wanted bytes there: from `offset` on, at most `max_bytes`, and at most up to the end
-    /// of the part.
+    /// Reads the section that contains `offset` into `buffer` and verifies it. Returns the range of
+    /// `buffer` that starts at `offset` and ends after `max_bytes` or with the section, whichever
+    /// comes first.
     pub(super) fn read_section(
         &self,
         buffer: &mut Vec<u8>,
@@ -147,7 +147,7 @@ impl<D: Disk> SnapshotFile<D> {
     }
 }
 
-/// Reads the head of a file of `file_bytes`, and returns it with its length.
+/// Reads the header and returns it together with its length.
 pub(super) fn read_header<F: DiskFile>(
     file: &F,
     path: &Path,
@@ -187,7 +187,7 @@ pub(super) fn read_header<F: DiskFile>(
     }
 }
 
-/// Fills `buffer`. A file that ends before that is damaged.
+/// Fills `buffer`, treating an unexpected end of file as corruption.
 pub(super) fn read_exact_at<F: DiskFile>(
     file: &F,
     path: &Path,
@@ -207,11 +207,11 @@ pub(super) fn read_exact_at<F: DiskFile>(
     }
 }
 
-/// Reads a file from beginning to end, in steps.
+/// Reads a snapshot file incrementally from start to end.
 #[derive(Debug)]
 pub(crate) struct SnapshotReader<D: Disk> {
     snapshot: SnapshotFile<D>,
-    /// Everything before this offset was read and is good. It is the beginning of a part.
+    /// Everything before this offset has been verified. Always at a section boundary.
     position: u64,
     hash: Hash128,
     buffer: Vec<u8>,
@@ -222,13 +222,13 @@ impl<D: Disk> SnapshotReader<D> {
         &self.snapshot
     }
 
-    /// Everything before this offset was read and is good.
+    /// The number of bytes verified so far.
     pub(super) fn position(&self) -> u64 {
         self.position
     }
 
-    /// Reads about `budget` more bytes, at least one part. `true`: that was everything, and the
-    /// hash of the file is right.
+    /// Reads approximately `budget` bytes, and at least one section. Returns `true` once the entire
+    /// file has been read and its hash matches.
     pub(crate) fn step(
         &mut self,
         budget: u64,
@@ -250,7 +250,7 @@ impl<D: Disk> SnapshotReader<D> {
         Ok(result.map(|()| self.position == layout.file_bytes()))
     }
 
-    /// Verifies the parts in `bytes`, and passes their payload to `visit`.
+    /// Verifies the sections in `bytes`, and passes their payload to `visit`.
     fn process_sections(
         &mut self,
         mut bytes: &[u8],
@@ -285,12 +285,12 @@ impl<D: Disk> SnapshotReader<D> {
     }
 }
 
-/// The length of a file, without the trailer that it has if `etcdctl` has saved it.
+/// The length of the file, excluding the trailer of a snapshot saved with `etcdctl`.
 pub(super) fn snapshot_length(file: &impl DiskFile, path: &Path) -> Result<u64, StorageError> {
     let file_bytes = file.length().map_err(StorageError::disk("read the length of", path))?;
     let Some(offset) = etcd_trailer::marker_offset(file_bytes) else { return Ok(file_bytes) };
     let mut marker = [0; etcd_trailer::MARKER_BYTES];
-    // A fault shows again when the foot is read.
+    // Corruption can be ignored here, because it resurfaces when the footer is read.
     let marked_length = read_exact_at(file, path, offset, &mut marker)?
         .ok()
         .and(etcd_trailer::parse_marker(&marker));

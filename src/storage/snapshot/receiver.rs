@@ -1,5 +1,6 @@
-//! Receives a snapshot from a peer, chunk by chunk. It verifies each part, syncs in steps, and
-//! continues after a restart.
+//! Receives a snapshot from a peer, chunk by chunk. Each section is verified on arrival. The data
+//! is synced periodically and the progress is recorded in the `receipt` file, so that the transfer
+//! can resume after a restart.
 
 use std::path::PathBuf;
 
@@ -18,13 +19,12 @@ use crate::{AccessMode, Disk, DiskFile, StorageError};
 
 pub(crate) const PAGE: PageKind = PageKind { magic: "RAFTRCPT", format: 1 };
 
-/// The file is synced each time this many bytes were written.
 const SYNC_INTERVAL_BYTES: u64 = 1 << 20;
 
 /// The snapshot that is being received, and how much of it is durable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct ProgressRecord {
-    /// Rises by one with each change.
+    /// Incremented on every update.
     sequence: u64,
     id: SnapshotId,
     synced_bytes: u64,
@@ -54,23 +54,24 @@ impl ProgressRecord {
         Ok(ProgressRecord { sequence, id, synced_bytes: reader.u64("durable")? })
     }
 
-    /// The offset of the copy to write: always the one that doesn't hold the previous state.
+    /// The offset at which to write this record. The two copies alternate, so the previous record
+    /// is never overwritten.
     fn file_offset(&self) -> u64 {
         self.sequence % 2 * PAGE_BYTES as u64
     }
 }
 
-/// An unfinished transfer that a start has found.
+/// An unfinished transfer found at startup.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct PartialSnapshot {
     pub(crate) id: SnapshotId,
-    /// Everything before this offset is there and good. It is the end of a part.
+    /// The length of the valid prefix of the file. Always at a section boundary.
     pub(crate) verified_bytes: u64,
     sequence: u64,
 }
 
-/// Reads the record of an unfinished transfer. A start has synced all files before, so the result
-/// is durable.
+/// Reads the progress of an unfinished transfer. Startup has already synced all files, so the
+/// result is durable.
 pub(super) fn find_partial<D: Disk>(
     disk: &D,
     layout: &DirectoryLayout,
@@ -102,9 +103,9 @@ pub(super) fn find_partial<D: Disk>(
     Ok(verified_bytes.map(|verified_bytes| PartialSnapshot { id, verified_bytes, sequence }))
 }
 
-/// The end of the good parts in the file that is being received. The parts up to `synced_bytes` were
-/// verified when they arrived, and will be verified again when the file is complete. Only later
-/// parts are verified here. `None` if there is no file.
+/// Returns the length of the partial file's valid prefix, or `None` if there is no file. Only
+/// sections beyond `synced_bytes` are verified here. Earlier sections were verified on arrival, and
+/// are verified again once the file is complete.
 fn verified_length<D: Disk>(
     disk: &D,
     layout: &DirectoryLayout,
@@ -142,7 +143,7 @@ fn verified_length<D: Disk>(
     Ok(Some(verified_bytes))
 }
 
-/// Verifies a part after the head.
+/// Verifies a chunk or the footer.
 fn verify_section(
     section: SnapshotSection,
     bytes: &[u8],
@@ -167,18 +168,18 @@ pub(super) struct SnapshotReceiver<D: Disk> {
     progress_file: D::File,
     progress_path: PathBuf,
     sequence: u64,
-    /// Known once the head has arrived.
+    /// Known once the header has arrived.
     layout: Option<SnapshotLayout>,
-    /// Everything before this offset consists of good parts and is written.
+    /// Everything before this offset has been verified and written.
     verified_bytes: u64,
     /// Everything before this offset is durable.
     synced_bytes: u64,
-    /// The bytes after `good`, less than a part.
+    /// The received bytes after `verified_bytes`, which don't make up a complete section yet.
     buffer: Vec<u8>,
 }
 
 impl<D: Disk> SnapshotReceiver<D> {
-    /// Begins to receive. No other snapshot may be in the process of being received.
+    /// Starts a transfer. No other transfer may be in progress.
     ///
     /// After an error of class [`NoSpace`](crate::ErrorClass::NoSpace) no file is left.
     pub(super) fn start(
@@ -200,7 +201,7 @@ impl<D: Disk> SnapshotReceiver<D> {
         result
     }
 
-    /// Creates the empty file, then the record that names it.
+    /// Creates the empty data file, and then the progress file that refers to it.
     fn create_files(
         shared: &SharedStorage<D>,
         id: SnapshotId,
@@ -235,7 +236,7 @@ impl<D: Disk> SnapshotReceiver<D> {
         })
     }
 
-    /// Continues a transfer that a start has found.
+    /// Resumes a transfer that was found at startup.
     pub(super) fn resume(
         shared: &SharedStorage<D>,
         partial: &PartialSnapshot,
@@ -286,8 +287,8 @@ impl<D: Disk> SnapshotReceiver<D> {
         (&self.path, &self.data_file)
     }
 
-    /// Takes the bytes at `offset` if they are the next ones. If a part is bad, its bytes are
-    /// dropped, and the peer has to send them again.
+    /// Stores `bytes` if `offset` is the next expected offset. An invalid section is dropped, and
+    /// the peer has to resend it.
     ///
     /// After an error of class [`NoSpace`](crate::ErrorClass::NoSpace) only the bytes that
     /// weren't written yet are lost.
@@ -320,7 +321,8 @@ impl<D: Disk> SnapshotReceiver<D> {
             }
         }
         if self.next_offset() == self.id.bytes {
-            // The rest isn't a whole part, and no more bytes will come to complete it.
+            // Any buffered bytes are an incomplete section, and no more data will arrive to
+            // complete it.
             self.buffer.clear();
         }
         if self.verified_bytes - self.synced_bytes >= SYNC_INTERVAL_BYTES
@@ -331,8 +333,8 @@ impl<D: Disk> SnapshotReceiver<D> {
         Ok(())
     }
 
-    /// The length of the part at the beginning of `rest`, if it is complete, and the shape of the
-    /// file. It is an error if the part is bad.
+    /// If the buffer starts with a complete section, returns its length and the file layout. Fails
+    /// if that section is invalid.
     fn next_section(
         &self,
         shared: &SharedStorage<D>,
@@ -364,7 +366,7 @@ impl<D: Disk> SnapshotReceiver<D> {
         Ok(Some((length, layout)))
     }
 
-    /// Writes the first `length` bytes of `rest`, which are a whole part.
+    /// Writes the first `length` bytes of the buffer, which are one complete section.
     fn write_section(&mut self, length: usize) -> Result<(), StorageError> {
         let map_error = StorageError::disk_or_no_space("write", &self.path, length as u64);
         self.data_file.write_at(self.verified_bytes, &self.buffer[..length]).map_err(map_error)?;
@@ -373,7 +375,7 @@ impl<D: Disk> SnapshotReceiver<D> {
         Ok(())
     }
 
-    /// Syncs the written bytes, and notes that in the record.
+    /// Syncs the data file and records the progress.
     fn sync(&mut self) -> Result<(), StorageError> {
         self.data_file.sync().map_err(StorageError::disk("sync", &self.path))?;
         self.save_progress(self.verified_bytes)
@@ -390,8 +392,8 @@ impl<D: Disk> SnapshotReceiver<D> {
         self.progress_file.sync().map_err(StorageError::disk("sync", path))
     }
 
-    /// Goes back to `offset`, where a damaged part begins. The peer has to send everything from
-    /// there on again.
+    /// Rewinds to `offset`, the start of a corrupt section. The peer has to resend everything from
+    /// there.
     pub(super) fn rewind(&mut self, offset: u64) -> Result<(), StorageError> {
         self.buffer.clear();
         self.verified_bytes = offset;
@@ -399,7 +401,7 @@ impl<D: Disk> SnapshotReceiver<D> {
     }
 
     pub(super) fn discard(self, shared: &SharedStorage<D>) -> Result<(), StorageError> {
-        // The record goes first: it must never name another file than the one it was made for.
+        // Remove the progress file first, so that it can never refer to a different data file.
         self.remove_progress_file(shared)?;
         let SnapshotReceiver { path, data_file, .. } = self;
         drop(data_file);

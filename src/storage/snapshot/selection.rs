@@ -1,5 +1,5 @@
-//! Chooses the snapshots for a start: one to load, others to keep or remove. Everything is checked
-//! before anything is changed.
+//! Selects the snapshot to load at startup, and the snapshots to retain or remove. Everything is
+//! checked before anything is modified.
 
 use raft_model::{ClusterId, Epoch, LogId, LogTime, SnapshotId};
 
@@ -17,9 +17,9 @@ use crate::{AccessMode, Corruption, Disk, StorageError};
 
 #[derive(Debug, Default)]
 pub(crate) struct SnapshotListing {
-    /// The complete ones, the newest first.
+    /// The last entry of each complete snapshot, newest first.
     pub(crate) complete: Vec<LogId>,
-    /// Those that an earlier start found damaged.
+    /// The `.bad` files of snapshots that were previously found to be corrupt.
     pub(crate) quarantined: Vec<String>,
     pub(crate) partial: Option<PartialSnapshot>,
     /// The files of a snapshot that is being received, in the order in which they can be removed.
@@ -28,7 +28,7 @@ pub(crate) struct SnapshotListing {
     pub(crate) unknown_files: Vec<String>,
 }
 
-/// Lists the files, and reads the record of a snapshot that is being received.
+/// Lists the snapshot directory, and reads the progress of an unfinished transfer.
 pub(crate) fn list<D: Disk>(
     disk: &D,
     layout: &DirectoryLayout,
@@ -66,23 +66,23 @@ pub struct LoadedSnapshot {
     pub sink: Box<dyn SnapshotSink>,
 }
 
-/// The decisions about the snapshots that were found.
+/// What startup does with each snapshot that it found.
 #[derive(Debug, Default)]
 pub(crate) struct SnapshotSelection {
     /// The snapshot that was loaded. It was verified completely, if the sink wanted its payload.
     pub(crate) loaded: Option<LoadedSnapshot>,
-    /// The loaded one, and an older one as a fallback.
+    /// The loaded snapshot, and an older one as a fallback.
     pub(crate) retained: Vec<SnapshotId>,
-    /// The log time of the last entry of the older one.
+    /// The log time of the fallback snapshot's last entry.
     pub(crate) older_snapshot_time: Option<LogTime>,
     corrupt: Vec<(LogId, SnapshotFileError)>,
-    /// Those that aren't needed any more, the oldest first.
+    /// The snapshots that are no longer needed, oldest first.
     obsolete: Vec<LogId>,
 }
 
-/// Loads the newest snapshot. If that is damaged, an older one is enough if the log holds
-/// everything from there up to the damaged one at least. None is needed if the log begins at the
-/// origin and reaches at least to the damaged one.
+/// Loads the newest snapshot. If it is corrupt, falls back to an older one, provided that the log
+/// has all entries from there up to at least the corrupt snapshot. No snapshot is needed if the log
+/// has all of those entries from index 1.
 pub(crate) fn select<D: Disk>(
     disk: &D,
     layout: &DirectoryLayout,
@@ -163,7 +163,7 @@ fn no_fallback_error(
     layout.corruption(&layout.snapshot(newest), error.offset(), reason)
 }
 
-/// Opens the snapshot with this name. A file that contains another snapshot is damaged.
+/// Opens the snapshot that ends at `last`. A file whose header doesn't match its name is corrupt.
 pub(crate) fn open<D: Disk>(
     disk: &D,
     layout: &DirectoryLayout,
@@ -180,12 +180,12 @@ pub(crate) fn open<D: Disk>(
     }))
 }
 
-/// The newest snapshot, if there is one. It is loaded while the log is read, and used only if the
-/// log allows it.
+/// Loads the newest snapshot, if any, while the log is being read. The result is used only if it is
+/// consistent with the log.
 pub(crate) struct SnapshotPreload<D: Disk>(Option<Result<SnapshotLoader<D>, SnapshotFileError>>);
 
 impl<D: Disk> SnapshotPreload<D> {
-    /// Reads the head and the foot.
+    /// Reads the header and the footer.
     pub(crate) fn start(
         disk: &D,
         layout: &DirectoryLayout,
@@ -197,7 +197,7 @@ impl<D: Disk> SnapshotPreload<D> {
         Ok(SnapshotPreload(preload.transpose()?))
     }
 
-    /// Reads another MiB or a little more, until the end.
+    /// Loads roughly another MiB. Does nothing once the end has been reached.
     pub(crate) fn step(&mut self) -> Result<(), StorageError> {
         match &mut self.0 {
             Some(Ok(loader)) => loader.step(),
@@ -206,7 +206,7 @@ impl<D: Disk> SnapshotPreload<D> {
     }
 }
 
-/// A snapshot that is being loaded step by step.
+/// Loads a snapshot incrementally.
 struct SnapshotLoader<D: Disk> {
     reader: SnapshotReader<D>,
     sink: Box<dyn SnapshotSink>,
@@ -266,7 +266,7 @@ impl<D: Disk> SnapshotLoader<D> {
 }
 
 impl SnapshotSelection {
-    /// What the operator should know, one sentence each.
+    /// Messages for the operator, one per corrupt snapshot.
     pub(crate) fn notes(&self) -> Vec<String> {
         let fallback = match &self.loaded {
             Some(loaded) => format!("the one up to {} was loaded", loaded.id.last),
@@ -282,13 +282,13 @@ impl SnapshotSelection {
         self.corrupt.iter().map(note).collect()
     }
 
-    /// The unfinished transfer that the node can continue: that of a snapshot newer than its own.
+    /// Returns the unfinished transfer if its snapshot is newer than the retained ones.
     pub(crate) fn resumable_transfer(&self, listing: &SnapshotListing) -> Option<PartialSnapshot> {
         let newest = self.retained.first().map(|id| id.last.index);
         listing.partial.filter(|partial| newest.is_none_or(|newest| partial.id.last.index > newest))
     }
 
-    /// Sets damaged snapshots aside, and removes unfinished files that aren't needed.
+    /// Quarantines corrupt snapshots, and removes temporary and partial files that aren't needed.
     pub(crate) fn clean_up<D: Disk>(
         &self,
         disk: &D,
@@ -314,7 +314,7 @@ impl SnapshotSelection {
             .filter(|name| !should_keep(name));
         for path in leftovers.map(|name| directory.join(name)) {
             disk.remove(&path).map_err(StorageError::disk("remove", &path))?;
-            // The record must be gone durably before the file that it names.
+            // The progress file must be durably removed before the data file that it refers to.
             if path == layout.transfer_progress() {
                 sync()?;
             }
@@ -322,7 +322,7 @@ impl SnapshotSelection {
         Ok(())
     }
 
-    /// Removes the snapshots that aren't needed, the oldest first.
+    /// Removes the snapshots that aren't needed, oldest first.
     pub(crate) fn remove_obsolete<D: Disk>(
         &self,
         disk: &D,

@@ -1,4 +1,4 @@
-//! Finds everything that is wrong with the file of a snapshot, for an operator.
+//! Finds all corruption in a snapshot file, for diagnostic tools.
 
 use std::path::Path;
 
@@ -10,13 +10,13 @@ use super::{PayloadError, SnapshotFileError};
 use crate::{AccessMode, Disk, StorageError};
 
 impl<D: Disk> SnapshotFile<D> {
-    /// Reads the whole file at `path`, also after damaged parts, and returns all faults in the
-    /// order of their offsets. A bad head is the only fault that is reported, because without it
-    /// the other parts can't be located. The payload goes to `visit`, up to the first fault.
+    /// Reads the entire file at `path`, continuing past corrupt sections, and returns all errors in
+    /// offset order. An invalid header is reported alone, because the other sections can't be
+    /// located without it. The payload up to the first error is passed to `visit`.
     ///
     /// # Errors
     ///
-    /// If the file can't be read or has a newer format.
+    /// Fails if the file can't be read or has a newer format.
     pub fn find_errors(
         disk: &D,
         path: &Path,
@@ -43,8 +43,8 @@ impl<D: Disk> SnapshotFile<D> {
                 })
             });
             match result {
-                // If a part is bad, the hash over everything is certainly wrong, and says nothing
-                // new.
+                // After a corrupt section, the file hash is bound to mismatch, so it isn't
+                // reported.
                 Ok(Some(footer)) if errors.is_empty() && footer.hash != hash.clone().finish() => {
                     let what = "the hash of the file isn't the one in the foot".to_owned();
                     errors.push(SnapshotFileError::Damaged { offset: 0, what });
@@ -58,7 +58,7 @@ impl<D: Disk> SnapshotFile<D> {
     }
 }
 
-/// Checks the part at `offset`. Returns the foot, if this is the foot.
+/// Verifies the section at `offset`. If it is the footer, returns it.
 fn verify_section(
     section: SnapshotSection,
     offset: u64,
@@ -68,7 +68,7 @@ fn verify_section(
 ) -> Result<Option<SnapshotFooter>, SnapshotFileError> {
     let corrupt = |what| SnapshotFileError::Damaged { offset, what };
     match section {
-        // The head was checked before, because it says where the other parts are.
+        // The header was already verified in order to locate the other sections.
         SnapshotSection::Header => Ok(None),
         SnapshotSection::Chunk(number) => {
             visit(decode_chunk(number, bytes).map_err(corrupt)?)?;

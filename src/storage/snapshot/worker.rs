@@ -1,5 +1,5 @@
-//! The work of the file thread on snapshots: it builds one, receives and loads one, and keeps
-//! others and reads them for peers.
+//! The file thread's snapshot operations: building, receiving, loading, reading for peers, and
+//! removal.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -14,19 +14,18 @@ use super::{PayloadError, SnapshotFileError, SnapshotHeader, SnapshotSink, Snaps
 use crate::shared::SharedStorage;
 use crate::{AccessMode, Disk, DiskFile, ErrorClass, FileReport, StorageError};
 
-/// How many snapshots are kept open for reading.
 const MAX_OPEN_FILES: usize = 4;
 
-/// Builds, receives, loads, keeps and sends the snapshots of a directory.
+/// Manages the snapshots of a data directory.
 #[derive(Debug)]
 pub(crate) struct SnapshotWorker<D: Disk> {
     shared: Arc<SharedStorage<D>>,
-    /// The complete ones, the newest first.
+    /// The complete snapshots, newest first.
     retained: Vec<SnapshotId>,
     builder: Option<SnapshotBuilder<D>>,
     receiver: Option<SnapshotReceiver<D>>,
     load: Option<ActiveLoad<D>>,
-    /// Those that are being read for peers, the most recently used last.
+    /// The snapshots that are being read for peers, least recently used first.
     open_files: Vec<OpenSnapshot<D>>,
     section_buffer: Vec<u8>,
 }
@@ -41,9 +40,10 @@ struct ActiveLoad<D: Disk> {
 
 #[derive(Clone, Copy, Debug)]
 enum LoadOrigin {
-    /// It gets its final name when it is loaded. The peer can send a damaged part again.
+    /// A snapshot from a peer, which is published once it is loaded. The peer can resend a corrupt
+    /// section.
     Received,
-    /// It has its final name, and the node relies on it.
+    /// A published snapshot that the node relies on.
     Retained(SnapshotId),
 }
 
@@ -54,8 +54,8 @@ struct OpenSnapshot<D: Disk> {
 }
 
 impl<D: Disk> SnapshotWorker<D> {
-    /// `retained` are the complete snapshots that a start has found, the newest first. `receiver` is an
-    /// unfinished transfer.
+    /// Creates the worker from what recovery found: the complete snapshots, newest first, and an
+    /// unfinished transfer to resume, if any.
     pub(crate) fn new(
         shared: Arc<SharedStorage<D>>,
         retained: Vec<SnapshotId>,
@@ -67,9 +67,8 @@ impl<D: Disk> SnapshotWorker<D> {
         Ok(SnapshotWorker { shared, retained, builder, receiver, load, open_files, section_buffer })
     }
 
-    /// The log may be removed up to this index. The older of the two newest snapshots covers it, so
-    /// there is always a second state to fall back to. With fewer than two, this is the beginning
-    /// of the log.
+    /// The highest index up to which the log may be compacted. The second newest snapshot covers
+    /// it, so there is always a fallback. With fewer than two snapshots, this is `base`.
     pub(crate) fn compaction_limit(&self, base: Index) -> Index {
         self.retained.get(1).map_or(base, |older| older.last.index.max(base))
     }
@@ -94,7 +93,7 @@ impl<D: Disk> SnapshotWorker<D> {
 
     /// # Panics
     ///
-    /// If no snapshot was begun.
+    /// Panics if no snapshot was started.
     pub(crate) fn continue_build(&mut self, budget: u64) -> Result<FileReport, StorageError> {
         let builder = self.builder.as_mut().expect("a snapshot was begun");
         match builder.step(&self.shared, budget) {
@@ -113,7 +112,7 @@ impl<D: Disk> SnapshotWorker<D> {
         }
     }
 
-    /// Counts this snapshot from now on. It replaces an existing one up to the same entry.
+    /// Adds a snapshot to the retained set, replacing any snapshot with the same last entry.
     fn retain(&mut self, id: SnapshotId) {
         self.retained.retain(|other| other.last != id.last);
         self.open_files.retain(|cached| cached.id.last != id.last);
@@ -122,7 +121,7 @@ impl<D: Disk> SnapshotWorker<D> {
             .sort_by_key(|retained| std::cmp::Reverse((retained.last.index, retained.last.term)));
     }
 
-    /// Reads a chunk for a peer; `None` if the snapshot was removed or is damaged.
+    /// Reads a chunk for a peer; `None` if the snapshot was removed or is corrupt.
     pub(crate) fn read_chunk(
         &mut self,
         id: SnapshotId,
@@ -143,7 +142,7 @@ impl<D: Disk> SnapshotWorker<D> {
         }
     }
 
-    /// Opens this snapshot, if it exists, and moves it to the end of the open files.
+    /// Opens the snapshot and marks it as most recently used. Returns `false` if it is unavailable.
     fn ensure_open(&mut self, id: SnapshotId) -> Result<bool, StorageError> {
         if let Some(position) = self.open_files.iter().position(|cached| cached.id == id) {
             let cached = self.open_files.remove(position);
@@ -214,7 +213,7 @@ impl<D: Disk> SnapshotWorker<D> {
         Ok(FileReport::ReceivedDiscarded)
     }
 
-    /// Begins to load the received snapshot.
+    /// Starts loading the received snapshot.
     pub(crate) fn load_received(
         &mut self,
         id: SnapshotId,
@@ -241,7 +240,7 @@ impl<D: Disk> SnapshotWorker<D> {
         }
     }
 
-    /// Begins to load a kept snapshot.
+    /// Starts loading a retained snapshot.
     pub(crate) fn load_retained(
         &mut self,
         id: SnapshotId,
@@ -268,7 +267,7 @@ impl<D: Disk> SnapshotWorker<D> {
         })
     }
 
-    /// The error for a kept snapshot that can't be loaded.
+    /// The error for a retained snapshot that can't be loaded.
     fn load_error(&self, id: SnapshotId, file_error: SnapshotFileError) -> StorageError {
         let path = self.shared.layout.snapshot(id.last);
         match file_error.into_corruption(&path) {
@@ -283,7 +282,7 @@ impl<D: Disk> SnapshotWorker<D> {
 
     /// # Panics
     ///
-    /// If no snapshot is being loaded.
+    /// Panics if no snapshot is being loaded.
     pub(crate) fn continue_load(&mut self, budget: u64) -> Result<FileReport, StorageError> {
         let load = self.load.as_mut().expect("a snapshot is being loaded");
         let outcome = match load.reader.step(budget, &mut |payload| load.sink.take(payload))? {
@@ -302,7 +301,7 @@ impl<D: Disk> SnapshotWorker<D> {
         }
     }
 
-    /// Gives the received snapshot its final name. From now on it counts.
+    /// Renames the received snapshot to its final name, and adds it to the retained set.
     fn publish_received(&mut self) -> Result<FileReport, StorageError> {
         let load = self.load.take().expect("a snapshot was loaded");
         let receiver = self.receiver.take().expect("what is loaded was received");
@@ -317,8 +316,7 @@ impl<D: Disk> SnapshotWorker<D> {
         Ok(FileReport::ReceivedLoaded { snapshot: id, header, sink: load.sink })
     }
 
-    /// Discards the received snapshot from the damaged part on, so that the peer sends the rest
-    /// again.
+    /// Rewinds the transfer to the corrupt section, so that the peer resends everything from there.
     fn reject_received(&mut self, error: SnapshotFileError) -> Result<FileReport, StorageError> {
         self.load = None;
         let mut receiver = self.receiver.take().expect("what is loaded was received");
@@ -334,12 +332,12 @@ impl<D: Disk> SnapshotWorker<D> {
         Ok(FileReport::ReceivedInvalid { snapshot: id, reason: error, next_offset })
     }
 
-    /// Removes the snapshots that aren't in `keep`, the oldest first. Each removal is durable
-    /// before the next one.
+    /// Removes the snapshots that aren't in `keep`, oldest first. Each removal is durable before
+    /// the next one.
     ///
     /// # Panics
     ///
-    /// If no remaining snapshot reaches the beginning of the log.
+    /// Panics if no remaining snapshot covers the start of the log.
     pub(crate) fn remove_all_except(
         &mut self,
         keep: &[SnapshotId],
@@ -351,7 +349,8 @@ impl<D: Disk> SnapshotWorker<D> {
             .iter()
             .any(|retained| should_keep(retained) && retained.last.index >= base.index);
         assert!(base == LogId::ORIGIN || covers_base, "the log begins after {base}, and {keep:?}");
-        // An open file would keep its space, which the next snapshot may need.
+        // Close the files first: an open file holds on to disk space that the next snapshot may
+        // need.
         self.open_files.retain(|cached| should_keep(&cached.id));
         let mut removed = 0;
         while let Some(position) = self.retained.iter().rposition(|retained| !should_keep(retained))
@@ -372,7 +371,7 @@ fn report_incomplete(snapshot: SnapshotId, next_offset: u64) -> FileReport {
     FileReport::ReceivedInvalid { snapshot, reason: error.into(), next_offset }
 }
 
-/// A full disk ends the building of a snapshot, but not the worker.
+/// A full disk aborts the snapshot, but isn't fatal for the worker.
 fn report_if_no_space(error: StorageError) -> Result<FileReport, StorageError> {
     match error.class() {
         ErrorClass::NoSpace => Ok(FileReport::NoSpaceForSnapshot(error)),

@@ -1,4 +1,4 @@
-//! Logs that don't begin at the first entry.
+//! Tests log resets and compaction, after which the log no longer starts at index 1.
 
 use super::*;
 
@@ -142,8 +142,8 @@ fn compaction_keeps_segments_that_later_blocks_depend_on() {
     assert_eq!(read_entries(&mut node.file_worker, base.index.0 + 1, Index(38)), original);
 }
 
-/// A log in which the head of a segment names a later entry than the next head does, because a
-/// block between them has removed entries.
+/// A log in which one segment header has a higher `prev` index than the next, because a block
+/// between them truncated the log.
 fn log_with_decreasing_prev() -> (FaultyDisk, RecoveredStorage<FaultyDisk>) {
     let (disk, mut node) = node_with_commands(10, 1000);
     append(&mut node.writer, log_id(1, 11), commands(1, 12, 10, 1000));
@@ -181,11 +181,11 @@ fn compaction_retains_entries_within_size_limit() {
     let (segments, base, total_bytes) = compact(10, u64::MAX);
     assert_eq!((segments, base), (0, 0));
     assert_eq!(compact(13, u64::MAX).1, 11, "segments go whole");
-    // The log is too long by one segment. It can next begin after 14.
+    // The log is one segment over the limit. The next possible base is index 14.
     let (segments, base, bytes) = compact(13, total_bytes - 16_384 + 1);
     assert_eq!((segments, base), (1, 14));
     assert_eq!(compact(13, bytes), (0, 14, bytes));
-    // After that, it can only begin with the last segment.
+    // The only later base is the start of the last segment.
     assert_eq!(compact(13, bytes - 1).1, 29);
     assert_eq!(compact(13, 0).0, 0, "the open segment stays");
 }
@@ -253,7 +253,8 @@ fn crash_during_compaction_leaves_recoverable_log() {
     }
 }
 
-/// Removes segments until the power goes before the operation with this number.
+/// Compacts the log with a power loss before operation `fault_op`, and checks recovery. Returns
+/// whether the compaction completed.
 fn compact_with_power_loss(
     disk: &FaultyDisk,
     mut node: RecoveredStorage<FaultyDisk>,
@@ -287,7 +288,7 @@ fn reset_is_atomic_under_crashes() {
         drop(node);
         for survives in [false, true] {
             let crashed_disk = disk.after_power_loss(&mut || survives);
-            // Without the snapshot, which may not be durable yet, only the old log is right.
+            // Without the snapshot, which may not be durable yet, only the old log is valid.
             if let Ok(mut old) = start(&crashed_disk.deep_clone()) {
                 assert!(!completed);
                 let log = read_entries(&mut old.file_worker, 1, old.initial_state.last);

@@ -1,17 +1,17 @@
-//! Logs and hard states whose bytes change on the device.
+//! Tests recovery from on-disk corruption of the log and the hard state.
 
 use super::*;
 
-/// The shortest possible segments, so that a test can damage every byte.
+/// Options with the smallest possible segments, so that a test can corrupt every byte.
 pub(super) fn small_options() -> OpenOptions {
     OpenOptions { segment_bytes: 8192, ..options() }
 }
 
-/// Term and vote, and the log.
+/// The hard state and the encoded log entries.
 pub(super) type PersistedState = (HardState, Vec<Vec<u8>>);
 
-/// A node in its second start, which has voted in term 3. Its log has a few segments, several blocks
-/// and a replaced suffix, and ends with 9@3.
+/// A node that has restarted once and voted in term 3. Its log has a few segments, several blocks
+/// and an overwritten suffix, and ends at 9@3 (index 9, term 3).
 pub(super) fn restarted_node() -> (FaultyDisk, RecoveredStorage<FaultyDisk>) {
     let disk = FaultyDisk::new();
     let mut node = bootstrap_node(&disk, small_options());
@@ -26,7 +26,7 @@ pub(super) fn restarted_node() -> (FaultyDisk, RecoveredStorage<FaultyDisk>) {
     (disk, node)
 }
 
-/// That directory after a clean stop, or after a crash that follows one more entry.
+/// The directory of `restarted_node` after a clean shutdown, or after one more entry and a crash.
 fn small_directory(clean_shutdown: bool) -> (FaultyDisk, PersistedState) {
     let (disk, mut node) = restarted_node();
     let last = if clean_shutdown {
@@ -41,7 +41,6 @@ fn small_directory(clean_shutdown: bool) -> (FaultyDisk, PersistedState) {
     (disk.after_process_exit(), (vote(3, 2), log))
 }
 
-/// What a start finds, or the class of its error.
 type RecoveryResult = Result<PersistedState, ErrorClass>;
 
 pub(super) fn recover_state(disk: &FaultyDisk) -> RecoveryResult {
@@ -63,7 +62,7 @@ fn assert_unchanged_or_corrupt(
     }
 }
 
-/// Flips one bit in each byte of each file in turn, and passes the result of a start to `check`.
+/// Flips one bit in each byte of each file in turn, and passes the recovery result to `check`.
 fn flip_every_byte(disk: &FaultyDisk, check: &mut dyn FnMut(&Path, usize, RecoveryResult)) {
     for path in disk.files() {
         // The bytes between the two copies of the hard state are never read.
@@ -87,7 +86,7 @@ fn bit_flip_after_clean_shutdown_never_changes_or_drops_entries() {
         assert_unchanged_or_corrupt(&outcome, &expected, path, offset);
         rejected += usize::from(outcome.is_err());
     });
-    // At least the bytes of all entries.
+    // At least every flip inside an entry must be detected.
     let entry_bytes: usize = expected.1.iter().map(Vec::len).sum();
     assert!(rejected > entry_bytes, "{rejected}");
 }
@@ -207,7 +206,8 @@ fn extreme_values_with_valid_checksums_do_not_panic() {
                 });
                 let integrity = inspect(&mutated).verify().map(|report| report.verdict);
                 let rejected = recover_state(&mutated) == Err(ErrorClass::Corrupt);
-                // Only a start compares different files with each other.
+                // Only recovery cross-checks different files, so compare the results for block
+                // headers only.
                 if rejected && length == 64 {
                     let context =
                         format!("{} at {offset}: field {field} = {value}", path.display());
@@ -218,7 +218,8 @@ fn extreme_values_with_valid_checksums_do_not_panic() {
     }
 }
 
-/// The damage that a start finds if the last block, a mark, is changed and has a right checksum.
+/// Modifies the last block, which is a mark (an empty block), fixes its checksum, and returns the
+/// corruption that recovery reports.
 fn corrupt_last_mark(modify: impl FnOnce(&mut [u8])) -> Corruption {
     let (disk, _) = small_directory(true);
     disk.corrupt(&disk.files_with_extension("seg").pop().unwrap(), |bytes| {
@@ -233,14 +234,14 @@ fn corrupt_last_mark(modify: impl FnOnce(&mut [u8])) -> Corruption {
 
 #[test]
 fn block_that_truncates_bootstrap_entry_is_corruption() {
-    // It now follows the origin.
+    // Make the mark follow `LogId::ORIGIN`.
     let corruption = corrupt_last_mark(|mark| mark[32..48].fill(0));
     assert!(corruption.what.contains("bootstrap entry"), "{corruption}");
 }
 
 #[test]
 fn mark_with_missing_predecessor_reports_open_ended_range() {
-    // It now follows another entry.
+    // Make the mark follow an entry that doesn't exist.
     let index = (1_u64 << 40).to_le_bytes();
     let corruption = corrupt_last_mark(|mark| mark[32..40].copy_from_slice(&index));
     assert_eq!(corruption.entries, Some((Index(10), None)));

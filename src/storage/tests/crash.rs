@@ -1,4 +1,5 @@
-//! Crashes and errors at every operation of a script, and checks of what the next start finds.
+//! Injects a crash or an I/O error at every disk operation of a scripted workload, and checks what
+//! recovery finds.
 
 use super::*;
 
@@ -16,14 +17,14 @@ enum ScriptStep {
     Start,
     /// The log is bootstrapped, for the first time or again.
     Bootstrap(u128),
-    /// This many entries of a term, with payloads of this length, after a kept index.
+    /// Writes `count` entries with payloads of `bytes` bytes in `term`, after `prev_index`.
     Write {
         term: u64,
         prev_index: u64,
         count: u64,
         bytes: usize,
     },
-    /// A vote in a term for a node.
+    /// Votes in the given term for the given node.
     Vote(u64, u16),
     Mark,
     CreateSpare,
@@ -34,9 +35,9 @@ enum ScriptStep {
 #[derive(Debug)]
 struct ScriptRunner {
     disk: FaultyDisk,
-    /// Everything that was reported as done.
+    /// The state after all acknowledged operations.
     acknowledged: ExpectedState,
-    /// The same, including the operation in progress.
+    /// The state once the operation in progress completes.
     in_flight: Option<ExpectedState>,
     boot: Boot,
     seq: u64,
@@ -64,7 +65,8 @@ impl ScriptRunner {
         }
     }
 
-    /// The next process, which must find on `disk` what this one has reported.
+    /// Returns the runner for the next process, which must find on `disk` everything that this one
+    /// acknowledged.
     fn restart_on(&self, disk: &FaultyDisk) -> ScriptRunner {
         let (acknowledged, in_flight) = (self.acknowledged.clone(), self.in_flight.clone());
         ScriptRunner { acknowledged, in_flight, boot: self.boot, ..ScriptRunner::new(disk) }
@@ -160,8 +162,8 @@ impl ScriptRunner {
         Ok(())
     }
 
-    /// Starts, and checks that the result is what was acknowledged, perhaps with the operation in
-    /// progress.
+    /// Starts the node, and checks that it recovers the acknowledged state, with or without the
+    /// operation in progress.
     fn start(&mut self) -> Result<(), StorageError> {
         self.workers = Workers::None;
         let prev_boot = self.boot;
@@ -231,7 +233,7 @@ fn check_recovered(recovered: &RecoveredStorage<FaultyDisk>, log: &[Vec<u8>]) {
 
 /// Covers everything that changes a directory: formatting, a first and a second bootstrap, small
 /// and large blocks, votes, marks, rotation with and without a spare, suffixes replaced within a
-/// segment and across segments, clean stops, starts.
+/// segment and across segments, clean shutdowns and restarts.
 fn full_script() -> Vec<ScriptStep> {
     let write =
         |term, prev_index, count, bytes| ScriptStep::Write { term, prev_index, count, bytes };
@@ -263,7 +265,6 @@ fn full_script() -> Vec<ScriptStep> {
     ]
 }
 
-/// Runs the script until the trouble ends it.
 fn run_until_fault(fault: DiskFault) -> ScriptRunner {
     let mut runner = ScriptRunner::new(&FaultyDisk::new().with_fault(fault));
     assert!(runner.run(&full_script()).is_err(), "nobody noticed {fault:?}");
@@ -324,7 +325,7 @@ fn crash_during_recovery_loses_nothing() {
                 for second_crash in
                     crash_outcomes(&runner.disk, recovery_op % 7..recovery_op % 7 + 2)
                 {
-                    // Another crash at another place, then a complete start.
+                    // Crash again at a different point, then recover fully.
                     second_crash.inject_fault(DiskFault::PowerLoss(recovery_op / 2 + 1));
                     let mut runner = runner.restart_on(&second_crash);
                     let _ = runner.start();
@@ -384,7 +385,7 @@ fn with_unsynced_block() -> (FaultyDisk, ScriptRunner) {
             ScriptStep::Vote(2, 1),
         ])
         .unwrap();
-    // The power goes after the head of the block and its two batches were stored, before the sync.
+    // Lose power after the block header and both batches are stored, but before the sync.
     disk.inject_fault(DiskFault::PowerLoss(4));
     runner.run(&[ScriptStep::Write { term: 2, prev_index: 2, count: 4, bytes: 1000 }]).unwrap_err();
     (disk, runner)

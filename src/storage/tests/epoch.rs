@@ -1,4 +1,5 @@
-//! Begins a new epoch in a directory, with crashes and errors at every operation.
+//! Tests starting a new epoch after a loss of quorum, including crashes and I/O errors at every
+//! disk operation.
 
 use super::*;
 
@@ -44,7 +45,8 @@ fn current_epoch(node: &RecoveredStorage<FaultyDisk>) -> Epoch {
     node.epoch
 }
 
-/// Checks that a start finds the old epoch or the new one, but no mixture. Returns the epoch.
+/// Checks that the node recovered entirely into the old epoch or entirely into the new one, and
+/// returns that epoch.
 fn assert_consistent_epoch(node: &mut RecoveredStorage<FaultyDisk>, first_entry: bool) -> Epoch {
     let epoch = current_epoch(node);
     let entries = read_entries(&mut node.file_worker, 1, node.initial_state.last);
@@ -114,7 +116,7 @@ fn modified_files_are_backed_up_with_plan() {
     assert_eq!(disk.device_bytes(&data_dir().join("recovery-1.json")), PLAN_JSON);
 }
 
-/// Returns to the old epoch by hand, as the documentation says.
+/// Rolls back to the old epoch with the documented manual procedure.
 fn roll_back_manually(disk: &FaultyDisk, plan: &EpochPlan) {
     let check = || StorageDirectory::check_epoch(disk.clone(), &data_dir(), plan).unwrap();
     assert_eq!(check(), EpochStart::Before);
@@ -141,7 +143,7 @@ fn manual_rollback_restores_old_epoch() {
 fn rollback_preserves_vote_cast_since_earlier_attempt() {
     let disk = old_epoch_disk();
     start_epoch(&disk, &epoch_plan(false)).unwrap();
-    // The saved files are copied back. The copies stay.
+    // Restore the backups by copying, so that they stay in place.
     for name in ["identity", "hardstate"] {
         let path = data_dir().join(name);
         put_file(&disk, &path, &disk.device_bytes(&path.with_extension("epoch-0")));
@@ -335,14 +337,14 @@ fn summary_reports_configuration_and_interrupted_operation() {
     let summary = summarize(&disk).unwrap();
     assert_eq!(summary.configuration, Some((LAST_ENTRY.index + 1, configuration(NEW_ADDRESS))));
     assert_eq!((summary.last, summary.last_time), (LogId::new(NEW_TERM, Index(10)), LogTime(5000)));
-    // A received snapshot goes beyond the log. A start would begin the log anew after it.
+    // A received snapshot is ahead of the log, so startup would reset the log.
     put_snapshot(&disk, log_id(5, 50), 100);
     let summary = summarize(&disk).unwrap();
     assert!(
         summary.cut_short.is_some_and(|operation| operation.contains("snapshot")),
         "{summary:?}"
     );
-    // A damaged snapshot is reported instead.
+    // A corrupt snapshot is reported instead.
     disk.corrupt(&snapshot_path(log_id(5, 50)), |bytes| bytes[4096 + 20] ^= 4);
     let error = summarize(&disk).unwrap_err();
     assert!(matches!(error, StorageError::Corrupt(_)), "{error}");

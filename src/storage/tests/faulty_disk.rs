@@ -1,13 +1,13 @@
-//! A disk that loses what wasn't synced.
+//! A simulated disk with fault injection, which can lose unsynced data.
 //!
-//! Each file has the bytes that programs see and the bytes that the device holds. A write changes
-//! the first and marks the sectors as dirty. A sync copies the dirty sectors to the device. A power
-//! cut keeps any subset of the dirty sectors. Of the name changes without a later sync of the
-//! directory, it keeps any subset in which the changes of each name stay in order. The end of a
-//! process keeps everything that programs see.
+//! Each file has cached contents, which programs see, and device contents. A write updates the
+//! cache and marks its sectors as dirty. A sync copies the dirty sectors to the device. A power
+//! loss preserves an arbitrary subset of the dirty sectors, and an arbitrary subset of the unsynced
+//! directory changes in which the changes to each name stay in order. A process exit preserves the
+//! cache.
 //!
-//! Operations that change something are counted, and one of them can be made to fail. Either it and
-//! all later ones do nothing (the power is gone), or it alone reports an error.
+//! Mutating operations are counted, and a fault can be injected at any of them: either a power
+//! loss, after which no operation has any effect, or a single I/O error.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -19,7 +19,7 @@ use raft_model::SplitMix64;
 
 use crate::{AccessMode, Disk, DiskFile, MappedRegion, StorageError};
 
-/// The unit that survives a power cut as a whole or not at all.
+/// The unit of atomic writes during a power loss.
 pub(super) const SECTOR_BYTES: usize = 512;
 
 #[derive(Clone)]
@@ -27,13 +27,13 @@ pub(super) struct FaultyDisk {
     state: Arc<Mutex<DiskState>>,
 }
 
-/// What happens to one operation. The first one after the trouble was set has the number 1.
+/// A fault at the n-th mutating operation after its injection, counting from 1.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum DiskFault {
-    /// The power goes before the operation with this number.
+    /// Power is lost just before this operation.
     PowerLoss(u64),
-    /// The operation with this number reports an error. If it is a sync, the data counts as clean
-    /// afterwards but isn't on the device.
+    /// This operation fails. A failed sync marks the data as clean without writing it to the
+    /// device.
     IoError(u64),
 }
 
@@ -44,12 +44,12 @@ struct DiskState {
     names: BTreeMap<PathBuf, usize>,
     /// The files that the device has under each name.
     durable_names: BTreeMap<PathBuf, usize>,
-    /// Changes of names that the device may not have yet, in order.
+    /// Unsynced directory changes, in order.
     pending: Vec<DirectoryChange>,
     directories: BTreeSet<PathBuf>,
     locked: BTreeSet<PathBuf>,
     operation_count: u64,
-    /// With the number of operations before it was set.
+    /// The injected fault, with the operation count at the time of injection.
     fault: Option<(u64, DiskFault)>,
     /// The limit for the total length of all files, if there is one.
     capacity: Option<usize>,
@@ -72,7 +72,7 @@ struct FileState {
     dirty: BTreeSet<usize>,
     /// Whether the length was changed but not synced.
     length_dirty: bool,
-    /// Bytes that count for its length until a program tries to read them.
+    /// Extra bytes that are included in the reported length until a program tries to read them.
     phantom_bytes: u64,
 }
 
@@ -127,15 +127,15 @@ impl FaultyDisk {
         state.fault = Some((state.operation_count, fault));
     }
 
-    /// A copy that will run into this trouble.
+    /// Returns a copy of the disk with `fault` injected.
     pub(super) fn with_fault(&self, fault: DiskFault) -> FaultyDisk {
         let disk = self.deep_clone();
         disk.inject_fault(fault);
         disk
     }
 
-    /// From now on, there is space for this many more bytes, also after the end of the process or a
-    /// power cut.
+    /// Limits the disk to `bytes` more than it currently uses. The limit persists across process
+    /// exits and power losses.
     pub(super) fn set_free_space(&self, bytes: usize) {
         let mut state = self.state();
         state.capacity = Some(state.used_bytes() + bytes);
@@ -149,13 +149,12 @@ impl FaultyDisk {
         self.state().only_cached_reads = true;
     }
 
-    /// The number of operations so far that change something.
+    /// The number of mutating operations so far.
     pub(super) fn operation_count(&self) -> u64 {
         self.state().operation_count
     }
 
-    /// The disk after the end of the process: the locks are gone, and everything written stays
-    /// visible.
+    /// The disk after the process exits: locks are released, and all writes stay visible.
     pub(super) fn after_process_exit(&self) -> FaultyDisk {
         let disk = self.deep_clone();
         let mut state = disk.state();
@@ -165,8 +164,8 @@ impl FaultyDisk {
         disk
     }
 
-    /// The disk after a power cut. `survives` decides for each unsynced sector and name change whether
-    /// it survives.
+    /// The disk after a power loss. `survives` is called for each unsynced sector and directory
+    /// change.
     pub(super) fn after_power_loss(&self, survives: &mut dyn FnMut() -> bool) -> FaultyDisk {
         let disk = self.after_process_exit();
         let mut state = disk.state();
@@ -201,7 +200,7 @@ impl FaultyDisk {
         disk
     }
 
-    /// The number of sectors and name changes that a power cut could lose.
+    /// The number of sectors and directory changes that wouldn't be safe from a power loss.
     pub(super) fn unsynced_count(&self) -> usize {
         let state = self.state();
         let sectors: usize =
@@ -221,7 +220,7 @@ impl FaultyDisk {
         state.files[state.names[path]].cached.clone()
     }
 
-    /// Changes bytes of a file on the device, unnoticed by programs.
+    /// Silently modifies a file's contents on the device.
     pub(super) fn corrupt(&self, path: &Path, modify: impl FnOnce(&mut Vec<u8>)) {
         let mut state = self.state();
         let file = state.names[path];
@@ -230,14 +229,15 @@ impl FaultyDisk {
         file.cached = file.device.clone();
     }
 
-    /// The file seems longer by these bytes, which another program cuts off just before they are read.
+    /// Simulates a concurrent truncation: the file appears `bytes` longer until those bytes are
+    /// read.
     pub(super) fn truncate_during_read(&self, path: &Path, bytes: u64) {
         let mut state = self.state();
         let file = state.names[path];
         state.files[file].phantom_bytes = bytes;
     }
 
-    /// Removes a file, unnoticed by programs.
+    /// Removes a file durably, bypassing fault injection.
     pub(super) fn delete_file(&self, path: &Path) {
         let mut state = self.state();
         state.names.remove(path).unwrap();
@@ -270,7 +270,7 @@ fn apply_change(names: &mut BTreeMap<PathBuf, usize>, change: &DirectoryChange) 
 }
 
 impl DiskState {
-    /// Counts an operation that changes something. `true` if it has to report an error.
+    /// Counts a mutating operation. Returns `true` if it must fail with an injected I/O error.
     fn count_operation(&mut self) -> io::Result<bool> {
         self.operation_count += 1;
         match self.fault {
@@ -515,7 +515,7 @@ impl DiskFile for FaultyFile {
 
     fn drop_cache(&self) -> io::Result<()> {
         let mut state = self.disk.state();
-        // A cache with mapped pages isn't dropped. This applies to every second file.
+        // Mapped pages can't be evicted. Simulate that for every second file.
         let mapped = self.file.is_multiple_of(2);
         let file = &mut state.files[self.file];
         if !mapped && file.dirty.is_empty() && !file.length_dirty {
@@ -548,7 +548,7 @@ impl MappedRegion for FaultyRegion {
     }
 }
 
-/// A sequence of pseudo-random bits.
+/// A deterministic pseudo-random number generator.
 pub(super) struct TestRng(SplitMix64);
 
 impl TestRng {
@@ -560,8 +560,8 @@ impl TestRng {
         self.0.next_u64()
     }
 
-    /// Decides for each change whether it survives. Seed 0 loses everything, seed 1 keeps
-    /// everything, other seeds choose.
+    /// Returns a callback that decides whether each unsynced change survives a power loss. Seed 0
+    /// loses everything, seed 1 keeps everything, and other seeds choose at random.
     pub(super) fn survival_picker(seed: u64) -> impl FnMut() -> bool {
         let mut rng = TestRng::new(seed);
         move || match seed {
@@ -572,15 +572,16 @@ impl TestRng {
     }
 }
 
-/// The disk after the process has ended, and after several possible power cuts.
+/// The possible states of the disk after a crash: one for a process exit, and one power loss per
+/// seed.
 pub(super) fn crash_outcomes(disk: &FaultyDisk, seeds: std::ops::Range<u64>) -> Vec<FaultyDisk> {
     let mut disks = vec![disk.after_process_exit()];
     disks.extend(seeds.map(|seed| disk.after_power_loss(&mut TestRng::survival_picker(seed))));
     disks
 }
 
-/// Does `work` on copies of `initial`, with trouble at its first operation, at its second, and so on.
-/// Each of these attempts must fail. In a last one, the work ends before the trouble.
+/// Runs `work` on copies of `initial`, injecting the fault at each operation in turn. Each of these
+/// runs must fail. A final run completes before the fault is reached.
 pub(super) fn fault_sweep<T>(
     initial: &FaultyDisk,
     fault: fn(u64) -> DiskFault,
@@ -597,7 +598,7 @@ pub(super) fn fault_sweep<T>(
     })
 }
 
-/// The [`fault_sweep`] that fail.
+/// Like [`fault_sweep`], but without the final, successful run.
 pub(super) fn failed_runs<T>(
     initial: &FaultyDisk,
     fault: fn(u64) -> DiskFault,

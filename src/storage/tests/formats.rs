@@ -25,7 +25,7 @@ fn expected_lines(heading: &str) -> Vec<(usize, Vec<u8>)> {
         .collect()
 }
 
-/// The bytes in lines of 16, without lines of zeros.
+/// Splits `bytes` into lines of 16, omitting lines that are all zeros.
 fn nonzero_lines(bytes: &[u8], base_offset: usize) -> Vec<(usize, Vec<u8>)> {
     bytes
         .chunks(16)
@@ -45,7 +45,7 @@ fn format_lines(lines: &[(usize, Vec<u8>)]) -> String {
         .collect()
 }
 
-/// The record of another node that has received this snapshot but hasn't loaded it yet.
+/// The progress file of a node that has received this snapshot but hasn't loaded it yet.
 fn progress_file_bytes(file: &[u8], snapshot: SnapshotId) -> Vec<u8> {
     let (disk, mut node) = new_node();
     store_chunk(&mut node.file_worker, snapshot, 0, file);

@@ -1,4 +1,4 @@
-//! A directory on a losable disk, and the work that tests give it.
+//! Test helpers for setting up a data directory on a simulated disk and submitting work to it.
 
 use super::*;
 
@@ -38,7 +38,7 @@ pub(super) fn bootstrap_entry(cluster: u128) -> BootstrapEntry {
     bootstrap_entry_with(cluster, None)
 }
 
-/// The bootstrap entry of a cluster that begins with the state of this snapshot.
+/// The bootstrap entry of a cluster, optionally restored from the given snapshot.
 pub(super) fn bootstrap_entry_with(cluster: u128, restored: Option<SnapshotId>) -> BootstrapEntry {
     let bootstrap = Bootstrap {
         cluster: ClusterId(cluster),
@@ -52,7 +52,7 @@ pub(super) fn bootstrap_entry_with(cluster: u128, restored: Option<SnapshotId>) 
     BootstrapEntry::make(bootstrap, LogTime(1000))
 }
 
-/// Commands of one term. Their payloads have `bytes` bytes and differ from each other.
+/// A batch of `count` commands in `term`, with distinct payloads of `bytes` bytes each.
 pub(super) fn commands(term: u64, first: u64, count: u64, bytes: usize) -> Batch {
     let mut builder = BatchBuilder::default();
     for index in first..first + count {
@@ -64,7 +64,7 @@ pub(super) fn commands(term: u64, first: u64, count: u64, bytes: usize) -> Batch
     builder.take().unwrap()
 }
 
-/// An entry with the configuration of one node at this address.
+/// A configuration entry with a single voter at `address`.
 pub(super) fn configuration_entry(id: LogId, time: LogTime, address: &str) -> Batch {
     let mut payload = Vec::new();
     configuration(address).encode(&mut payload);
@@ -94,7 +94,7 @@ pub(super) fn open<D: Disk>(
     StorageDirectory::open(disk.clone(), &data_dir(), options, &mut new_sink)
 }
 
-/// Opens the directory of a node that is part of no cluster.
+/// Opens the directory of a node that isn't part of a cluster yet.
 pub(super) fn open_empty<D: Disk>(
     disk: &D,
     options: OpenOptions,
@@ -125,14 +125,14 @@ pub(super) fn bootstrap_node<D: Disk>(disk: &D, options: OpenOptions) -> Recover
     open_empty(disk, options).unwrap().bootstrap(&bootstrap_entry(5)).unwrap()
 }
 
-/// The same on a new disk.
+/// A freshly bootstrapped node on a new disk.
 pub(super) fn new_node() -> (FaultyDisk, RecoveredStorage<FaultyDisk>) {
     let disk = FaultyDisk::new();
     let node = bootstrap_node(&disk, options());
     (disk, node)
 }
 
-/// The same with this many commands of term 1 after the bootstrap entry, in one block.
+/// A new node with one block of `count` commands in term 1 after the bootstrap entry.
 pub(super) fn node_with_commands(
     count: u64,
     bytes: usize,
@@ -142,7 +142,7 @@ pub(super) fn node_with_commands(
     (disk, node)
 }
 
-/// The same in several blocks of `count` commands each.
+/// Like `node_with_commands`, but with several blocks of `count` commands each.
 pub(super) fn node_with_blocks(
     blocks: u64,
     count: u64,
@@ -155,8 +155,8 @@ pub(super) fn node_with_blocks(
     (disk, node)
 }
 
-/// A log that begins after 11@1 and ends with 40@1, with snapshots up to 19@1 and 25@1. Also returns
-/// all 40 entries.
+/// A log that starts after 11@1 and ends with 40@1, with snapshots up to 19@1 and 25@1. Also
+/// returns all 40 entries.
 pub(super) fn compacted_disk() -> (FaultyDisk, Vec<Vec<u8>>) {
     let (disk, mut node) = node_with_commands(10, 1000);
     append(&mut node.writer, log_id(1, 11), commands(1, 12, 9, 1000));
@@ -173,7 +173,7 @@ pub(super) fn compacted_disk() -> (FaultyDisk, Vec<Vec<u8>>) {
     (disk.after_process_exit(), log)
 }
 
-/// The damage for which a start refuses the directory.
+/// Asserts that startup fails because of corruption, and returns the corruption.
 pub(super) fn expect_corruption(disk: &FaultyDisk) -> Corruption {
     match start(disk) {
         Err(StorageError::Corrupt(corruption)) => *corruption,
@@ -185,7 +185,7 @@ pub(super) fn inspect(disk: &FaultyDisk) -> Inspector<FaultyDisk> {
     Inspector::open(disk.clone(), &data_dir()).unwrap()
 }
 
-/// Puts the right checksum into a page or into the head of a block, which has it at `crc_offset`.
+/// Recomputes the checksum of a page or block header, which is stored at `crc_offset`.
 pub(super) fn fix_checksum(bytes: &mut [u8], crc_offset: usize) {
     let crc = crc32fast::hash(&[&bytes[..crc_offset], &bytes[crc_offset + 4..]].concat());
     bytes[crc_offset..crc_offset + 4].copy_from_slice(&crc.to_le_bytes());
@@ -199,12 +199,12 @@ pub(super) fn write_work(
     LogWork::Write { seq: WriteSeq(1), hard_state, prev, batches }
 }
 
-/// Writes only the hard state. `last` is the last entry of the log.
+/// Work that writes only the hard state. `last` is the last entry of the log.
 pub(super) fn hard_state_work(hard_state: HardState, last: LogId) -> LogWork {
     write_work(Some(hard_state), last, Vec::new())
 }
 
-/// Removes the segments that contain only entries up to this one.
+/// Work that removes the segments containing only entries up to `through`.
 pub(super) fn compact_work(through: u64) -> FileWork {
     FileWork::Compact { through: Index(through), retain_after: Index(u64::MAX), max_bytes: 0 }
 }
@@ -216,13 +216,13 @@ pub(super) fn append<D: Disk>(writer: &mut LogWriter<D>, prev: LogId, batch: Bat
     assert!(matches!(report.outcome, LogOutcome::Written { .. }));
 }
 
-/// Appends a batch with the term and the vote in the hard state.
+/// Appends a batch without changing the term or vote.
 pub(super) fn append_in_term<D: Disk>(writer: &mut LogWriter<D>, prev: LogId, batch: Batch) {
     let report = writer.perform(write_work(None, prev, vec![batch])).unwrap();
     assert!(matches!(report.outcome, LogOutcome::Written { .. }));
 }
 
-/// The encodings of all entries of the log, in order, as the file thread reads them.
+/// Reads the encoded entries `first..=last` through the file worker.
 pub(super) fn read_entries<D: Disk>(
     file_worker: &mut FileWorker<D>,
     first: u64,
@@ -244,7 +244,7 @@ pub(super) fn read_entries<D: Disk>(
     entries
 }
 
-/// The same for the whole log that a start has found.
+/// Reads all entries of a recovered log.
 pub(super) fn read_log<D: Disk>(node: &mut RecoveredStorage<D>) -> Vec<Vec<u8>> {
     let (base, last) = (node.initial_state.base.index, node.initial_state.last);
     let entries = read_entries(&mut node.file_worker, base.0 + 1, last);

@@ -1,4 +1,4 @@
-//! Inspection of a directory.
+//! Tests read-only inspection of a data directory.
 
 use super::*;
 
@@ -169,7 +169,7 @@ fn gap_in_segment_ordinals_is_single_issue() {
     drop(node);
     let segments = disk.files_with_extension("seg");
     assert_eq!(segments.len(), 4);
-    // One damaged digit in each of two names.
+    // One corrupt digit in each of two names.
     for (path, digit) in [(&segments[1], 5), (&segments[2], 7)] {
         let name = path.file_name().unwrap().to_str().unwrap();
         disk.rename(path, &path.with_file_name(format!("{digit}{}", &name[1..]))).unwrap();

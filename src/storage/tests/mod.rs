@@ -1,4 +1,4 @@
-//! Tests of the storage as a whole.
+//! Tests of the storage layer as a whole, mostly on a simulated disk with fault injection.
 
 mod compaction;
 mod corruption;

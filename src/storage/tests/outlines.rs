@@ -1,8 +1,9 @@
-//! A start with outlines finds the same log as one that reads every segment.
+//! Tests that recovery from outlines (cached segment summaries) yields the same log as reading
+//! every segment.
 
 use super::*;
 
-/// Writes all outlines, and returns what a crash then leaves.
+/// Writes all outlines, and returns the disk after the process has exited.
 fn write_outlines(disk: &FaultyDisk, node: &mut RecoveredStorage<FaultyDisk>) -> FaultyDisk {
     while let FileReport::OutlineWritten { has_more: true } =
         node.file_worker.perform(FileWork::WriteOutline).unwrap()

@@ -1,4 +1,4 @@
-//! The file system of the machine.
+//! Tests against the host's real file system.
 
 use std::os::unix::process::ExitStatusExt;
 use std::process::Command;
@@ -161,7 +161,7 @@ fn mapped_store_caches_only_one_page() {
     region.store(5 << 20, &[7; 100]).unwrap();
     region.sync(5 << 20, 100).unwrap();
     let cached = cached_bytes(&path);
-    // One page. On some machines pages are larger than 4 KiB.
+    // Exactly one page, which is larger than 4 KiB on some hosts.
     assert!((4096..=65_536).contains(&cached), "{cached} bytes are in the cache");
 }
 
@@ -175,7 +175,7 @@ fn sigbus_prints_one_line_and_exits_with_74() {
         let file = RealDisk.open(path.as_ref(), AccessMode::Create).unwrap();
         file.allocate(8192).unwrap();
         let mut region = file.map(8192).unwrap();
-        // The storage never does this: the file is cut while it is mapped.
+        // Truncate the file while it is mapped, which the storage layer never does.
         file.cut(0).unwrap();
         region.store(5000, &[1; 10]).unwrap();
         unreachable!("the store has no page to go to");

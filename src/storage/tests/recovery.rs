@@ -1,4 +1,5 @@
-//! The cases under "What a start finds" in docs/file-formats.md.
+//! Tests the recovery rules for the log, the hard state and the identity, as listed under "What a
+//! start finds" in docs/file-formats.md.
 
 use super::*;
 
@@ -6,7 +7,8 @@ fn data_path(name: &str) -> PathBuf {
     data_dir().join(name)
 }
 
-/// A log of 9 entries in blocks of 2. The last block is acknowledged, but no mark follows it.
+/// A log of 9 entries in blocks of 2. The last block is acknowledged, but no mark (empty block)
+/// records that it is durable.
 fn crashed_disk() -> FaultyDisk {
     node_with_blocks(4, 2, 100).0.after_process_exit()
 }
@@ -24,7 +26,7 @@ fn flip_bit(disk: &FaultyDisk, path: &Path, offset: usize) {
     disk.corrupt(path, |bytes| bytes[offset] ^= 0x10);
 }
 
-/// Gives a file the bytes that it has on another disk.
+/// Overwrites a file with its contents on another disk.
 fn copy_file_from(disk: &FaultyDisk, path: &Path, source: &FaultyDisk) {
     disk.corrupt(path, |bytes| *bytes = source.device_bytes(path));
 }
@@ -174,7 +176,7 @@ fn misnamed_segment_is_corruption() {
     assert!(corruption.what.contains("it is the head of the segment"), "{corruption}");
 }
 
-/// A log with a second bootstrap entry. The voided segment still exists.
+/// A log that was bootstrapped twice. The obsolete first segment still exists.
 fn rebootstrapped_disk() -> (FaultyDisk, Vec<PathBuf>) {
     let (disk, mut node) = new_node();
     node.writer.perform(LogWork::Rebootstrap { bootstrap: bootstrap_entry(6) }).unwrap();
@@ -409,7 +411,8 @@ fn garbage_after_end_of_sealed_segment_is_ignored() {
     let original = disk.device_bytes(&first);
     drop(start(&disk).unwrap());
     let disk = disk.after_process_exit();
-    // The start was interrupted before it released the end of the file, which now contains garbage.
+    // Simulate a startup that was interrupted before it trimmed the file, whose tail now contains
+    // garbage.
     disk.corrupt(&first, |bytes| {
         *bytes = original;
         bytes[6656..8000].fill(0x5a);

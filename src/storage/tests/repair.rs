@@ -1,9 +1,10 @@
-//! Repair of damaged logs with the help of other nodes.
+//! Tests repairing a corrupt log from other nodes.
 
 use super::corruption::{PersistedState, recover_state, restarted_node, small_options};
 use super::*;
 
-/// Segments of three starts. A suffix of the log was replaced, and the last block is a mark.
+/// A directory with segments from three runs. A suffix of the log was overwritten, and the last
+/// block is a mark (an empty block).
 fn test_directory() -> (FaultyDisk, PersistedState) {
     let (disk, mut node) = restarted_node();
     append(&mut node.writer, log_id(3, 9), commands(3, 10, 2, 2500));
@@ -15,7 +16,7 @@ fn test_directory() -> (FaultyDisk, PersistedState) {
     (disk.after_process_exit(), (vote(3, 2), log))
 }
 
-/// Checks that a start finds everything that the directory held before.
+/// Asserts that recovery yields the expected hard state and log.
 fn assert_recovers(disk: &FaultyDisk, expected: &PersistedState, context: &str) {
     let actual =
         recover_state(disk).unwrap_or_else(|class| panic!("{context}: refused as {class:?}"));
@@ -37,14 +38,14 @@ fn batches_between(log: &[Vec<u8>], prev: LogId, until: LogId) -> Vec<Batch> {
     range.chunks(2).map(|chunk| Batch::parse(Bytes::from(chunk.concat())).unwrap()).collect()
 }
 
-/// Another node, which leads in a term. Its log begins after `base`, which is the last entry of its
-/// snapshot if it has one.
+/// A leader to repair from. Its log starts after `base`, which is the last entry of its snapshot if
+/// it has one.
 struct FakeLeader<'a> {
     term: Term,
     log: &'a [Vec<u8>],
     base: LogId,
     snapshot: Option<(SnapshotId, Vec<u8>)>,
-    /// How often it answers a question for its log before it is gone.
+    /// The number of log requests that it serves before it becomes unreachable.
     remaining_responses: u32,
 }
 
@@ -59,7 +60,7 @@ impl LogProvider for FakeLeader<'_> {
         let has_until = until.is_none_or(|until| contains(self.log, until));
         let is_available = |id: &LogId| id.index >= self.base.index && contains(self.log, *id);
         let prev = prev.iter().copied().find(|id| has_until && is_available(id));
-        // Only a few in each answer.
+        // Return only a few entries per response.
         let batch = prev.and_then(|prev| {
             batches_between(self.log, prev, until.unwrap_or(last)).first().map(Batch::bytes)
         });
@@ -87,7 +88,7 @@ fn full_leader(term: Term, log: &[Vec<u8>]) -> FakeLeader<'_> {
     FakeLeader { term, log, base: LogId::ORIGIN, snapshot: None, remaining_responses: u32::MAX }
 }
 
-/// A leader whose log begins after `base`, with a snapshot of this many bytes up to there.
+/// A leader whose log starts after `base`, with a snapshot of this many bytes up to there.
 fn compacted_leader(term: Term, log: &[Vec<u8>], base: LogId, bytes: usize) -> FakeLeader<'_> {
     FakeLeader { base, snapshot: Some(make_snapshot(base, bytes)), ..full_leader(term, log) }
 }
@@ -105,8 +106,8 @@ fn start_repair(disk: &FaultyDisk) -> LogRepair<FaultyDisk> {
     }
 }
 
-/// Repairs the log from that of another node, which leads in the term of the hard state. Returns
-/// how many segments were replaced, and how often the whole log was. `None`: repair isn't possible.
+/// Repairs the directory from a leader with `log`, in the node's own term. Returns the number of
+/// segment repairs and of full resyncs, or `None` if nothing was repaired.
 fn run_repair(disk: &FaultyDisk, log: &[Vec<u8>]) -> Result<Option<[u64; 2]>, StorageError> {
     let mut counts = [0, 0];
     while let Diagnosis::Damaged(mut repair) = diagnose(disk)? {
@@ -126,7 +127,7 @@ fn run_repair(disk: &FaultyDisk, log: &[Vec<u8>]) -> Result<Option<[u64; 2]>, St
     Ok((counts != [0, 0]).then_some(counts))
 }
 
-/// Damages a copy of a directory, repairs it and checks the result.
+/// Corrupts a copy of a directory, repairs it and checks the result.
 fn corrupt_and_repair(
     (disk, expected): &(FaultyDisk, PersistedState),
     context: &str,
@@ -341,7 +342,7 @@ fn repair_continues_from_another_source() {
 
 #[test]
 fn log_ahead_of_hard_state_is_unrepairable() {
-    // The hard state is older than the log. So the node has forgotten a term, and perhaps a vote.
+    // The hard state is older than the log, so the node has lost a term and perhaps a vote.
     let (disk, _) = test_directory();
     let path = data_dir().join("hardstate");
     let bytes = new_node().0.device_bytes(&path);

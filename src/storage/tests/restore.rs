@@ -1,4 +1,4 @@
-//! Directories that begin with the state of a restored cluster.
+//! Tests initializing a data directory from a backup.
 
 use super::*;
 
@@ -7,7 +7,7 @@ const PAYLOAD_BYTES: usize = 150_000;
 /// The last entry of the old cluster.
 const LAST_ENTRY: LogId = LogId::new(Term(3), Index(500));
 
-/// The snapshot of the old cluster, as the bootstrap entry names it.
+/// The id of the old cluster's snapshot, as recorded in the bootstrap entry.
 fn backup_id() -> SnapshotId {
     SnapshotId { last: LAST_ENTRY, bytes: 999, hash: 0x1234 }
 }
@@ -30,7 +30,7 @@ fn restore(disk: &FaultyDisk) -> Result<RecoveredStorage<FaultyDisk>, StorageErr
         .restore(restore_state(), &bootstrap_entry_with(5, Some(backup_id())))
 }
 
-/// The head of the snapshot that the cluster with this id begins with.
+/// The header of the given cluster's initial snapshot.
 fn restored_header(cluster: u128) -> SnapshotHeader {
     let bootstrap = bootstrap_entry_with(cluster, Some(backup_id()));
     let configuration = (Index(1), bootstrap.bootstrap().configuration.clone());
@@ -85,8 +85,8 @@ fn restored_snapshot_is_identical_on_all_nodes() {
     assert!(snapshot_bytes(1) == snapshot_bytes(2));
 }
 
-/// After a crash, the directory is empty and can be restored again, or it is already restored.
-/// Returns whether it was restored.
+/// Checks that after a crash the directory is either restored, or empty and restorable. Returns
+/// whether it was already restored.
 fn recover_or_restore(crashed_disk: &FaultyDisk, context: &str) -> bool {
     let was_restored =
         match open(crashed_disk, options()).unwrap_or_else(|error| panic!("{context}: {error}")) {

@@ -1,11 +1,11 @@
-//! Snapshots whose bytes change on the device.
+//! Tests recovery from on-disk corruption of snapshots.
 
 use super::*;
 
 const OLDER: LogId = LogId::new(Term(1), Index(14));
 const NEWEST: LogId = LogId::new(Term(1), Index(25));
 
-/// Two snapshots, and a log that begins before the older one and ends after the newest one.
+/// Two snapshots, and a log that starts before the older one and ends after the newest one.
 fn disk_with_snapshots(bytes: usize) -> FaultyDisk {
     let (disk, mut node) = node_with_commands(11, 1000);
     append(&mut node.writer, log_id(1, 12), commands(1, 13, 11, 1000));
@@ -17,7 +17,7 @@ fn disk_with_snapshots(bytes: usize) -> FaultyDisk {
     disk.after_process_exit()
 }
 
-/// The last entry of the snapshot that a start loads, after checking its contents.
+/// The last entry of the snapshot that recovery loads, after checking its contents.
 fn recover_snapshot(disk: &FaultyDisk, bytes: usize) -> Result<LogId, ErrorClass> {
     let node = start(disk).map_err(|error| error.class())?;
     let loaded = node.snapshot.expect("the log begins after one");
@@ -26,7 +26,7 @@ fn recover_snapshot(disk: &FaultyDisk, bytes: usize) -> Result<LogId, ErrorClass
     Ok(loaded.id.last)
 }
 
-/// Whether an inspection finds damage in one of the two files.
+/// Whether an inspection finds corruption in one of the two files.
 fn has_corrupt_snapshot(disk: &FaultyDisk) -> bool {
     [OLDER, NEWEST].iter().any(|last| {
         let errors = SnapshotFile::find_errors(disk, &snapshot_path(*last), &mut |_| Ok(()));
@@ -34,7 +34,7 @@ fn has_corrupt_snapshot(disk: &FaultyDisk) -> bool {
     })
 }
 
-/// A copy of the directory with damage to one snapshot.
+/// A copy of the disk on which one snapshot is corrupt.
 fn corrupt_copy(disk: &FaultyDisk, last: LogId, modify: impl FnOnce(&mut Vec<u8>)) -> FaultyDisk {
     let corrupted = disk.deep_clone();
     corrupted.corrupt(&snapshot_path(last), modify);

@@ -1,16 +1,17 @@
-//! Crashes and errors at every operation on snapshots.
+//! Injects a crash or an I/O error at every disk operation of building, receiving and removing
+//! snapshots.
 
 use super::*;
 
 const PAYLOAD_BYTES: usize = 100_000;
 
-/// The snapshots that count one after the other. The first exists from the beginning, the next two
-/// are built, and the last is received and goes beyond the log.
+/// The last entries of the scenario's successive snapshots. The first exists initially, the next
+/// two are built locally, and the last is received from a peer and is ahead of the log.
 fn stages() -> [LogId; 4] {
     [log_id(1, 10), log_id(2, 20), log_id(2, 30), log_id(3, 500)]
 }
 
-/// A directory with the first snapshot and a log of several segments up to 2@30.
+/// A directory with the first snapshot and a log of several segments up to index 30 in term 2.
 fn initial_disk() -> FaultyDisk {
     let (disk, mut node) = node_with_commands(12, 1000);
     append(&mut node.writer, log_id(1, 13), commands(1, 14, 8, 1000));
@@ -22,18 +23,18 @@ fn initial_disk() -> FaultyDisk {
     disk
 }
 
-/// What was reported as done.
+/// The progress that the workers have acknowledged.
 #[derive(Clone, Copy, Debug)]
 struct AckedState {
     /// The index of the newest complete snapshot in [`stages`].
     stage: usize,
     /// The last durable entry.
     last: LogId,
-    /// Whether the log certainly begins after the last snapshot.
+    /// Whether the log reset after the last snapshot was acknowledged.
     is_reset: bool,
 }
 
-/// Goes from one stage to the next until an operation fails.
+/// Runs through the stages until an operation fails.
 fn run_stages(
     node: RecoveredStorage<FaultyDisk>,
     acked: &mut AckedState,
@@ -74,7 +75,7 @@ fn compact(file_worker: &mut FileWorker<FaultyDisk>, through: Index) -> Result<(
     }
 }
 
-/// Receives and loads the snapshot up to `last`, beginning at the offset `offset`.
+/// Receives the snapshot up to `last`, starting at `offset`, and loads it.
 fn receive_and_load(
     file_worker: &mut FileWorker<FaultyDisk>,
     last: LogId,
@@ -88,8 +89,8 @@ fn receive_and_load(
     Ok(snapshot)
 }
 
-/// Checks that a start finds what was reported, perhaps with the operation in progress. Returns the
-/// last entry of the log.
+/// Checks that the node recovered the acknowledged state, with or without the operation in
+/// progress. Returns the last entry of the log.
 fn assert_recovered(node: &mut RecoveredStorage<FaultyDisk>, acked: &AckedState) -> LogId {
     let loaded = node.snapshot.take().expect("there was a snapshot all the time");
     let stage = stages().iter().position(|last| *last == loaded.id.last).unwrap();
@@ -116,7 +117,7 @@ fn assert_recovered(node: &mut RecoveredStorage<FaultyDisk>, acked: &AckedState)
 }
 
 /// Checks that the directory still works: the transfer is completed, a snapshot is built, entries
-/// are appended, and the next start finds all of it.
+/// are appended, and the next startup finds all of it.
 fn assert_still_usable(
     mut node: RecoveredStorage<FaultyDisk>,
     acked: &AckedState,
@@ -149,7 +150,7 @@ fn assert_still_usable(
 const INITIAL_STATE: AckedState =
     AckedState { stage: 0, last: LogId::new(Term(2), Index(30)), is_reset: false };
 
-/// Goes through the stages until the trouble ends it. Returns the disk, and what was reported.
+/// Runs the stages until the fault occurs. Returns the disk and the acknowledged state.
 fn run_until_fault(disk: &FaultyDisk, fault: DiskFault) -> (FaultyDisk, AckedState) {
     let (disk, mut acked) = (disk.with_fault(fault), INITIAL_STATE);
     let result = start(&disk).and_then(|node| run_stages(node, &mut acked));
@@ -157,7 +158,7 @@ fn run_until_fault(disk: &FaultyDisk, fault: DiskFault) -> (FaultyDisk, AckedSta
     (disk, acked)
 }
 
-/// The number of operations from the start to the end.
+/// The number of disk operations in a run without faults.
 fn count_operations(disk: &FaultyDisk) -> u64 {
     let disk = disk.deep_clone();
     let first = disk.operation_count();

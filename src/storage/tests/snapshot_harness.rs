@@ -1,4 +1,5 @@
-//! Images of a state for snapshots, and files of snapshots that are encoded by hand.
+//! Test helpers for snapshots: a fake source and sink, and an independent encoder for the file
+//! format.
 
 use bytes::{BufMut, BytesMut};
 
@@ -11,13 +12,13 @@ pub(super) fn payload(last: LogId, bytes: usize) -> Vec<u8> {
         .collect()
 }
 
-/// The state up to `last` as a source. It divides the payload at odd places.
+/// A snapshot source that yields its payload in irregular sizes.
 #[derive(Debug)]
 pub(super) struct TestSource {
     payload: Vec<u8>,
     position: usize,
     step: usize,
-    /// Whether memory has kept the state intact.
+    /// Cleared to simulate memory corruption.
     is_intact: bool,
 }
 
@@ -50,12 +51,12 @@ impl SnapshotSource for TestSource {
     }
 }
 
-/// Keeps the payload of a loaded snapshot.
+/// A snapshot sink that collects the payload.
 #[derive(Debug, Default)]
 pub(super) struct TestSink {
     pub(super) payload: Vec<u8>,
     pub(super) is_finished: bool,
-    /// Whether it refuses every payload as invalid.
+    /// Whether to reject every payload as invalid.
     pub(super) should_reject: bool,
 }
 
@@ -98,7 +99,7 @@ pub(super) fn snapshot_header(last: LogId) -> SnapshotHeader {
     }
 }
 
-/// The file of a snapshot, encoded according to docs/file-formats.md.
+/// Encodes a snapshot file according to docs/file-formats.md.
 pub(super) fn encode_snapshot(header: &SnapshotHeader, payload: &[u8]) -> Vec<u8> {
     let mut bytes = b"RAFTSNAP".to_vec();
     bytes.put_u16_le(1);
@@ -167,7 +168,7 @@ pub(super) fn put_file<D: Disk>(disk: &D, path: &Path, contents: &[u8]) {
     disk.sync_directory(path.parent().unwrap()).unwrap();
 }
 
-/// Lets the worker build a snapshot up to `last`.
+/// Builds a snapshot up to `last` with the file worker.
 pub(super) fn build_snapshot<D: Disk>(
     file_worker: &mut FileWorker<D>,
     last: LogId,
@@ -176,7 +177,7 @@ pub(super) fn build_snapshot<D: Disk>(
     build_snapshot_from(file_worker, last, TestSource::new(last, bytes))
 }
 
-/// Lets the worker build a snapshot up to `last` from `source`.
+/// Builds a snapshot up to `last` from `source` with the file worker.
 pub(super) fn build_snapshot_from<D: Disk>(
     file_worker: &mut FileWorker<D>,
     last: LogId,
@@ -195,7 +196,7 @@ pub(super) fn build_snapshot_from<D: Disk>(
     }
 }
 
-/// Gives the worker a chunk from a peer. Returns how much of the snapshot it has then.
+/// Stores a chunk as if it came from a peer. Returns the next expected offset.
 pub(super) fn try_store_chunk<D: Disk>(
     file_worker: &mut FileWorker<D>,
     snapshot: SnapshotId,
@@ -220,7 +221,7 @@ pub(super) fn store_chunk<D: Disk>(
     try_store_chunk(file_worker, snapshot, offset, bytes).unwrap()
 }
 
-/// Stores `file` from the offset `offset` on, in chunks of this length.
+/// Stores `file`, starting at `offset`, in chunks of `chunk_len` bytes.
 pub(super) fn receive_snapshot<D: Disk>(
     file_worker: &mut FileWorker<D>,
     snapshot: SnapshotId,
@@ -236,7 +237,7 @@ pub(super) fn receive_snapshot<D: Disk>(
     Ok(())
 }
 
-/// Lets the worker load a received snapshot, `budget` bytes at a time. Returns its last report.
+/// Loads a received snapshot, `budget` bytes at a time. Returns the worker's final report.
 pub(super) fn load_into<D: Disk>(
     file_worker: &mut FileWorker<D>,
     snapshot: SnapshotId,

@@ -1,13 +1,14 @@
-//! The cases about snapshots under "What a start finds" in docs/file-formats.md.
+//! Tests the recovery rules for snapshots, as listed under "What a start finds" in
+//! docs/file-formats.md.
 
 use super::*;
 
-/// A log with the entries up to 1@9 that begins at the origin.
+/// An uncompacted log with the entries 1 to 9.
 fn crashed_disk() -> FaultyDisk {
     node_with_commands(8, 100).0.after_process_exit()
 }
 
-/// A log that begins after 1@11 and ends with 1@40.
+/// A log with the entries 12 to 40, whose snapshots have been deleted.
 fn compacted_without_snapshots() -> FaultyDisk {
     let (disk, _) = compacted_disk();
     for last in [log_id(1, 19), log_id(1, 25)] {
@@ -20,7 +21,7 @@ fn corrupt_snapshot(disk: &FaultyDisk, last: LogId) {
     disk.corrupt(&snapshot_path(last), |bytes| bytes[4096 + 20] ^= 4);
 }
 
-/// The last entry of the snapshot that a start has loaded. Also checks that the log is complete.
+/// The last entry of the snapshot that recovery has loaded. Also checks that the log is complete.
 fn loaded_snapshot(node: &mut RecoveredStorage<FaultyDisk>) -> Option<LogId> {
     read_log(node);
     let loaded = node.snapshot.take()?;
@@ -279,7 +280,7 @@ fn snapshot_with_malformed_payload_is_corrupt() {
     assert!(node.report.notes[0].contains("a key is missing"), "{:?}", node.report.notes);
 }
 
-/// Begins to receive a snapshot and stores this many bytes of it.
+/// Starts receiving a snapshot and stores this many bytes of it.
 fn receive_partially(disk: &FaultyDisk, last: LogId, bytes: usize) -> SnapshotId {
     let mut node = start(disk).unwrap();
     let (snapshot, file) = make_snapshot(last, 200_000);
@@ -320,7 +321,7 @@ fn unusable_transfer_files_are_removed() {
     corrupted.corrupt(&progress_path, |bytes| (0..2).for_each(|copy| bytes[copy * 4096 + 30] ^= 1));
     assert_eq!(start(&corrupted).unwrap().initial_state.receiving, None);
     assert_eq!(snapshot_files(&corrupted), [] as [PathBuf; 0]);
-    // One good copy is enough to know how much has been received at least.
+    // One valid copy is enough to give a lower bound on the progress.
     for copy in [0, 4096] {
         let disk = disk.deep_clone();
         disk.corrupt(&progress_path, |bytes| bytes[copy + 30] ^= 1);

@@ -1,10 +1,10 @@
-//! Snapshots: building, sending, receiving, loading, removing.
+//! Tests building, sending, receiving, loading and removing snapshots.
 
 use bytes::BytesMut;
 
 use super::*;
 
-/// The whole file of a snapshot, read in chunks as for a peer.
+/// Reads an entire snapshot file in chunks, as when sending it to a peer.
 fn read_chunks<D: Disk>(
     file_worker: &mut FileWorker<D>,
     snapshot: SnapshotId,
@@ -176,7 +176,7 @@ fn received_snapshot_is_loaded_published_and_readable() {
 fn file_ending_mid_section_is_requested_again() {
     let (_, mut node) = node_with_commands(8, 100);
     let (snapshot, mut file) = make_snapshot(log_id(1, 12), 100);
-    // A head that claims to be longer than the file, and a file that is shorter than any head.
+    // A header that claims to be longer than the file, and a file that is shorter than any header.
     file[16..20].copy_from_slice(&65_536_u32.to_le_bytes());
     let short = SnapshotId { bytes: 100, ..snapshot };
     for snapshot in [snapshot, short] {
@@ -200,7 +200,7 @@ fn out_of_order_chunk_returns_next_expected_offset() {
     assert_eq!(store_chunk(file_worker, snapshot, 4096, &file[4096..10_000]), 10_000);
     assert_eq!(store_chunk(file_worker, snapshot, 4096, &file[4096..10_000]), 10_000);
     assert_eq!(store_chunk(file_worker, snapshot, u64::MAX, &file[0..10]), 10_000);
-    // If a chunk arrives damaged, it has to be sent again from its beginning.
+    // If a chunk arrives corrupt, it has to be sent again from its beginning.
     let mut corrupt_chunk = file[10_000..4096 + 61_440].to_vec();
     corrupt_chunk[77] ^= 1;
     assert_eq!(store_chunk(file_worker, snapshot, 10_000, &corrupt_chunk), 4096);

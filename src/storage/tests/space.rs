@@ -1,4 +1,4 @@
-//! A full disk.
+//! Tests the behaviour on a full disk.
 
 use super::*;
 

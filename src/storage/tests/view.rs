@@ -1,11 +1,11 @@
-//! The reader for tools, with damage and beside a running node.
+//! Tests `LogView` on corrupt logs and alongside a running node.
 
 use std::ops::ControlFlow;
 
 use super::corruption::{recover_state, restarted_node};
 use super::*;
 
-/// The entries from `first` on. A damaged one is `None`.
+/// The entries from `first` on. A corrupt one is `None`.
 fn read_view(view: &LogView<FaultyDisk>, first: u64) -> Vec<Option<Vec<u8>>> {
     let mut entries = Vec::new();
     let result = view.read(Index(first)..=Index(u64::MAX), &mut |item| {

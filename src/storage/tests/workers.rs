@@ -1,4 +1,4 @@
-//! The workers with a healthy disk.
+//! Tests the log writer and the file worker on a healthy disk.
 
 use super::*;
 
@@ -170,7 +170,7 @@ fn rotation_consumes_spare_and_requests_another() {
     assert_eq!(report.spares_needed, 0);
 }
 
-/// Makes a spare, and returns in how many steps.
+/// Creates a spare segment, and returns the number of steps that it took.
 fn create_spare<D: Disk>(file_worker: &mut FileWorker<D>) -> usize {
     let mut steps = 1;
     while let FileReport::SparePending = file_worker.perform(FileWork::CreateSpare).unwrap() {
@@ -225,7 +225,7 @@ fn segments_start_small_and_grow_with_log() {
         append(&mut node.writer, log_id(term, index - 1), batch);
         replenish_spares(&mut node.file_worker);
     }
-    // Those of the first start, then each as long as the log was when it was made, rounded up.
+    // The three initial files, and then each as large as the log was at its creation, rounded up.
     assert_eq!(log_file_sizes(&disk), [4, 4, 4, 8, 8, 16, 16, 16].map(|length| length * MIB));
 }
 
@@ -243,7 +243,7 @@ fn undersized_spares_are_replaced() {
         let work = write_work(Some(hard_state_in_term(1)), log_id(term, index - 1), vec![batch]);
         let report = node.writer.perform(work).unwrap();
         let LogOutcome::Written { rotation, .. } = report.outcome else { panic!("{report:?}") };
-        // The log must have grown first: the spares are no longer than it is.
+        // Spares are no larger than the log, so the log has to grow before they fit.
         assert_eq!(rotation == SegmentRotation::WithoutSpare, index < 4, "entry {index}");
     }
 }
@@ -259,7 +259,7 @@ fn deferred_sync_is_durable_up_to_last_mark() {
     let all_lost = disk.after_power_loss(&mut || false);
     assert_eq!(start_with(&all_lost, deferred_sync.clone()).unwrap().initial_state.last, Index(1));
     // The first block is lost and the second isn't. There was no sync between them, so it isn't
-    // damage.
+    // corruption.
     let mut sectors = 0;
     let first_block_lost = disk.after_power_loss(&mut || {
         sectors += 1;

@@ -1,6 +1,7 @@
-//! Adds the blocks of a view's last segment, and tells damage from the end of the log.
+//! Adds a segment's blocks to a view, and distinguishes corruption from the end of the log.
 //!
-//! The rules are those of a start, in `docs/file-formats.md`. Tests and fuzzing compare the two.
+//! The rules are the same as for startup recovery (see `docs/file-formats.md`). Tests and fuzzing
+//! compare the two implementations.
 
 use raft_model::{Index, LogId, Term};
 
@@ -17,11 +18,11 @@ use crate::{Disk, SegmentSummary, StorageError};
 /// What is known about the end of a segment.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum SegmentEnd {
-    /// The next segment's head names this as the last entry.
+    /// The segment's last entry, according to the next segment's header.
     At(LogId),
-    /// The next segment is missing, or its head is bad.
+    /// The next segment is missing, or its header is invalid.
     Unknown,
-    /// It is the last segment.
+    /// This is the last segment, so it may still grow.
     Open,
 }
 
@@ -44,7 +45,7 @@ pub(super) struct BlockReader<'a, D: Disk> {
 }
 
 impl<D: Disk> LogView<D> {
-    /// Reads on in the last segment, up to its end.
+    /// Reads the remaining blocks of the view's last segment.
     pub(super) fn add_blocks(&mut self, expected_end: SegmentEnd) -> Result<(), StorageError> {
         let segment = self.segments.last().expect("a segment was begun");
         let file = self.segment_file(segment, self.access)?;
@@ -57,7 +58,7 @@ impl<D: Disk> LogView<D> {
 impl<D: Disk> BlockReader<'_, D> {
     fn read(&mut self) -> Result<(), StorageError> {
         self.summary_mut().file_bytes = self.window.length();
-        // One search of the rest serves all faults. One for each would take quadratic time.
+        // Scan the tail only once. Scanning it after every error would take quadratic time.
         let mut tail_scan: Option<SegmentScan> = None;
         loop {
             let error = self.add_intact_blocks()?;
@@ -83,10 +84,11 @@ impl<D: Disk> BlockReader<'_, D> {
         }
     }
 
-    /// Adds blocks up to the first place that has no whole one, and returns what is there.
+    /// Adds blocks until one fails to decode, and returns that error.
     fn add_intact_blocks(&mut self) -> Result<BlockError, StorageError> {
         let mut end = self.summary_mut().end;
-        // Blocks after the ending count only if a later one returns to it.
+        // Blocks past the expected end are part of the log only if a later block ends at that entry
+        // again.
         let mut pending = Vec::new();
         loop {
             let block = match self.read_block_after(end)? {
@@ -153,7 +155,7 @@ impl<D: Disk> BlockReader<'_, D> {
         }
     }
 
-    /// Checks that a node can have written this block after the ones before it.
+    /// Checks that a node could have written this block after the preceding ones.
     fn check_continuity(&mut self, block: &BlockLocation) -> Result<(), String> {
         if block.last.term > self.hard_state_term() {
             // A running node may have stored a later term meanwhile.
@@ -169,7 +171,7 @@ impl<D: Disk> BlockReader<'_, D> {
             _ if prev.index < runs.base.index => false,
             _ if self.view.follows_corruption => true,
             Some(term) => term == prev.term,
-            // That entry is damaged or forgotten, or doesn't exist.
+            // The entry is corrupt, has been dropped from the view, or doesn't exist.
             None => prev.index <= runs.last,
         };
         if is_continuous { Ok(()) } else { Err(block.header.describe_missing_predecessor()) }
@@ -190,11 +192,12 @@ impl<D: Disk> BlockReader<'_, D> {
     fn has_reached_end(&self) -> bool {
         let SegmentEnd::At(last) = self.expected_end else { return false };
         let runs = &self.view.runs;
-        // The term of a damaged or forgotten entry is unknown.
+        // The term is unknown if the entry is corrupt or has been dropped from the view.
         runs.last == last.index && runs.term_at(last.index).is_none_or(|term| term == last.term)
     }
 
-    /// A follower of the log comes here several times a second, too often to search the whole rest.
+    /// A cheap end-of-log check for tailing, which polls several times a second: too often to scan
+    /// the entire tail.
     fn is_at_unwritten_end(&mut self) -> Result<bool, StorageError> {
         if !self.view.is_tailing || self.expected_end != SegmentEnd::Open {
             return Ok(false);
@@ -209,7 +212,7 @@ impl<D: Disk> BlockReader<'_, D> {
             self.view.hard_state_record.as_ref().map(|record| record.floor).unwrap_or_default();
         match self.expected_end {
             SegmentEnd::At(_) => Ok(true),
-            // Without the rest of its directory, nothing shows that a bad end wasn't durable.
+            // For a standalone segment, nothing proves that an invalid tail wasn't durable.
             _ if self.view.hard_state_record.is_none()
                 && scan.written_end > self.header.align_up(scan.end) =>
             {
@@ -221,18 +224,21 @@ impl<D: Disk> BlockReader<'_, D> {
         }
     }
 
-    /// A running node may have finished the block, and written others, during the search.
+    /// Rereads the block, because a running node may have completed it, and written more, during
+    /// the tail scan.
     fn is_still_unreadable(&mut self, scan: &SegmentScan) -> Result<bool, StorageError> {
         self.window.invalidate();
         Ok(self.read_block_after(scan.end)?.is_err())
     }
 
-    /// Decides whether the end of the log, where no durable block is lacking, is clean, torn or cut.
+    /// Classifies the end of the log as clean, torn or truncated, given that no durable block is
+    /// missing.
     fn check_tail(&mut self, scan: &SegmentScan) {
         if self.expected_end != SegmentEnd::Open {
             return;
         }
-        // A start shortens all segments but the last, and a single one may be any of them.
+        // Startup may trim any segment but the last, so the length of a standalone segment can't be
+        // checked.
         if self.view.hard_state_record.is_some()
             && let Err(reason) = self.header.check_length(self.window.length())
         {

@@ -1,15 +1,17 @@
-//! Dates entries by the clock offsets that their leaders have recorded.
+//! Converts the log time of entries to wall-clock time, using the clock offsets that leaders record
+//! in the log.
 
 use std::collections::BTreeMap;
 
 use raft_model::{Bootstrap, ClockOffset, EntryHeader, EntryKind, EntryRef, Index, Term};
 
-/// The offsets of a log, each by its term and its first entry. There are few in a term.
+/// The clock offsets in a log, keyed by term and by the first index that they apply to. Each term
+/// has only a few.
 #[derive(Debug, Default)]
 pub struct ClockOffsets(BTreeMap<(Term, Index), ClockOffset>);
 
 impl ClockOffsets {
-    /// Takes in the offset that an entry has, if any.
+    /// Records the clock offset that `entry` carries, if any.
     #[inline]
     pub fn observe(&mut self, entry: &EntryRef<'_>) {
         let offset = match entry.kind() {
@@ -23,7 +25,7 @@ impl ClockOffsets {
         }
     }
 
-    /// When an entry was made, in nanoseconds since 1970.
+    /// The wall-clock time at which an entry was created, in nanoseconds since the Unix epoch.
     #[must_use]
     pub fn unix_nanos(&self, entry: EntryHeader) -> Option<u64> {
         let (term, index) = (entry.id.term, entry.id.index);
@@ -32,7 +34,8 @@ impl ClockOffsets {
     }
 }
 
-/// Log time begins as the date, unless it continues that of a backup.
+/// Log time starts out equal to wall-clock time, unless the cluster was restored and continues the
+/// backup's log time.
 fn bootstrap_offset(entry: &EntryRef<'_>) -> Option<ClockOffset> {
     let is_new = Bootstrap::decode(entry.payload()).ok()?.restored.is_none();
     is_new.then(|| ClockOffset::new(entry.id().index, entry.time(), entry.time().0))

@@ -10,24 +10,24 @@ use crate::block::{BLOCK_HEADER_BYTES, BlockHeader};
 use crate::scan::ReadWindow;
 use crate::{AccessMode, Disk, StorageError};
 
-/// What a reader of the log comes to next.
+/// An item produced by reading a log view.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub enum LogItem<'a> {
     Entry(LocatedEntry<'a>),
-    /// These entries can't be read. [`LogView::corruptions`] says why.
+    /// These entries can't be read. See [`LogView::corruptions`] for the cause.
     Corrupt {
         first: Index,
         last: Index,
     },
-    /// The node has removed these entries before the reader came to them.
+    /// The node removed these entries before they could be read.
     Compacted {
         first: Index,
         last: Index,
     },
 }
 
-/// An entry and its place on disk.
+/// A borrowed entry and its location on disk.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct LocatedEntry<'a> {
@@ -40,7 +40,7 @@ pub struct LocatedEntry<'a> {
 type Visitor<'a> = dyn FnMut(LogItem<'_>) -> ControlFlow<()> + 'a;
 
 impl<D: Disk> LogView<D> {
-    /// Passes the wanted part of the log to `visit`, in order, until that breaks.
+    /// Passes the items in `range` to `visit`, in order, until it returns `Break`.
     pub fn read(
         &self,
         range: RangeInclusive<Index>,

@@ -1,8 +1,9 @@
-//! The reader of a log for tools. Unlike a start, it goes on after damage, and the node may be running.
+//! A log reader for tools. Unlike startup recovery, it continues past corruption and works while
+//! the node is running.
 //!
-//! A later block can replace earlier entries, so reading takes two passes. The first verifies all
-//! segments (`segments`, `blocks`, `salvage`), and notes where the entries are (`runs`) and how they are
-//! dated (`dates`). The second (`entries`) streams those that a caller wants.
+//! A later block can overwrite earlier entries, so reading takes two passes. The first verifies all
+//! segments (`segments`, `blocks`, `salvage`), and records the entries' locations (`runs`) and
+//! wall-clock times (`clock_offsets`). The second (`entries`) streams the requested entries.
 
 mod blocks;
 mod clock_offsets;
@@ -29,13 +30,14 @@ use super::{
     TornTail, VerifyIssue,
 };
 
-/// How often a log is read while its node keeps removing the files.
+/// The maximum number of attempts to read a log while the node keeps removing its files.
 const MAX_ATTEMPTS: usize = 100;
 
-/// How often the log of a running node is read if the damage is in another place each time.
+/// The maximum number of reads of a running node's log if each finds corruption in a different
+/// place.
 const MAX_CORRUPT_READS: usize = 4;
 
-/// A log as it was at one moment.
+/// A read-only, point-in-time view of a log.
 #[derive(Debug)]
 pub struct LogView<D: Disk> {
     disk: D,
@@ -46,7 +48,7 @@ pub struct LogView<D: Disk> {
     segments: Vec<ViewSegment<D>>,
     runs: RunIndex,
     clock_offsets: ClockOffsets,
-    /// Whether damage precedes the next block, so that this may build on unknown entries.
+    /// Whether corruption precedes the next block, which may therefore build on unknown entries.
     follows_corruption: bool,
     may_have_stale_entries: bool,
     /// Whether the view is being [advanced](LogView::advance).
@@ -60,15 +62,16 @@ pub struct LogView<D: Disk> {
 struct ViewSegment<D: Disk> {
     summary: SegmentSummary,
     header: SegmentHeader,
-    /// An open file can still be read when the node has removed it.
+    /// Keeps the file readable even if the node removes it.
     pinned_file: Option<Arc<D::File>>,
 }
 
 impl<D: Disk> Inspector<D> {
-    /// Reads and verifies the log. Damage is a part of the result, not an error.
+    /// Reads and verifies the log. Corruption is a part of the result, not an error.
     pub fn view(&self) -> Result<LogView<D>, StorageError> {
         let mut view = retry_on_race(|| self.view_once())?;
-        // The files of a running node can seem damaged while it changes them, but not twice alike.
+        // Files can appear corrupt while a running node modifies them, but not in the same way
+        // twice.
         for _ in 1..MAX_CORRUPT_READS {
             if !self.is_live() || view.corruptions.is_empty() {
                 break;
@@ -84,7 +87,8 @@ impl<D: Disk> Inspector<D> {
 
     fn view_once(&self) -> Result<LogView<D>, StorageError> {
         let mut view = LogView::empty(self.disk.clone(), self.layout.clone(), self.access_mode());
-        // The hard state is read first: what it says about the log held when it was written.
+        // Read the hard state first, so that the log is at least as recent as what the hard state
+        // records about it.
         view.hard_state_record = Some(self.hard_state_record()?);
         let mut listing = LogListing::read(&self.disk, &self.layout, self.access_mode())?;
         let obsolete = listing.take_obsolete();
@@ -101,7 +105,7 @@ impl<D: Disk> Inspector<D> {
             "is the copy of a damaged segment; it doesn't count",
         );
         if self.is_live() {
-            // It is a write in progress.
+            // On a running node, an incomplete block is just a write in progress.
             view.torn_tail = None;
         }
         Ok(view)
@@ -146,8 +150,8 @@ impl<D: Disk> LogView<D> {
         }
     }
 
-    /// Takes in what the node has written since. Returns the first entry that is new, or was replaced.
-    /// The entries before it can't be read afterwards.
+    /// Extends the view with the node's new writes. Returns the index of the first new or
+    /// overwritten entry. Earlier entries can no longer be read afterwards.
     pub fn advance(&mut self, inspector: &Inspector<D>) -> Result<Index, StorageError> {
         self.runs.clear();
         let known_corruptions = self.corruptions.len();
@@ -157,7 +161,8 @@ impl<D: Disk> LogView<D> {
                 Ok(self.runs.last_unchanged.next())
             }
             Err(error) if !is_race_with_node(&error) => Err(error),
-            // The node has replaced files, or seems to have damaged ones. A whole read settles that.
+            // The node has replaced files, or some appear corrupt. Reread the entire log to find
+            // out.
             _ => {
                 let last_unchanged = self.runs.last_unchanged;
                 *self = Inspector::open(self.disk.clone(), &self.layout.root)?.view()?;
@@ -166,20 +171,21 @@ impl<D: Disk> LogView<D> {
         }
     }
 
-    /// The entry after which the log begins.
+    /// The entry after which the log starts.
     #[must_use]
     pub const fn base(&self) -> LogId {
         self.runs.base
     }
 
-    /// The first and the last index, with those of damaged entries.
+    /// The first and last index, including corrupt entries.
     #[must_use]
     pub fn range(&self) -> Option<(Index, Index)> {
         let first = self.base().index.next();
         (first <= self.runs.last).then_some((first, self.runs.last))
     }
 
-    /// When an entry was made, in nanoseconds since 1970; `None` if the log doesn't say.
+    /// The wall-clock time at which an entry was created, in nanoseconds since the Unix epoch, if
+    /// the log records it.
     #[must_use]
     pub fn unix_nanos(&self, entry: EntryHeader) -> Option<u64> {
         self.clock_offsets.unix_nanos(entry)
@@ -196,7 +202,7 @@ impl<D: Disk> LogView<D> {
         self.segments.iter().map(|segment| &segment.summary)
     }
 
-    /// All damage, in the order of the files.
+    /// All corruption that was found, in file order.
     #[must_use]
     pub fn corruptions(&self) -> &[Corruption] {
         &self.corruptions
@@ -208,13 +214,13 @@ impl<D: Disk> LogView<D> {
         self.may_have_stale_entries
     }
 
-    /// The unfinished block that a crash has left at the end.
+    /// The torn block that a crash has left at the end.
     #[must_use]
     pub const fn torn_tail(&self) -> Option<&TornTail> {
         self.torn_tail.as_ref()
     }
 
-    /// Everything that isn't as it should be.
+    /// All issues that were found in the log.
     pub fn issues(&self) -> impl Iterator<Item = VerifyIssue> {
         let notes = self.notes.iter().cloned().map(VerifyIssue::Note);
         let corruptions = self.corruptions.iter().cloned().map(VerifyIssue::Damage);
@@ -242,8 +248,8 @@ impl<D: Disk> LogView<D> {
     }
 }
 
-/// Whether a read may have failed because of the node. It removes segments, and shortens the last one
-/// when it starts, which may be after the directory was opened.
+/// Returns whether a read may have failed because it raced with the node. The node removes
+/// segments, and trims the last one at startup, which may happen after the directory was opened.
 fn is_race_with_node(error: &StorageError) -> bool {
     matches!(error, StorageError::Disk { source, .. } if [NotFound, UnexpectedEof].contains(&source.kind()))
 }

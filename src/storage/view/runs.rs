@@ -1,16 +1,16 @@
-//! Where the intact entries of a log are.
+//! An index of the intact entries in a log view.
 //!
-//! Unlike the map of a node, this allows gaps, and has only one record for each segment and term.
+//! Unlike a node's `LogMap`, it allows gaps, and needs only one record per segment and term.
 
 use raft_model::{Index, LogId, Term};
 
-/// Consecutive entries of one term that follow each other in one segment.
+/// Consecutive entries of one term that are stored contiguously in one segment.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct EntryRun {
     pub(super) term: Term,
     pub(super) first: Index,
     pub(super) last: Index,
-    /// The segment's number in the view.
+    /// The segment's position in the view.
     pub(super) segment: usize,
     /// The offset of the entry `first`, or of an earlier one in its block.
     pub(super) offset: u64,
@@ -20,9 +20,9 @@ pub(super) struct EntryRun {
 
 #[derive(Debug, Default)]
 pub(super) struct RunIndex {
-    /// The entry after which the log begins.
+    /// The entry after which the log starts.
     pub(super) base: LogId,
-    /// The last entry that is known to exist. It may be damaged.
+    /// The last entry that is known to exist. It may be corrupt.
     pub(super) last: Index,
     /// The entries up to here haven't been replaced since [`RunIndex::clear`].
     pub(super) last_unchanged: Index,
@@ -32,7 +32,7 @@ pub(super) struct RunIndex {
 }
 
 impl RunIndex {
-    /// An empty log that begins after `base`.
+    /// An empty log that starts after `base`.
     pub(super) fn new(base: LogId) -> RunIndex {
         RunIndex { base, last: base.index, last_unchanged: base.index, ..RunIndex::default() }
     }
@@ -50,7 +50,7 @@ impl RunIndex {
         self.runs_from(index).first().filter(|run| run.first <= index).map(|run| run.term)
     }
 
-    /// Makes `last` the end of the log: drops later entries, or leaves a gap for those that are lacking.
+    /// Makes `last` the end of the log, dropping later entries or leaving a gap for missing ones.
     pub(super) fn set_last(&mut self, last: Index) {
         let last = last.max(self.base.index);
         if last == self.last {
@@ -65,7 +65,7 @@ impl RunIndex {
         self.break_run();
     }
 
-    /// Notes that other bytes lie between the last run and the next entry.
+    /// Records that the next entry isn't contiguous with the last run.
     pub(super) const fn break_run(&mut self) {
         self.is_contiguous = false;
     }
@@ -85,7 +85,8 @@ impl RunIndex {
         self.is_contiguous = true;
     }
 
-    /// Forgets the entries so far. A follower of the log has seen them, and may run for months.
+    /// Drops all runs, to bound memory: a reader that tails the log has already seen them, and may
+    /// run for months.
     pub(super) fn clear(&mut self) {
         self.runs.clear();
         self.last_unchanged = self.last;

@@ -1,5 +1,5 @@
-//! Finds the intact entries between damage and the next block. Each entry has a checksum of its own, so
-//! one wrong byte hides only one entry, even in a block of thousands.
+//! Salvages the intact entries between a corrupt position and the next valid block. Each entry has
+//! its own checksum, so one bad byte loses only one entry, even in a block of thousands.
 
 use std::ops::{Range, RangeInclusive};
 
@@ -11,16 +11,17 @@ use crate::block::{BLOCK_HEADER_BYTES, BlockHeader};
 use crate::scan::SegmentScan;
 use crate::{Disk, StorageError};
 
-/// The search in a damaged part ends after so many wrong checksums, each of which may cover megabytes.
+/// The search in a corrupt region stops after this many checksum failures, because each checksum
+/// may cover megabytes.
 const MAX_CHECKSUM_FAILURES: usize = 256;
 
 /// What was found at an offset.
 enum ProbeResult {
-    /// An intact entry, which ends here.
+    /// An intact entry that ends at the offset `end`.
     Intact {
         end: u64,
     },
-    /// The head of an expected entry, whose checksum is wrong.
+    /// An entry with a plausible header but a checksum mismatch.
     Corrupt {
         index: Index,
         end: u64,
@@ -29,7 +30,8 @@ enum ProbeResult {
 }
 
 impl<D: Disk> BlockReader<'_, D> {
-    /// Reports the damage at the end of `scan`, and moves past it. Returns whether a block follows.
+    /// Reports the corruption at the end of `scan`, and moves past it. Returns whether a block
+    /// follows.
     pub(super) fn salvage(&mut self, scan: &SegmentScan) -> Result<bool, StorageError> {
         let start = self.header.align_up(scan.end);
         let corrupt_block = self.block_header_at(start)?;
@@ -68,7 +70,7 @@ impl<D: Disk> BlockReader<'_, D> {
         self.add_corruption(offset, reason, (first, last.filter(|last| *last >= first)));
     }
 
-    /// The first good head of a block after the start of `range`.
+    /// Finds the first valid block header after the start of `range`.
     fn next_block_header(
         &mut self,
         range: Range<u64>,
@@ -81,7 +83,7 @@ impl<D: Disk> BlockReader<'_, D> {
         Ok(None)
     }
 
-    /// Adds the intact entries that begin in `range`, and end by `limit`.
+    /// Adds the intact entries that start in `range` and end at or before `limit`.
     fn add_intact_entries(
         &mut self,
         range: Range<u64>,
@@ -105,7 +107,8 @@ impl<D: Disk> BlockReader<'_, D> {
                 }
                 ProbeResult::Corrupt { index, end } => {
                     checksum_failures += 1;
-                    // A value may hold anything, even entries. So it is skipped if its length is right.
+                    // A payload may contain anything, even encoded entries, so skip over it if its
+                    // length is valid.
                     let ends_block =
                         |block: BlockHeader| (block.last_index(), block.end()) == (index, end);
                     let is_length_valid = block.is_some_and(ends_block)
@@ -121,7 +124,7 @@ impl<D: Disk> BlockReader<'_, D> {
         Ok(())
     }
 
-    /// Adds the entry at the start of `range`, if it is intact and has one of these indexes.
+    /// Adds the entry at the start of `range` if it is intact and its index is in `indexes`.
     fn probe(
         &mut self,
         range: Range<u64>,
@@ -139,7 +142,7 @@ impl<D: Disk> BlockReader<'_, D> {
         self.view.clock_offsets.observe(&entry);
         let term = entry.id().term;
         let segment = self.view.segments.len() - 1;
-        // The run ends before the next head, so the end of its block doesn't matter.
+        // The run ends before the next header, so the end of its block doesn't matter.
         self.add_run(EntryRun {
             term,
             first: index,

@@ -1,4 +1,4 @@
-//! Adds segments to a view, and finds those that are missing or don't belong to the log.
+//! Adds segments to a view, and detects segments that are missing or belong to another log.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -16,15 +16,16 @@ use crate::scan::ReadWindow;
 use crate::segment::{BLOCK_ALIGNMENT, FIRST_BLOCK_OFFSET, SegmentHeader};
 use crate::{AccessMode, Corruption, DirectoryIdentity, Disk, SegmentSummary, StorageError};
 
-/// The most files that a view keeps open. A process may usually have 1,024, and may compare two logs.
+/// The maximum number of files that a view keeps open. The usual per-process limit is 1,024, and a
+/// tool may compare two logs.
 const MAX_PINNED_FILES: usize = 400;
 
-/// An open file keeps its space. So a reader that waits for its user may hold only this fraction of
-/// what is free, or it could fill the node's disk.
+/// A removed file occupies disk space while it is open. A reader that waits for its user may
+/// therefore pin only this fraction of the free space, or it could fill the node's disk.
 const FREE_BYTES_PER_PINNED_BYTE: u64 = 10;
 
 impl<D: Disk> LogView<D> {
-    /// Reads these segments, which follow those of the view.
+    /// Reads `files`, which follow the segments already in the view.
     pub(super) fn add_segments(
         &mut self,
         files: &[SegmentFile],
@@ -45,7 +46,8 @@ impl<D: Disk> LogView<D> {
         Ok(())
     }
 
-    /// Reads on from the end of the view. Returns false if its last segment is gone.
+    /// Continues reading from the end of the view. Returns `false` if the view's last segment is
+    /// gone.
     pub(super) fn add_new_blocks(&mut self) -> Result<bool, StorageError> {
         self.access = AccessMode::Read;
         self.is_tailing = true;
@@ -67,7 +69,7 @@ impl<D: Disk> LogView<D> {
         Ok(true)
     }
 
-    /// Checks that the hard state knows of no segment after `last`.
+    /// Checks that the hard state doesn't refer to a segment after `last`.
     pub(super) fn check_last_segment(&mut self, last: Option<&SegmentFile>) {
         let Some(record) = &self.hard_state_record else { return };
         let floor = record.floor.ordinal;
@@ -96,7 +98,8 @@ impl<D: Disk> LogView<D> {
         Ok(pinned)
     }
 
-    /// The head with which the blocks of a segment can be read, unless they are those of another log.
+    /// Returns a header with which the segment's blocks can be read, unless they belong to another
+    /// log.
     fn usable_header(&mut self, file: &SegmentFile) -> Result<Option<SegmentHeader>, StorageError> {
         let owner = self.hard_state_record.as_ref().map(|record| &record.identity);
         let headers = self.segments.iter().map(|segment| &segment.header);
@@ -114,7 +117,7 @@ impl<D: Disk> LogView<D> {
         }
     }
 
-    /// Makes up for a damaged head with what the first block says.
+    /// Reconstructs a corrupt segment header from the first block.
     fn rebuild_header(&self, file: &SegmentFile) -> Result<Option<SegmentHeader>, StorageError> {
         let handle = self.open_file(&file.name, self.access)?;
         let mut window = ReadWindow::new(&*handle, self.layout.log.join(&file.name))?;
@@ -163,14 +166,15 @@ impl<D: Disk> LogView<D> {
         self.add_corruption("", 0, describe_missing(&ordinals), entries);
     }
 
-    /// Blocks are lost, after which the log ended with `gap_end`. Only another leader replaces entries.
+    /// Records the loss of blocks after which the log ended at `gap_end`. They can have overwritten
+    /// entries only if the term changed.
     pub(super) fn record_lost_blocks(&mut self, gap_end: Option<LogId>) {
         let latest_term = self.hard_state_record.as_ref().map(|record| record.hard_state.term);
         let term_after = gap_end.map(|last| last.term).or(latest_term);
         self.may_have_stale_entries |= term_after != self.runs.term_at(self.runs.last);
     }
 
-    /// Notes damage in the file of this name. An empty name is the log's directory.
+    /// Records corruption in the file `name`. An empty name stands for the log directory.
     pub(super) fn add_corruption(
         &mut self,
         name: &str,
@@ -180,7 +184,7 @@ impl<D: Disk> LogView<D> {
     ) {
         let path = self.layout.log.join(name);
         let corruption = Corruption { entries, ..self.layout.corruption(&path, offset, reason) };
-        // Each advance finds damage at the very end again.
+        // Each `advance` rediscovers corruption at the very end, so skip duplicates.
         if self.corruptions.last() != Some(&corruption) {
             self.corruptions.push(corruption);
         }
@@ -195,7 +199,7 @@ impl SegmentFile {
     }
 }
 
-/// Stands in for the identity in a damaged head.
+/// A placeholder for the identity in a corrupt header.
 fn unknown_identity() -> DirectoryIdentity {
     let node = NodeId::new(1).expect("it is the number of a node");
     DirectoryIdentity { node, incarnation: Incarnation(0), cluster: None }

@@ -1,5 +1,5 @@
-//! Bytes that were cut off, changed or made up. The result must always be a clear error, never a
-//! panic.
+//! Tests with truncated, corrupted and random input. Invalid input must always produce a clear
+//! error, never a panic.
 
 use super::*;
 
@@ -41,7 +41,8 @@ fn truncated_body_in_valid_frame_is_rejected() {
             match decode_frame(traffic, &build_raw_frame(bytes[8], &body[..length])) {
                 Err(_) => {}
                 Ok(decoded) => {
-                    // Whole entries may be missing, and opaque bytes may be fewer.
+                    // A truncated body is still valid if it only lacks whole entries, or part of an
+                    // opaque payload.
                     let may_be_shorter = name == "append" || VARIABLE_LENGTH_FRAMES.contains(&name);
                     assert!(may_be_shorter, "{name} cut at {length}: {decoded:?}");
                     assert_ne!(decoded, Some(original.clone()));
@@ -61,7 +62,7 @@ fn trailing_bytes_are_rejected() {
     }
 }
 
-/// The bytes with each of their bits flipped in turn, and the number of that bit.
+/// Yields each bit position, with a copy of `bytes` in which that bit is flipped.
 fn single_bit_flips(bytes: &[u8]) -> impl Iterator<Item = (usize, Vec<u8>)> {
     (0..bytes.len() * 8).map(|bit| {
         let mut corrupted = bytes.to_vec();
@@ -75,7 +76,8 @@ fn every_bit_flip_in_a_frame_is_detected() {
     for (name, traffic, bytes, _) in frames() {
         for (bit, mut corrupted) in single_bit_flips(&bytes) {
             if bit < 32 {
-                // A length that has grown must not silently include what follows.
+                // An inflated length field must not silently absorb the bytes that follow the
+                // frame.
                 corrupted.resize(bytes.len() + 70_000, 0);
             }
             let result = decode_frame(traffic, &corrupted);
@@ -114,7 +116,7 @@ fn every_bit_flip_in_a_hello_reply_is_detected() {
     }
 }
 
-/// If a body can be decoded, checks that encoding it again gives the same bytes.
+/// If `body` decodes, asserts that re-encoding it gives the same bytes.
 fn assert_canonical_encoding(traffic: TrafficKind, kind: u8, body: &[u8]) {
     let frame = build_raw_frame(kind, body);
     let Ok(Some(decoded)) = decode_frame(traffic, &frame) else { return };
@@ -125,7 +127,7 @@ fn assert_canonical_encoding(traffic: TrafficKind, kind: u8, body: &[u8]) {
     }
 }
 
-/// Texts from outside end up in logs and on terminals.
+/// Strings from the network end up in logs and on terminals.
 #[test]
 fn control_characters_in_configurations_and_bootstrap_entries_are_rejected() {
     for (name, traffic, bytes, decoded) in frames() {

@@ -1,12 +1,12 @@
-//! How the reader handles the data that a socket gives it.
+//! Tests of `FrameReader`: partial reads, read budgets and buffer growth.
 
 use std::collections::VecDeque;
 use std::io::{self, Read};
 
 use super::*;
 
-/// Returns the bytes in chunks of these lengths, then would block. Records the largest buffer that
-/// a read offered.
+/// A socket that returns `bytes` in chunks of the given lengths, and then `WouldBlock`. It records
+/// the size of the largest buffer passed to `read`.
 struct MockSocket {
     bytes: Bytes,
     chunk_lens: VecDeque<usize>,
@@ -32,6 +32,7 @@ impl Read for MockSocket {
     }
 }
 
+/// Returns the sample frames for `traffic`, both as one byte stream and decoded.
 fn sample_stream(traffic: TrafficKind) -> (Bytes, Vec<DecodedFrame>) {
     let mut stream = Vec::new();
     let mut expected = Vec::new();
@@ -52,7 +53,7 @@ fn drain_frames(reader: &mut FrameReader) -> Vec<DecodedFrame> {
     decoded
 }
 
-/// The header of a frame of this length, without a checksum.
+/// Builds a frame header with the given length and a zero checksum.
 fn header(kind: FrameKind, length: usize) -> Vec<u8> {
     [&(length as u32).to_le_bytes()[..], &[0, 0, 0, 0, kind as u8, 0]].concat()
 }
@@ -227,7 +228,7 @@ fn eof_inside_a_frame_reports_the_bytes_received() {
     );
 }
 
-/// Fails once for each of these errors, then returns nothing.
+/// Fails once with each of these errors, from last to first, and then returns EOF.
 struct FailingReader(Vec<io::ErrorKind>);
 
 impl Read for FailingReader {
@@ -266,7 +267,8 @@ fn full_buffer_stops_reading_until_frames_are_consumed() {
         for _ in 0..100 {
             assert_eq!(reader.fill(&mut socket, 1 << 20).unwrap().end, FillStopReason::Budget);
         }
-        // The frames are waiting or were refused. In both cases the rest remains in the socket.
+        // The buffered frames are either unconsumed or invalid for this traffic kind. In both cases
+        // the remaining data stays in the socket.
         assert!(reader.pending_bytes() <= 64 << 10, "{}", reader.pending_bytes());
     }
 
@@ -303,7 +305,7 @@ fn read_size_grows_on_a_busy_connection() {
     assert!(min_read_size >= 32 << 10, "{min_read_size}");
 }
 
-/// The frame of a request whose command has `command_len` bytes.
+/// Returns a write request with a command of `command_len` bytes, both encoded and decoded.
 fn write_request(command_len: usize) -> (Bytes, Request) {
     let body = RequestBody::Write(vec![7; command_len].into());
     let request = Request { id: 1, timeout_ms: 0, body };

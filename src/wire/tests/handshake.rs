@@ -1,10 +1,9 @@
-//! The handshake: what is accepted, how other protocols are recognised, and what a newer version
-//! may add.
+//! Tests of the handshake: validation, detection of foreign protocols, and forward compatibility.
 
 use super::*;
 
-/// Gives a changed hello or answer the right length and checksum, as docs/wire-protocol.md defines
-/// them.
+/// Recomputes the length and checksum of a modified handshake message, as docs/wire-protocol.md
+/// specifies them.
 fn fix_length_and_checksum(bytes: &mut [u8]) {
     let length = (bytes.len() as u32).to_le_bytes();
     bytes[8..12].copy_from_slice(&length);

@@ -1,7 +1,8 @@
-//! Rules between the fields of messages, and how entries are split into frames.
+//! Tests of cross-field validation in messages, and of splitting entries into frames.
 
 use super::*;
 
+/// Encodes an invalid message, and returns the error text from decoding it.
 fn decode_error(term: u64, body: &MessageBody) -> String {
     let bytes = message_bytes(Term(term), body);
     decode_frame(TrafficKind::Peers, &bytes).unwrap_err().to_string()

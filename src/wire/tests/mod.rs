@@ -1,5 +1,5 @@
-//! Tests of the protocol from outside. They compare encoders and reader with each other, with bytes
-//! made by hand, and with docs/wire-protocol.md.
+//! Black-box tests of the protocol. They check the encoders and the frame reader against each
+//! other, against hand-built bytes, and against docs/wire-protocol.md.
 
 mod corruption;
 mod frame_reader;

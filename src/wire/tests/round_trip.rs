@@ -1,4 +1,5 @@
-//! Everything that is written can be read back unchanged.
+//! Round-trip tests: every encoded message decodes to the original value. The `arb_*` functions are
+//! proptest strategies.
 
 use super::*;
 
@@ -37,13 +38,13 @@ fn arb_member() -> impl Strategy<Value = Member> {
         .prop_map(|(id, incarnation)| Member { id, incarnation: Incarnation(incarnation) })
 }
 
-/// A term, and the id of an entry whose term isn't above it.
+/// Generates a term, and a log id whose term doesn't exceed it.
 fn arb_term_and_log_id() -> impl Strategy<Value = (Term, LogId)> {
     (arb_counter(), arb_counter(), arb_counter())
         .prop_map(|(a, b, index)| (Term(a.max(b)), LogId::new(Term(a.min(b)), Index(index))))
 }
 
-/// A matched index, and a durable index that isn't above it.
+/// Generates `(matched, durable)` indexes with `durable <= matched`.
 fn arb_progress() -> impl Strategy<Value = (Index, Index)> {
     (arb_counter(), arb_counter()).prop_map(|(a, b)| (Index(a.max(b)), Index(a.min(b))))
 }
@@ -84,7 +85,7 @@ fn make_append(prev: LogId, entry_count: usize) -> AppendEntries {
     AppendEntries { prev, commit: Index(prev.index.0 / 2), batch }
 }
 
-/// A snapshot of at least `min_bytes` bytes.
+/// Generates the id of a snapshot of at least `min_bytes` bytes.
 fn arb_snapshot_id(last: LogId, min_bytes: u64) -> impl Strategy<Value = SnapshotId> {
     (min_bytes..=MAX_COUNTER, any::<u128>()).prop_map(move |(bytes, hash)| SnapshotId {
         last,

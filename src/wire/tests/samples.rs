@@ -1,4 +1,5 @@
-//! One message of each kind, under the name by which tests/data/wire-vectors.md shows its bytes.
+//! A sample message of each kind, named as in tests/data/wire-vectors.md, and helpers to encode and
+//! decode messages.
 
 use super::*;
 
@@ -21,7 +22,7 @@ pub(super) fn log_id(term: u64, index: u64) -> LogId {
     LogId::new(Term(term), Index(index))
 }
 
-/// Entries with these ids, each with the payload "x".
+/// Builds a batch of entries with the given `(term, index)` ids, each with the payload "x".
 pub(super) fn batch(ids: &[(u64, u64)]) -> Batch {
     let mut builder = BatchBuilder::default();
     for &(term, index) in ids {
@@ -351,7 +352,8 @@ pub(crate) fn status() -> StatusReply {
     }
 }
 
-/// A frame of each kind: name, frames that the receiver accepts, bytes, decoded content.
+/// Returns a sample frame of each kind, as (name, traffic kind that allows it, encoding, decoded
+/// frame).
 pub(super) fn frames() -> Vec<(&'static str, TrafficKind, Bytes, DecodedFrame)> {
     let mut frames = Vec::new();
     let mut add = |name, traffic, frame| frames.push((name, traffic, encode_frame(&frame), frame));
@@ -385,7 +387,7 @@ pub(super) fn frames() -> Vec<(&'static str, TrafficKind, Bytes, DecodedFrame)> 
     frames
 }
 
-/// The whole frame of a message, entries included.
+/// Encodes the whole frame of a Raft message, including any entries.
 pub(super) fn message_bytes(term: Term, body: &MessageBody) -> Bytes {
     encode_to_bytes(|out| {
         encode_message(term, body, out);
@@ -401,7 +403,7 @@ pub(super) fn encode_to_bytes(encode: impl FnOnce(&mut BytesMut)) -> Bytes {
     out.freeze()
 }
 
-/// Encodes a decoded frame again.
+/// The inverse of `decode_frame`.
 pub(super) fn encode_frame(frame: &DecodedFrame) -> Bytes {
     match frame {
         DecodedFrame::Message { term, body } => message_bytes(*term, body),
@@ -419,8 +421,7 @@ pub(super) fn encode_frame(frame: &DecodedFrame) -> Bytes {
     }
 }
 
-/// A frame with this kind and body, made as docs/wire-protocol.md says and not by the code under
-/// test.
+/// Builds a frame as docs/wire-protocol.md specifies it, independently of the code under test.
 pub(super) fn build_raw_frame(kind: u8, body: &[u8]) -> Vec<u8> {
     let mut frame = (10 + body.len() as u32).to_le_bytes().to_vec();
     let checksummed_len = if kind == 5 { body.len().min(32) } else { body.len() };
@@ -433,7 +434,7 @@ pub(super) fn build_raw_frame(kind: u8, body: &[u8]) -> Vec<u8> {
     frame
 }
 
-/// Reads the only frame of `stream` and decodes it. `Ok(None)`: the frame isn't complete.
+/// Decodes the only frame in `stream`. Returns `Ok(None)` if the frame is incomplete.
 pub(super) fn decode_frame(
     traffic: TrafficKind,
     stream: &[u8],
@@ -453,7 +454,7 @@ pub(super) fn read_hello_reply(
     fill_reader(FrameReader::outbound(kind), stream).read_hello_reply()
 }
 
-/// The reader after it has read all of `stream`.
+/// Feeds all of `stream` to `reader`, and returns the reader.
 pub(super) fn fill_reader(mut reader: FrameReader, mut stream: &[u8]) -> FrameReader {
     reader.fill(&mut stream, usize::MAX).unwrap();
     reader

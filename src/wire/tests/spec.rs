@@ -1,4 +1,5 @@
-//! Compares docs/wire-protocol.md and tests/data/wire-vectors.md with the code.
+//! Checks that the specification (docs/wire-protocol.md) and the test vectors
+//! (tests/data/wire-vectors.md) match the code.
 
 use std::collections::BTreeMap;
 
@@ -7,8 +8,8 @@ use super::*;
 const SPEC: &str = include_str!("../../../docs/wire-protocol.md");
 const VECTORS: &str = include_str!("../../../tests/data/wire-vectors.md");
 
-/// The blocks of hexadecimal bytes in the vectors, by name. Text after two spaces in a line is a
-/// comment.
+/// Parses the hex blocks of the test vectors, keyed by name. Within a line, the text after two
+/// spaces is a comment.
 fn parse_vectors() -> BTreeMap<String, Vec<u8>> {
     let mut vectors = BTreeMap::new();
     let mut lines = VECTORS.lines();
@@ -26,7 +27,7 @@ fn parse_vectors() -> BTreeMap<String, Vec<u8>> {
     vectors
 }
 
-/// The messages whose bytes the vectors must show.
+/// Returns the name and encoding of each message that must have a test vector.
 fn encoded_samples() -> Vec<(&'static str, Bytes)> {
     let mut samples = vec![("entry", batch(&[(6, 811)]).bytes())];
     for (name, hello) in hellos() {
@@ -103,7 +104,8 @@ fn documented_codes_match_the_implementation() {
     }
 }
 
-/// Checks that the list under this heading has exactly these items, in any order.
+/// Asserts that the list under `heading` in the specification has exactly these items, in any
+/// order.
 fn assert_spec_list(heading: &str, mut items: Vec<String>) {
     // An indented line continues an item.
     let spec = SPEC.replace("\n  ", " ");

@@ -1,4 +1,5 @@
-//! The setup of a driver, for the tests and benchmarks that run one without its shell.
+//! Fixtures for tests and benchmarks that run a driver without its shell, the layer that adds
+//! sockets, clocks and threads.
 
 use std::path::Path;
 use std::time::Duration;
@@ -53,13 +54,14 @@ pub fn open_options(node_id: u16, segment_bytes: u64) -> OpenOptions {
     }
 }
 
-/// Opens the directory of a lone node that has no snapshot.
+/// Opens the data directory of a single-node cluster that has no snapshot.
 pub fn open_storage<D: Disk>(disk: D, path: &Path, options: OpenOptions) -> RecoveredStorage<D> {
     let mut new_sink = || -> Box<dyn SnapshotSink> { unreachable!("there is no snapshot") };
     ensure_bootstrapped(StorageDirectory::open(disk, path, options, &mut new_sink), 1)
 }
 
-/// Gives a new directory the first entry of a cluster with this many nodes.
+/// Returns the opened storage. An empty directory first gets the bootstrap entry of a cluster of
+/// `node_count` voters.
 pub fn ensure_bootstrapped<D: Disk>(
     opened: Result<OpenOutcome<D>, StorageError>,
     node_count: u16,
@@ -85,7 +87,7 @@ pub fn raft_config(node_id: u16) -> Config {
     Config::new(member(node_id))
 }
 
-/// The setup of a node with an empty store.
+/// Returns the driver setup for a node with an empty store.
 pub fn setup<D: Disk>(
     storage: &RecoveredStorage<D>,
     config: Config,

@@ -1,4 +1,5 @@
-//! A node that does what a test says.
+//! A mock node for client tests. It speaks the wire protocol, and the test decides how it reacts to
+//! each request.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream};
@@ -23,15 +24,15 @@ use crate::driver_setup::{member, voter};
 #[derive(Clone, Debug)]
 pub enum Reaction {
     Reply(ReplyBody),
-    /// Replies to this request only after the next one's reply.
+    /// Defers this reply until the reply to the next request has been sent.
     ReplyLater(ReplyBody),
-    /// Says goodbye after this reply, and closes the connection.
+    /// Sends this reply and a goodbye frame, and closes the connection.
     ReplyThenGoodbye(ReplyBody),
     /// Never replies.
     Ignore,
     /// Closes the connection.
     Disconnect,
-    /// Closes the connection after this reply, without a goodbye.
+    /// Sends this reply, and closes the connection without a goodbye frame.
     ReplyThenDisconnect(ReplyBody),
     /// Closes the connection in the middle of this reply.
     DisconnectMidReply(ReplyBody),
@@ -42,13 +43,13 @@ pub trait AcceptedStream: Read + Write {}
 
 impl<S: Read + Write> AcceptedStream for S {}
 
-/// A node that does what a test says.
+/// A mock node that passes each request to a handler supplied by the test.
 pub struct FakeNode {
     port: u16,
     shared: Arc<SharedState>,
 }
 
-/// What the test and the node's threads share.
+/// The state shared between the test and the node's threads.
 #[derive(Default)]
 struct SharedState {
     hellos: Mutex<Vec<Hello>>,
@@ -62,7 +63,7 @@ impl FakeNode {
         FakeNode::start_on_port(0, None, handler)
     }
 
-    /// A node that refuses every connection.
+    /// Starts a node that rejects every handshake.
     pub fn rejecting(code: HelloRejection) -> FakeNode {
         FakeNode::start_on_port(0, Some(code), |_| Reaction::Ignore)
     }
@@ -75,7 +76,7 @@ impl FakeNode {
         FakeNode::start_with_acceptor(port, rejection, |socket| Box::new(socket), handler)
     }
 
-    /// A node with other streams than plain sockets.
+    /// Starts a node that wraps each accepted socket with `accept`, for example in a TLS session.
     pub fn start_with_acceptor(
         port: u16,
         rejection: Option<HelloRejection>,
@@ -107,12 +108,12 @@ impl FakeNode {
         self.port
     }
 
-    /// How many requests have arrived.
+    /// The number of requests received so far.
     pub fn request_count(&self) -> usize {
         self.shared.requests.lock().unwrap().len()
     }
 
-    /// The hellos that have arrived.
+    /// The hellos (handshake messages) received so far.
     pub fn hellos(&self) -> Vec<Hello> {
         self.shared.hellos.lock().unwrap().clone()
     }
@@ -121,7 +122,7 @@ impl FakeNode {
         self.shared.requests.lock().unwrap().clone()
     }
 
-    /// Closes every connection, and the port.
+    /// Closes the listener and all connections.
     pub fn stop(&self) {
         self.shared.stop.store(true, Ordering::SeqCst);
         // The accepting thread checks the flag when it wakes up.
@@ -129,7 +130,7 @@ impl FakeNode {
         self.close_connections();
     }
 
-    /// Stops like a node that shuts down.
+    /// Sends a goodbye frame on each connection and stops, like a node that shuts down gracefully.
     pub fn shut_down(&self) {
         let mut goodbye = BytesMut::new();
         encode_goodbye("the node has stopped", &mut goodbye);
@@ -139,7 +140,7 @@ impl FakeNode {
         self.stop();
     }
 
-    /// Closes every connection.
+    /// Closes all connections, but keeps listening.
     pub fn close_connections(&self) {
         for stream in self.shared.streams.lock().unwrap().drain(..) {
             let _ = stream.shutdown(Shutdown::Both);
@@ -163,11 +164,11 @@ fn serve(
     let mut stream = BufReader::with_capacity(64 << 10, stream);
     let (mut reader, mut deferred_replies, mut handshake_done) =
         (FrameReader::inbound(), BytesMut::new(), false);
-    // The reader takes only what has arrived, since a further read might wait for nothing.
+    // Read only the buffered bytes, since another read might block forever.
     while let available @ 1.. = stream.fill_buf()?.len() {
         reader.fill(&mut stream, available)?;
         if !handshake_done {
-            // Like a node, it closes a connection that begins with something else.
+            // Like a real node, close a connection that doesn't start with a hello.
             let Some(hello) = reader.read_hello().map_err(io::Error::other)? else { continue };
             let mut out = BytesMut::new();
             hello_reply(&hello, rejection).encode(&mut out);
@@ -239,7 +240,7 @@ fn hello_reply(hello: &Hello, rejection: Option<HelloRejection>) -> HelloReply {
     }
 }
 
-/// The status of node 1, which leads a new cluster of three.
+/// Returns the status of node 1 as the leader of a new three-node cluster.
 pub fn leader_status() -> StatusReply {
     StatusReply {
         node: member(1),

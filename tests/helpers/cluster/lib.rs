@@ -1,4 +1,5 @@
-//! Nodes and clusters for tests and benchmarks: a mock node, a bare driver, a node in this process, and real processes.
+//! Nodes and clusters for tests and benchmarks: a mock node, a driver without I/O, an in-process
+//! node, and clusters of real processes.
 
 #![allow(missing_docs, clippy::unwrap_used, reason = "this is test code")]
 

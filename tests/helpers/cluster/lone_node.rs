@@ -1,4 +1,4 @@
-//! A cluster of one node in this process, for tests and for the examples in the library's documentation.
+//! An in-process single-node cluster, for tests and for the library's doc examples.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::mpsc::channel;
@@ -13,8 +13,8 @@ use raft_server::{ExitReason, StartOptions, run};
 pub use raft_test_support::deadline;
 use socket2::{Domain, Socket, Type};
 
-/// A port on which a node can listen. Until this process ends, the system gives it to nobody who asks
-/// for any free port: a socket that never listens is bound to it.
+/// Reserves a port for a node to listen on. A socket that never listens stays bound to the port
+/// until this process exits, so the OS won't hand it out as an ephemeral port.
 pub fn free_port() -> u16 {
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None).expect("a socket can be made");
     // Otherwise the node couldn't use the same port.
@@ -26,7 +26,8 @@ pub fn free_port() -> u16 {
     address.as_socket().expect("it has a port").port()
 }
 
-/// A raft.ini with one voter in memory at this port, and further lines in `[Nodes]` and after it.
+/// Returns a raft.ini for one in-memory voter on `port`. `nodes` is appended to `[Nodes]`, and
+/// `sections` to the file.
 pub fn config_text(port: u16, nodes: &str, sections: &str) -> String {
     format!(
         "[Cluster]\nName = test\nStorageClass = InMemoryStorage\nElectionTimeout = 100ms\n\
@@ -35,7 +36,7 @@ pub fn config_text(port: u16, nodes: &str, sections: &str) -> String {
     )
 }
 
-/// Starts a cluster of one node, in memory, on a free port. It serves three clients at most.
+/// Starts an in-memory single-node cluster on a free port. It serves at most three clients.
 pub fn start() -> (SocketAddr, JoinHandle<ExitReason>) {
     start_with_config(
         &config_text(free_port(), "", "[Client]\nMaxConnections = 3\n"),
@@ -43,7 +44,7 @@ pub fn start() -> (SocketAddr, JoinHandle<ExitReason>) {
     )
 }
 
-/// Starts node 1 of this raft.ini.
+/// Starts node 1 of the given raft.ini text.
 pub fn start_with_config(
     config_text: &str,
     start_mode: BootstrapMode,

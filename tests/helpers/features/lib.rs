@@ -1,1 +1,1 @@
-//! Has no code. Its Cargo.toml says what it is for.
+//! This crate has no code. See its Cargo.toml for its purpose.

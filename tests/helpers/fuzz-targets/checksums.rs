@@ -1,17 +1,17 @@
-//! Corrects the checksums of changed bytes, so that the code after the checks is reached.
+//! Recomputes the checksums of mutated data, so that fuzzing reaches the code behind the checksum
+//! checks.
 //!
-//! It follows the pages on formats and doesn't use the code under test.
+//! This module follows the format documentation and doesn't use the code under test.
 
-/// The bytes before an entry's payload.
 const ENTRY_HEADER_BYTES: usize = 36;
 
-/// Reads a 32-bit number at `offset`; 0 if there is none.
+/// Reads a little-endian `u32` at `offset`, or 0 if it is out of bounds.
 pub(crate) fn u32_at(bytes: &[u8], offset: usize) -> usize {
     let field = offset.checked_add(4).and_then(|end| bytes.get(offset..end));
     field.map_or(0, |field| u32::from_le_bytes([field[0], field[1], field[2], field[3]]) as usize)
 }
 
-/// Stores the CRC-32 of the bytes before `offset` and after the four bytes there.
+/// Stores at `offset` the CRC-32 of all bytes except the four of the checksum itself.
 fn write_crc(bytes: &mut [u8], offset: usize) {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(&bytes[..offset]);
@@ -20,7 +20,7 @@ fn write_crc(bytes: &mut [u8], offset: usize) {
     bytes[offset..offset + 4].copy_from_slice(&crc.to_le_bytes());
 }
 
-/// Corrects consecutive entries, as far as their lengths are valid.
+/// Fixes consecutive entries, up to the first invalid length.
 pub(crate) fn fix_entries(mut bytes: &mut [u8]) {
     while bytes.len() >= ENTRY_HEADER_BYTES {
         let length = u32_at(bytes, 0);
@@ -34,7 +34,7 @@ pub(crate) fn fix_entries(mut bytes: &mut [u8]) {
     }
 }
 
-/// Corrects a handshake at the front of a stream. Returns what follows.
+/// Fixes the handshake message at the start of a stream. Returns the rest of the stream.
 pub(crate) fn fix_handshake(stream: &mut [u8]) -> &mut [u8] {
     let length = u32_at(stream, 8);
     if !(16..=stream.len()).contains(&length) {
@@ -45,7 +45,7 @@ pub(crate) fn fix_handshake(stream: &mut [u8]) -> &mut [u8] {
     rest
 }
 
-/// Corrects consecutive frames and the entries in them, as far as their lengths are valid.
+/// Fixes consecutive frames and the entries in them, up to the first invalid length.
 pub(crate) fn fix_frames(mut stream: &mut [u8]) {
     while stream.len() >= 10 {
         let length = u32_at(stream, 0);
@@ -55,7 +55,7 @@ pub(crate) fn fix_frames(mut stream: &mut [u8]) {
         let (frame, rest) = stream.split_at_mut(length);
         let kind = frame[8];
         match kind {
-            // The entries of an append follow its head.
+            // The entries of an AppendEntries frame follow its header.
             0x05 if length > 42 => fix_entries(&mut frame[42..]),
             0x10 => fix_entries(&mut frame[10..]),
             0x11 if length > 11 => fix_entries(&mut frame[11..]),
@@ -69,22 +69,22 @@ pub(crate) fn fix_frames(mut stream: &mut [u8]) {
 
 pub(crate) const PAGE_BYTES: usize = 4096;
 
-/// The offset of the second copy in the hard state's file.
+/// The offset of the second copy in the hard state file.
 pub(crate) const SECOND_HARD_STATE_OFFSET: usize = 32_768;
 
-/// Corrects a page, or several that have one checksum.
+/// Fixes a page, or several pages that share one checksum.
 pub(crate) fn fix_page(page: &mut [u8]) {
     if page.len() >= PAGE_BYTES {
         write_crc(page, 12);
     }
 }
 
-/// The offsets of the pages in a small file.
+/// Returns the offsets of the two copies in the identity or hard state file.
 pub(crate) fn page_offsets(name: &str) -> [usize; 2] {
     if name == "hardstate" { [0, SECOND_HARD_STATE_OFFSET] } else { [0, PAGE_BYTES] }
 }
 
-/// Corrects a whole file of a directory, depending on its name.
+/// Fixes any file of a data directory. The name determines the format.
 pub(crate) fn fix_file(name: &str, contents: &mut [u8]) {
     if name.ends_with(".seg") {
         fix_segment(contents);
@@ -99,7 +99,7 @@ pub(crate) fn fix_file(name: &str, contents: &mut [u8]) {
     }
 }
 
-/// Blocks of a segment begin at multiples of this many bytes.
+/// The alignment of the blocks in a segment.
 const SECTOR_BYTES: usize = 512;
 
 /// The offsets of everything that looks like a block.
@@ -127,11 +127,11 @@ fn fix_segment(segment: &mut [u8]) {
     }
 }
 
-/// The length of a full chunk of a snapshot, and of its foot.
+/// The length of a full snapshot chunk.
 const CHUNK_BYTES: usize = 61_440;
 const FOOTER_BYTES: usize = 64;
 
-/// The offsets of the chunks in a snapshot file, with the foot last.
+/// Returns the offsets of the chunks in a snapshot file, followed by the offset of the footer.
 pub(crate) fn snapshot_section_offsets(snapshot: &[u8]) -> Vec<usize> {
     let header_len = u32_at(snapshot, 16);
     let Some(footer_offset) = snapshot.len().checked_sub(FOOTER_BYTES) else { return Vec::new() };
@@ -174,7 +174,7 @@ fn fix_snapshot(snapshot: &mut [u8]) {
     write_crc(footer, 8);
 }
 
-/// The offset of the bootstrap entry in the head of a snapshot: after the configuration.
+/// Returns the offset of the bootstrap entry, which follows the configuration in a snapshot header.
 fn bootstrap_entry_offset(header: &[u8]) -> usize {
     let [member_count, removed_count] =
         [80, 82].map(|offset| usize::from(header[offset]) | usize::from(header[offset + 1]) << 8);

@@ -1,4 +1,4 @@
-//! A node's directory as files in memory.
+//! An in-memory data directory, and the checks that the storage fuzz targets share.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -13,10 +13,10 @@ use raft_storage::{
 use super::assert_printable;
 use super::checksums::PAGE_BYTES;
 
-/// The path of the directory.
+/// The path of the data directory.
 pub(crate) const ROOT: &str = "/data/1";
 
-/// Files with their contents, by name relative to the directory.
+/// File contents by path, relative to the data directory.
 pub(crate) type FileMap = BTreeMap<String, Vec<u8>>;
 
 pub(crate) fn node_id(id: u16) -> NodeId {
@@ -34,7 +34,6 @@ pub(crate) fn open_options() -> OpenOptions {
     }
 }
 
-/// A disk with these files.
 pub(crate) fn disk_with_files(files: &FileMap) -> MemoryDisk {
     let disk = MemoryDisk::default();
     for subdirectory in ["", "log", "snapshots"] {
@@ -51,7 +50,7 @@ pub(crate) fn write_file(disk: &MemoryDisk, path: &Path, contents: &[u8]) {
     file.write_at(0, contents).expect("memory takes bytes");
 }
 
-/// The files of a disk, without the lock file.
+/// Reads all files of the data directory except the lock file.
 pub(crate) fn read_files(disk: &MemoryDisk) -> FileMap {
     let mut files = FileMap::new();
     for subdirectory in ["", "log", "snapshots"] {
@@ -72,12 +71,12 @@ pub(crate) fn read_files(disk: &MemoryDisk) -> FileMap {
     files
 }
 
-/// Starts a node on the disk.
+/// Opens and recovers the data directory, as a node does at startup.
 pub(crate) fn open_storage(disk: &MemoryDisk) -> Result<OpenOutcome<MemoryDisk>, StorageError> {
     StorageDirectory::open(disk.clone(), Path::new(ROOT), open_options(), &mut MachineSink::boxed)
 }
 
-/// The state machine, loaded from a snapshot.
+/// A snapshot sink that loads the key-value state machine.
 #[derive(Debug, Default)]
 pub(crate) struct MachineSink {
     loader: Option<Loader>,
@@ -89,7 +88,7 @@ impl MachineSink {
         Box::new(MachineSink { loader: Some(Loader::new()), machine: None })
     }
 
-    /// The state machine that was loaded into a sink of [`MachineSink::boxed`].
+    /// Extracts the loaded state machine from a sink created by `boxed`.
     pub(crate) fn take_machine(sink: Box<dyn SnapshotSink>) -> Machine {
         let sink: Box<dyn std::any::Any> = sink;
         let machine_sink = sink.downcast::<MachineSink>().expect("it is the sink that was given");
@@ -112,7 +111,7 @@ impl SnapshotSink for MachineSink {
     }
 }
 
-/// The encodings of all entries in the log, in order, as the file thread reads them.
+/// Reads all encoded log entries in order, as the file thread does.
 pub(crate) fn read_entries(recovered: &mut RecoveredStorage<MemoryDisk>) -> Vec<Vec<u8>> {
     let mut entries = Vec::new();
     let (mut next, last) = (recovered.initial_state.base.index + 1, recovered.initial_state.last);
@@ -130,7 +129,7 @@ pub(crate) fn read_entries(recovered: &mut RecoveredStorage<MemoryDisk>) -> Vec<
     entries
 }
 
-/// The report of a start must agree with the log.
+/// Checks that the recovered state agrees with the log.
 pub(crate) fn check_recovered(recovered: &RecoveredStorage<MemoryDisk>, log: &[Vec<u8>]) {
     let entry_id = |bytes: &Vec<u8>| raft_model::EntryRef::read(bytes).expect("verified").id();
     let ids: Vec<LogId> = log.iter().map(entry_id).collect();
@@ -169,14 +168,14 @@ pub(crate) fn check_recovered(recovered: &RecoveredStorage<MemoryDisk>, log: &[V
     }
 }
 
-/// A refusal must name what is wrong, and where.
+/// Checks that a startup error identifies the problem and its location.
 pub(crate) fn check_open_error(error: &StorageError, files: &FileMap) {
     assert_printable(&error.to_string());
     match error {
         StorageError::Corrupt(corruption) => {
             let name = corruption.file.display().to_string();
             let length = files.get(&name).map(Vec::len);
-            // A removed block may have begun shortly after the end.
+            // A block lost to truncation may have started shortly after the new end of the file.
             let max_offset = length.unwrap_or_default().next_multiple_of(PAGE_BYTES) as u64;
             assert!(corruption.offset <= max_offset, "{error}: {name} ends before {max_offset}");
             let is_required = ["identity", "hardstate", "log"].contains(&&*name);

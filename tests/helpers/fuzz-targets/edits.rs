@@ -1,8 +1,8 @@
-//! Turns an input into changes of files: a sequence of edits of a few bytes each.
+//! Interprets a fuzz input as a sequence of file edits, each encoded in a few bytes.
 
 use super::directory::FileMap;
 
-/// The bytes of an input, read from the front. After the end there are zeros.
+/// A cursor over a fuzz input. Integers read past the end are zero.
 pub(crate) struct InputReader<'a>(pub(crate) &'a [u8]);
 
 impl<'a> InputReader<'a> {
@@ -27,20 +27,20 @@ impl<'a> InputReader<'a> {
     }
 }
 
-/// The offsets near which a file has its fields.
+/// Returns the offsets at or near which a file has its fields.
 pub(crate) type FieldOffsetsFn = fn(name: &str, contents: &[u8]) -> Vec<usize>;
 
-/// The most edits of one input. With more, each input takes long and finds less.
+/// The maximum number of edits per input. More edits make each run slower and less productive.
 const MAX_EDITS: usize = 16;
 
-/// The most bytes that a file grows by in one edit.
+/// The maximum growth of a file in one edit.
 const MAX_GROWTH_BYTES: usize = 4096;
 
-/// Numbers at the limits of what fields may contain.
+/// Values at the limits of what fields may contain.
 const BOUNDARY_VALUES: &[u64] =
     &[0, 1, 2, 1 << 32, (1 << 62) - 1, 1 << 62, (1 << 62) + 1, u64::MAX];
 
-/// Carries out the edits of an input.
+/// Applies the edits that `input` encodes.
 pub(crate) fn apply_edits(
     files: &mut FileMap,
     field_offsets: FieldOffsetsFn,
@@ -94,7 +94,7 @@ pub(crate) fn apply_edits(
     }
 }
 
-/// An offset: that of a field, or a random one.
+/// Picks an offset near a field, or an arbitrary one.
 fn pick_offset(field_offsets: Vec<usize>, length: usize, input: &mut InputReader<'_>) -> usize {
     let (selector, delta) = (usize::from(input.u8()), usize::from(input.u8()));
     let offset = match selector {
@@ -110,7 +110,7 @@ fn overwrite(contents: &mut [u8], offset: usize, bytes: &[u8]) {
     contents[offset..offset + length].copy_from_slice(&bytes[..length]);
 }
 
-/// Adds a small number to the number at this place.
+/// Adds a small signed delta to the integer at `offset`.
 fn add_to_integer(contents: &mut [u8], offset: usize, input: &mut InputReader<'_>) {
     let (delta, width) = (input.u8().cast_signed(), 1 << (input.u8() % 4));
     let Some(field) = contents.get_mut(offset..offset + width) else { return };
@@ -120,7 +120,7 @@ fn add_to_integer(contents: &mut [u8], offset: usize, input: &mut InputReader<'_
     field.copy_from_slice(&value.to_le_bytes()[..width]);
 }
 
-/// Copies bytes of any file to this place.
+/// Copies a byte range of any file to `offset` in the file `to`.
 fn copy_bytes(
     files: &mut FileMap,
     names: &[String],
@@ -139,7 +139,7 @@ fn copy_bytes(
     contents.splice(offset..end, bytes);
 }
 
-/// Renames a file to the name of another one, or to one with a special meaning.
+/// Gives a file another file's name, an extension with a special meaning, or a different number.
 fn rename_file(files: &mut FileMap, names: &[String], from: &str, input: &mut InputReader<'_>) {
     let (stem, extension) = from.rsplit_once('.').unwrap_or((from, ""));
     let to = match input.u8() % 5 {

@@ -1,18 +1,19 @@
-//! What clients of etcd send to the gate.
+//! Fuzzes the gate's parsing of etcd request bodies.
 
 use raft_gate::fuzzing::{EtcdProtocol, parse_etcd_stream};
 use serde_json::{Deserializer, Map, Value};
 
 use super::assert_printable;
 
-/// Reads the body of a call over gRPC.
+/// Parses the body of a gRPC call.
 ///
-/// The input: the type of the requests (1 byte), into how long pieces the body is cut (1 byte), and the body.
+/// Input layout: the request type (1 byte), the size of the chunks in which the body arrives (1
+/// byte), and the body.
 pub fn etcd_grpc(input: &[u8]) {
     check_body(EtcdProtocol::Grpc, input);
 }
 
-/// Reads the body of a call in JSON. The input is that of [`etcd_grpc`].
+/// Parses a JSON request body. The input layout is the same as for [`etcd_grpc`].
 pub fn etcd_json(input: &[u8]) {
     check_body(EtcdProtocol::Json, input);
 }
@@ -37,7 +38,7 @@ fn check_body(protocol: EtcdProtocol, input: &[u8]) {
     for message in messages {
         let expected = Ok(vec![message.clone()]);
         assert_eq!(read_unchunked(EtcdProtocol::Grpc, &message.grpc), expected);
-        // Protobuf admits unknown values of enumerations and deeper nesting, which JSON refuses.
+        // Protobuf allows unknown enum values and deeper nesting, which the JSON parser rejects.
         let from_json = read_unchunked(EtcdProtocol::Json, &message.json);
         if protocol == EtcdProtocol::Json || from_json.is_ok() {
             assert_eq!(from_json, expected);
@@ -45,7 +46,8 @@ fn check_body(protocol: EtcdProtocol, input: &[u8]) {
     }
 }
 
-/// How many objects `serde_json` reads in a body. `None` if it has anything else.
+/// Counts the objects that `serde_json` finds in a body. Returns `None` if the body contains
+/// anything else.
 fn count_objects(body: &[u8]) -> Option<usize> {
     let objects = Deserializer::from_slice(body).into_iter::<Map<String, Value>>();
     objects.map(|object| object.ok().map(|_| 1)).sum()

@@ -1,4 +1,4 @@
-//! The protobuf between the gate and a node: requests of etcd, polls, and answers.
+//! Fuzzes the protobuf messages between the gate and a node: etcd requests, polls and responses.
 
 use bytes::{Bytes, BytesMut};
 use prost::Message;
@@ -9,7 +9,7 @@ use raft_commands::etcd::{
 use raft_commands::redis::LocalExecutor;
 use raft_model::{EntryKind, LogId};
 
-/// Small, so that short inputs reach the limits.
+/// Low limits, so that short inputs reach them.
 const ENVIRONMENT: WriteLimits = WriteLimits {
     max_value_bytes: 256,
     max_bytes: 4096,
@@ -17,11 +17,11 @@ const ENVIRONMENT: WriteLimits = WriteLimits {
     memory_bytes: 64 << 10,
 };
 
-/// Reads the input as each kind of message, and executes it if it is a request.
+/// Decodes the input as each kind of message, and executes it if it is a request.
 pub fn etcd_node(input: &[u8]) {
     let input = Bytes::copy_from_slice(input);
     if let Some(poll) = PollRequest::parse(input.clone()) {
-        // The limit counts all fields, and a poll may omit its three others.
+        // The limit counts all fields, and a poll may omit its three other fields.
         assert!(poll.spans.len() <= MAX_SPANS + 3);
     }
     let _ = EtcdResponse::parse(input.clone());

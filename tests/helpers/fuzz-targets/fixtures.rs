@@ -1,4 +1,4 @@
-//! Directories as nodes leave them. Inputs damage them.
+//! Valid data directories in various states, which fuzz inputs then corrupt.
 
 use std::collections::BTreeSet;
 use std::sync::OnceLock;
@@ -16,19 +16,20 @@ use raft_storage::{
 
 use super::directory::{FileMap, MachineSink, node_id, open_storage, read_files};
 
-/// A directory, and what is known about it.
+/// A data directory, and what recovery may and must find in it.
 #[derive(Debug)]
 pub(crate) struct DirectoryFixture {
     pub(crate) name: &'static str,
     pub(crate) files: FileMap,
     /// All entries that were ever written.
     pub(crate) written_entries: BTreeSet<Vec<u8>>,
-    /// The entries that the log must contain while the rest of the directory is intact: the floor
-    /// comes after them, and nothing after the floor replaces them.
+    /// The entries that the log must contain as long as the rest of the directory is intact. They
+    /// precede the durable floor (the log position recorded in the hard state), and nothing after
+    /// the floor replaces them.
     pub(crate) durable_entries: Vec<Vec<u8>>,
 }
 
-/// All directories. They are always the same.
+/// Returns all fixtures. They are deterministic.
 pub(crate) fn fixtures() -> &'static [DirectoryFixture] {
     static FIXTURES: OnceLock<Vec<DirectoryFixture>> = OnceLock::new();
     FIXTURES.get_or_init(|| {
@@ -42,7 +43,7 @@ pub(crate) fn fixtures() -> &'static [DirectoryFixture] {
     })
 }
 
-/// A node's snapshot: the name of the file, and its content.
+/// Returns the name and contents of a valid snapshot file.
 pub(crate) fn snapshot_fixture() -> &'static (String, Vec<u8>) {
     static SNAPSHOT: OnceLock<(String, Vec<u8>)> = OnceLock::new();
     SNAPSHOT.get_or_init(|| {
@@ -82,7 +83,7 @@ pub(crate) fn bootstrap_entry() -> BootstrapEntry {
     BootstrapEntry::make(bootstrap, LogTime(1000))
 }
 
-/// A running node.
+/// Builds a fixture by driving the storage layer as a running node would.
 struct FixtureBuilder {
     disk: MemoryDisk,
     storage: RecoveredStorage<MemoryDisk>,
@@ -140,14 +141,14 @@ impl FixtureBuilder {
         );
     }
 
-    /// Writes a block of commands with values of this size.
+    /// Writes one log block of `count` commands with values of `value_len` bytes.
     fn append_commands(&mut self, count: u64, value_len: usize) {
         let batch = command_batch(self.last_log_id(), self.term, count, value_len);
         self.write(None, vec![batch.clone()]);
         self.record_batch(batch);
     }
 
-    /// Replaces the last block by one of a new term.
+    /// Replaces the last block with a block of a new term.
     fn replace_last_block(&mut self) {
         self.log.pop();
         self.term = Term(self.term.0 + 1);
@@ -157,7 +158,7 @@ impl FixtureBuilder {
         self.record_batch(batch);
     }
 
-    /// The head of a snapshot up to the last entry, and the state.
+    /// Returns the snapshot header and the state machine as of the last entry.
     fn snapshot_state(&self) -> (SnapshotHeader, Machine) {
         let (mut machine, mut responses) = (Machine::new(), BytesMut::new());
         for entry in self.log.iter().flat_map(Batch::iter) {
@@ -187,7 +188,7 @@ impl FixtureBuilder {
         }
     }
 
-    /// Reads a snapshot as a peer does.
+    /// Reads a snapshot in chunks, as for a transfer to a peer.
     fn read_chunks(&mut self, snapshot: SnapshotId) -> Vec<Bytes> {
         let mut chunks = Vec::new();
         let mut offset = 0;
@@ -202,7 +203,7 @@ impl FixtureBuilder {
         chunks
     }
 
-    /// Receives the first chunks of a snapshot, and loads it if they are complete.
+    /// Stores the leading chunks of a snapshot, and loads the snapshot if it is complete.
     fn receive_chunks(&mut self, snapshot: SnapshotId, chunks: &[Bytes]) {
         let mut offset = 0;
         for chunk in chunks {
@@ -222,7 +223,8 @@ impl FixtureBuilder {
         }
     }
 
-    /// The present directory. Of the log, all blocks except the last `losable_blocks` ones must survive.
+    /// Captures the directory. All log blocks except the last `losable_blocks` must survive
+    /// recovery.
     fn finish(self, name: &'static str, losable_blocks: usize) -> DirectoryFixture {
         let FixtureBuilder { disk, storage, log, written_entries, .. } = self;
         drop(storage);
@@ -232,8 +234,8 @@ impl FixtureBuilder {
     }
 }
 
-/// Commands after `last`: puts in a session, which the first one opens, and a key that is created
-/// and deleted.
+/// Builds `count` entries after `last`. Entry 2 opens a session, and the later entries put and
+/// delete keys in it.
 fn command_batch(last: LogId, term: Term, count: u64, value_len: usize) -> Batch {
     let mut builder = BatchBuilder::default();
     for index in last.index.0 + 1..=last.index.0 + count {
@@ -257,7 +259,7 @@ fn command_batch(last: LogId, term: Term, count: u64, value_len: usize) -> Batch
     builder.take().expect("there is a command at least")
 }
 
-/// A node that doesn't belong to a cluster yet.
+/// The directory of a node that doesn't belong to a cluster yet.
 fn empty_directory() -> DirectoryFixture {
     let disk = MemoryDisk::default();
     drop(open_storage(&disk));
@@ -270,7 +272,7 @@ fn empty_directory() -> DirectoryFixture {
     }
 }
 
-/// Several segments, a replaced suffix, and an end without a clean stop.
+/// Several segments, a replaced log suffix, and no clean shutdown.
 fn crashed_directory() -> DirectoryFixture {
     let mut builder = FixtureBuilder::new();
     builder.append_commands(3, 10);
@@ -302,7 +304,7 @@ fn stopped_directory() -> DirectoryFixture {
     builder.finish("stopped", 0)
 }
 
-/// Two snapshots, and a log without the entries up to the older one.
+/// Two snapshots, and a log that is compacted up to the older one.
 fn compacted_directory() -> DirectoryFixture {
     let mut builder = FixtureBuilder::new();
     builder.append_commands(3, 900);
@@ -318,7 +320,7 @@ fn compacted_directory() -> DirectoryFixture {
     builder.finish("compacted", 0)
 }
 
-/// A snapshot was received, and the log begins after it. Another one is being received.
+/// The log starts after an installed snapshot, and a second snapshot is partly received.
 fn directory_with_installed_snapshot() -> DirectoryFixture {
     let mut leader = FixtureBuilder::new();
     leader.append_commands(3, 50);

@@ -1,7 +1,7 @@
-//! What each fuzz target does with an input, and what must hold afterwards.
+//! The fuzz targets and the invariants that they check.
 //!
-//! libFuzzer calls these from the package in fuzz/. A bounded run in the tests calls them too. Each
-//! takes any bytes and panics if something doesn't hold.
+//! libFuzzer calls the targets from the package in fuzz/, and the test suite calls them in a
+//! bounded run. Each target accepts arbitrary bytes and panics if an invariant is violated.
 
 mod checksums;
 mod directory;
@@ -33,7 +33,7 @@ pub use snapshot::snapshot_loader;
 pub use tls_session::tls_session;
 pub use wire::wire;
 
-/// The name of a target, which is also that of its corpus, and its function.
+/// A target's name, which also names its corpus, and its entry point.
 pub type FuzzTarget = (&'static str, fn(&[u8]));
 
 /// All targets.
@@ -55,8 +55,8 @@ pub const TARGETS: &[FuzzTarget] = &[
     ("wire", wire),
 ];
 
-/// Text that may be in a message: a sender must not be able to control the terminal of the person
-/// who reads it.
+/// Asserts that a message is non-empty and safe to print: a sender must not be able to control the
+/// reader's terminal.
 fn assert_printable(message: &str) {
     let control = message.chars().find(|&c| c.is_control() && c != '\n' && c != '\t');
     assert_eq!(control, None, "a control character in {message:?}");

@@ -1,4 +1,4 @@
-//! The libraries with which scripts decode bytes: `cjson`, `cmsgpack` and `struct`.
+//! Fuzzes the Lua libraries that decode bytes: `cjson`, `cmsgpack` and `struct`.
 
 use std::cell::RefCell;
 use std::time::Duration;
@@ -8,10 +8,10 @@ use raft_commands::lua::ThreadRunner;
 use raft_commands::redis::{Batch, Call, CallOutcome, Database, LocalExecutor, Reply, Script};
 use serde_json::Value;
 
-/// So long that a busy machine ends no script. libFuzzer has its own limit.
+/// Long enough that no script times out on a busy host. libFuzzer has its own timeout.
 const MAX_SCRIPT_TIME: Duration = Duration::from_secs(120);
 
-/// `cjson` writes 14 digits of a number.
+/// `cjson` prints numbers with 14 significant digits.
 const MAX_RELATIVE_ERROR: f64 = 1e-13;
 
 const ROUND_TRIP_JSON: &str = "return cjson.encode(cjson.decode(ARGV[1]))";
@@ -26,7 +26,8 @@ const UNPACK_STRUCT: &str = "\
 const CHECK_STRUCT: &str = include_str!("lua/struct.lua");
 
 thread_local! {
-    /// The start of an interpreter takes much longer than most inputs.
+    /// Reused across inputs, since starting an interpreter takes much longer than running most of
+    /// them.
     static STORE: RefCell<LocalExecutor> = RefCell::new({
         let mut executor = LocalExecutor::new(Box::new(ThreadRunner::new()));
         executor.env.max_script_time = MAX_SCRIPT_TIME;
@@ -46,7 +47,7 @@ pub fn lua_cjson(input: &[u8]) {
             }
         }
         Ok(other) => panic!("cjson.encode has returned {other:?}"),
-        // The two may round a number at the end of the range differently.
+        // The two parsers may round a number at the limit of the `f64` range differently.
         Err(error) => assert!(expected.is_err() || error.contains("NaN or Inf"), "{error}"),
     }
 }
@@ -58,9 +59,9 @@ pub fn lua_cmsgpack(input: &[u8]) {
     }
 }
 
-/// Unpacks a record.
+/// Unpacks a record with `struct`.
 ///
-/// The input: the length of the format (1 byte), the format, and the record.
+/// Input layout: the length of the format string (1 byte), the format string, and the record.
 pub fn lua_struct(input: &[u8]) {
     let [format_len, rest @ ..] = input else { return };
     let (format, record) = rest.split_at(rest.len().min(usize::from(*format_len)));
@@ -69,7 +70,7 @@ pub fn lua_struct(input: &[u8]) {
     }
 }
 
-/// Runs a script without keys. The error is that of the script.
+/// Runs a script without keys, and returns its reply or its error message.
 fn eval(script: &'static str, script_args: &[&[u8]]) -> Result<Reply, String> {
     // A node doesn't check the digest.
     let digest = Bytes::from(format!("{:040x}", crc32fast::hash(script.as_bytes())));

@@ -1,4 +1,5 @@
-//! Identity and hard state, compared with a simple reader that follows docs/file-formats.md.
+//! Fuzzes the identity and hard state files, comparing the storage layer with a simple reference
+//! parser that follows docs/file-formats.md.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -13,10 +14,10 @@ use super::directory::{
 use super::edits::{self, InputReader};
 use super::fixtures::fixtures;
 
-/// Reads the two small files of a directory, and starts a node from it.
+/// Parses the identity and hard state files of a data directory, and then opens the directory.
 ///
-/// The input: which directory (1 byte), one bit for each of the four pages that says whether its
-/// checksum is corrected (1 byte), and edits of the two files.
+/// Input layout: the fixture index (1 byte), a mask that selects which of the four pages get a
+/// valid checksum (1 byte), and edits of the two files.
 pub fn node_files(input: &[u8]) {
     let mut reader = InputReader(input);
     let fixture = &fixtures()[usize::from(reader.u8()) % fixtures().len()];
@@ -68,7 +69,7 @@ pub fn node_files(input: &[u8]) {
     }
 }
 
-/// The pages: the file and the copy in it.
+/// The file name and copy index of each page.
 const PAGES: [(&str, usize); 4] =
     [("identity", 0), ("identity", 1), ("hardstate", 0), ("hardstate", 1)];
 
@@ -78,7 +79,7 @@ fn field_offsets(name: &str, _: &[u8]) -> Vec<usize> {
     fields.iter().flat_map(|field| [first + field, second + field]).collect()
 }
 
-/// The content of the two files, as far as it is compared.
+/// The contents of the two files according to the reference parser.
 type ReferenceResult = Result<(ParsedIdentity, ParsedHardState), ReferenceError>;
 
 /// Why the files are invalid.
@@ -97,7 +98,7 @@ struct ParsedIdentity {
 
 #[derive(Clone, PartialEq, Debug)]
 struct ParsedHardState {
-    /// All that the page contains.
+    /// The hard state page repeats the identity.
     identity: ParsedIdentity,
     sequence: u64,
     boot: u64,
@@ -205,7 +206,7 @@ impl Page {
     }
 }
 
-/// The rules of docs/file-formats.md for small files.
+/// Parses the identity and hard state files by the rules of docs/file-formats.md.
 fn reference_parse(files: &FileMap) -> ReferenceResult {
     let identity = match parse_copies(files, "identity", 2 * PAGE_BYTES, Page::identity) {
         PageCopies::NewerVersion => return Err(ReferenceError::NewerVersion),
@@ -220,7 +221,7 @@ fn reference_parse(files: &FileMap) -> ReferenceResult {
         PageCopies::NewerVersion => return Err(ReferenceError::NewerVersion),
         PageCopies::Truncated => return Err(ReferenceError::Corrupt),
         PageCopies::Parsed([Some(first), Some(second)]) => {
-            // In a page without a vote, the incarnation doesn't count.
+            // In a page without a vote, the incarnation is ignored.
             let normalize = |mut state: ParsedHardState| {
                 state.incarnation = if state.vote.is_some() { state.incarnation } else { 0 };
                 state
@@ -263,14 +264,14 @@ fn assert_matches_reference(
             Err(StorageError::NoDirectory { .. } | StorageError::Corrupt(_)),
             Err(ReferenceError::Corrupt),
         ) => {}
-        // The format doesn't say which of the two is checked first.
+        // The format doesn't specify whether the version or corruption is checked first.
         (Err(error), Err(ReferenceError::NewerVersion)) if error.class() == ErrorClass::Corrupt => {
         }
         _ => panic!("{actual:?} where {expected:?}"),
     }
 }
 
-/// After a start, both copies must be equal.
+/// Checks that both copies in each file are valid and equal after startup.
 fn check_copies(files: &FileMap, boot: u64) {
     let PageCopies::Parsed([Some(first), Some(second)]) =
         parse_copies(files, "hardstate", 65_536, Page::hard_state)

@@ -1,4 +1,4 @@
-//! A raft.ini, and the settings that override it.
+//! Fuzzes the parsing of raft.ini and of the flags and environment variables that override it.
 
 use std::collections::BTreeSet;
 
@@ -41,7 +41,7 @@ pub fn raft_ini(input: &[u8]) {
     assert_eq!(reparsed.config.nodes_hash(), loaded.config.nodes_hash());
 }
 
-/// The flags and the environment.
+/// Splits the overrides into flags and environment variables.
 fn parse_overrides<'a>(
     parts: impl Iterator<Item = &'a [u8]>,
 ) -> (Overrides, Vec<(String, String)>) {
@@ -77,7 +77,7 @@ fn check_loaded(file: &[u8], loaded: &LoadedConfig) {
     check_config(&loaded.config);
 }
 
-/// What the rest of the program relies on.
+/// Checks the invariants that the rest of the program relies on.
 fn check_config(config: &Config) {
     let nodes = &config.nodes;
     assert!(nodes.iter().any(|node| node.role == Role::Voter), "nobody votes");
@@ -114,7 +114,7 @@ fn check_errors(file: &[u8], diagnostics: &Diagnostics) {
     assert_printable(&diagnostics.to_string());
 }
 
-/// A finding must name an existing place in the file.
+/// Checks that a diagnostic points at an existing location in the file.
 fn check_diagnostic(file: &[u8], diagnostic: &Diagnostic) {
     assert_printable(&diagnostic.to_string());
     assert!(!diagnostic.message.contains('\n'), "a message over several lines: {diagnostic}");

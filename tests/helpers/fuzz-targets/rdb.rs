@@ -1,4 +1,4 @@
-//! The dumps of Redis that `raft-ctl import` reads.
+//! Fuzzes the parser for Redis dumps (RDB files) that `raft-ctl import` uses.
 
 use bytes::Bytes;
 use raft_ctl::fuzzing::read_dump;
@@ -6,16 +6,16 @@ use raft_state::kv::MapKind;
 
 use super::assert_printable;
 
-/// The end of a dump that was written with `rdbchecksum no`.
+/// The trailer of a dump that was written with `rdbchecksum no`.
 const NO_CHECKSUM: [u8; 8] = [0; 8];
 
 /// A dump has this checksum with a probability of 2^-64.
 const WRONG_CHECKSUM: [u8; 8] = [1; 8];
 
-/// LZF makes at most 264 bytes of three, and each element takes at least one of those.
+/// LZF expands three bytes to at most 264, and each element takes at least one decompressed byte.
 const MAX_ELEMENTS_PER_BYTE: usize = 88;
 
-/// Reads a dump. The input is all of it but its checksum.
+/// Parses a dump. The input is the dump without its checksum.
 pub fn rdb(input: &[u8]) {
     let content = read_dump(&[input, &NO_CHECKSUM].concat());
     for text in content.warnings.iter().chain(&content.error) {

@@ -1,4 +1,4 @@
-//! A start from a directory whose files were changed.
+//! Fuzzes recovery from a corrupted data directory.
 
 use std::ops::ControlFlow;
 use std::path::Path;
@@ -18,10 +18,10 @@ use super::edits::{self, InputReader};
 use super::fixtures::{DirectoryFixture, fixtures};
 use super::{assert_printable, checksums};
 
-/// Starts a node from a directory.
+/// Opens a data directory as a starting node does.
 ///
-/// The input: which directory (1 byte), whether its checksums are corrected (1 byte, if it is odd),
-/// and edits of its files.
+/// Input layout: the fixture index (1 byte), whether to fix the checksums (1 byte, odd for yes),
+/// and edits of the files.
 pub fn recovery(input: &[u8]) {
     let mut reader = InputReader(input);
     let fixture = &fixtures()[usize::from(reader.u8()) % fixtures().len()];
@@ -53,7 +53,7 @@ pub fn recovery(input: &[u8]) {
     }
 }
 
-/// The offsets of heads, blocks, entries, chunks and feet.
+/// Returns the offsets of headers, blocks, entries, chunks and footers.
 fn field_offsets(name: &str, contents: &[u8]) -> Vec<usize> {
     if name.ends_with(".seg") {
         let mut offsets = vec![0, 64];
@@ -78,7 +78,7 @@ fn field_offsets(name: &str, contents: &[u8]) -> Vec<usize> {
     }
 }
 
-/// The result of an inspection; `None` if it can't read the directory.
+/// Verifies the directory without recovering it. Returns `None` if the directory can't be read.
 fn verify_offline(disk: &MemoryDisk) -> Option<Integrity> {
     let inspector = Inspector::open(disk.clone(), Path::new(ROOT)).ok()?;
     let verification = match inspector.verify() {
@@ -110,7 +110,7 @@ fn verify_offline(disk: &MemoryDisk) -> Option<Integrity> {
     Some(verification.verdict)
 }
 
-/// Checks the directory after a start. Returns the log, with one more entry.
+/// Checks the recovered directory and appends an entry. Returns the resulting log.
 fn check_first_start(
     fixture: &DirectoryFixture,
     mut recovered: RecoveredStorage<MemoryDisk>,
@@ -142,7 +142,7 @@ struct ExpectedLog {
     entries: Vec<Vec<u8>>,
 }
 
-/// Writes one more entry, in a new term.
+/// Appends an entry in a new term, and returns its encoding.
 fn append_entry(recovered: &mut RecoveredStorage<MemoryDisk>, term: Term) -> Vec<u8> {
     let term = Term(term.0 + 1);
     let last_term = recovered
@@ -165,7 +165,7 @@ fn append_entry(recovered: &mut RecoveredStorage<MemoryDisk>, term: Term) -> Vec
     bytes
 }
 
-/// The next start must find the same log, with the entry that was written since.
+/// Checks that a restart recovers the same log, including the appended entry.
 fn check_restart(disk: &MemoryDisk, log: &ExpectedLog) {
     let opened =
         open_storage(disk).unwrap_or_else(|error| panic!("the second start refuses: {error}"));

@@ -1,4 +1,4 @@
-//! The commands of Redis on a store, and the encodings around them.
+//! Fuzzes the execution of Redis commands, and the encodings of their batches, replies and effects.
 
 use bytes::{Bytes, BytesMut};
 use raft_commands::redis::elements::{self, RestoreTarget};
@@ -14,7 +14,7 @@ use raft_state::kv::{ExecutedCommand, Loader, Machine, Scan};
 
 use super::edits::InputReader;
 
-/// A key of each type, named by the group of its commands.
+/// Creates a key of each type, named after its command group.
 const SETUP_COMMANDS: &[&str] = &[
     "SET string 10",
     "PFADD hyperloglog a b c d",
@@ -40,9 +40,10 @@ const EDGE_CASES: &str = "9223372036854775807 -9223372036854775808 -922337203685
 const SUBCOMMANDS: &str = "CREATE SETID DESTROY CREATECONSUMER DELCONSUMER STREAM GROUPS \
                            CONSUMERS FULL COUNT MKSTREAM ENTRIESREAD USAGE ENCODING HELP RETRIED";
 
-/// Runs commands, or reads an encoding.
+/// Runs generated commands, or decodes raw bytes.
 ///
-/// The input: 0 and the bytes of an encoding, or any other byte and the choices that make commands.
+/// If the first input byte is 0, the rest is fed to the decoders. Otherwise the rest drives the
+/// command generator.
 pub fn redis_commands(input: &[u8]) {
     let mut executor = LocalExecutor::new(Box::new(()));
     for line in SETUP_COMMANDS {
@@ -57,7 +58,7 @@ pub fn redis_commands(input: &[u8]) {
         executor.call(&["RAFT.NOTIFICATIONS", "AKEn"]);
     }
     let specs: Vec<_> = table::all_commands().collect();
-    // Later commands would rarely find the first keys.
+    // After this many commands, the initial keys rarely still exist.
     for _ in 0..40 {
         if reader.0.is_empty() {
             break;
@@ -91,7 +92,7 @@ pub fn redis_commands(input: &[u8]) {
     assert_export_round_trips(&executor.machine);
 }
 
-/// May edit the bytes of the HyperLogLog, which the words of other commands would hardly do.
+/// Sometimes edits the raw bytes of the HyperLogLog, which generated commands would hardly ever do.
 fn corrupt_hyperloglog(executor: &mut LocalExecutor, reader: &mut InputReader<'_>) {
     const HEADER_BYTES: usize = 16;
     const DENSE_BYTES: usize = 12_304;
@@ -116,7 +117,8 @@ fn corrupt_hyperloglog(executor: &mut LocalExecutor, reader: &mut InputReader<'_
     executor.call(&[&b"SET"[..], b"hyperloglog", &value]);
 }
 
-/// Words that mostly follow the usage of a command, so that they get past its first checks.
+/// Generates arguments that mostly follow a command's usage string, so that they pass its initial
+/// validation.
 fn generate_args(group: &str, spec: &CommandSpec, reader: &mut InputReader<'_>) -> Vec<Bytes> {
     let mut args = vec![Bytes::from(spec.name)];
     let mut skipped_depth = 0;
@@ -161,7 +163,7 @@ fn generate_args(group: &str, spec: &CommandSpec, reader: &mut InputReader<'_>) 
     args
 }
 
-/// Runs a batch as a read, which must refuse its writes, and as an entry.
+/// Runs a batch as a read, which must reject its writes, and then as a log entry.
 fn run_batch(executor: &mut LocalExecutor, batch: &Batch) {
     for response in [executor.read(batch), executor.execute(None, batch).1] {
         let outcomes = CallOutcome::decode_all(&response).expect("the answer can be read");
@@ -180,7 +182,8 @@ fn check_decoders(executor: &mut LocalExecutor, bytes: &Bytes) {
         assert_eq!(scan.encode(), *bytes);
         scan_records(&executor.machine, bytes.to_vec());
     }
-    // Effects can be applied to any state. No command follows, since they may have broken a layout.
+    // Effects can be applied to any state. No command runs afterwards, since they may have broken a
+    // collection's layout.
     if let Ok(executed) = ExecutedCommand::decode(bytes) {
         assert_eq!(executed.effects().count(), executed.effect_count());
         executor.apply(EntryKind::COMMAND, bytes);
@@ -206,7 +209,7 @@ fn scan_records(machine: &Machine, query: Vec<u8>) -> Vec<TypedRecord> {
     records
 }
 
-/// What `raft-ctl export` and `import` do.
+/// Checks that collections survive the equivalent of `raft-ctl export` and `import`.
 fn assert_export_round_trips(machine: &Machine) {
     let collections = |machine| {
         let contents = TypedScan {

@@ -1,4 +1,4 @@
-//! Requests of Redis clients.
+//! Fuzzes the gate's parser for Redis (RESP) requests.
 
 use bytes::Bytes;
 use raft_gate::fuzzing::{
@@ -7,9 +7,9 @@ use raft_gate::fuzzing::{
 
 use super::assert_printable;
 
-/// Reads a stream as the gate does.
+/// Parses a request stream as the gate does.
 ///
-/// The input: into how long pieces the stream is cut (1 byte), and the stream.
+/// Input layout: the size of the chunks in which the stream arrives (1 byte), and the stream.
 pub fn redis_requests(input: &[u8]) {
     let [chunk_size, stream @ ..] = input else { return };
     let requests = parse(stream, stream.len().max(1));
@@ -35,7 +35,7 @@ pub fn redis_requests(input: &[u8]) {
 
 fn parse(stream: &[u8], chunk_size: usize) -> Vec<RedisRequest> {
     let parsed = parse_redis_stream(stream, chunk_size);
-    // Each argument takes at least five bytes, and its place 16.
+    // Each argument takes at least five bytes of input, and storing its position takes 16.
     assert!(parsed.peak_memory_bytes <= 5 * stream.len(), "lengths alone must not take memory");
     parsed.requests
 }

@@ -1,4 +1,5 @@
-//! A snapshot: its content, its file, and one that a peer sends.
+//! Fuzzes snapshot loading at three levels: the state machine's payload, a snapshot file, and a
+//! transfer from a peer.
 
 use std::path::Path;
 
@@ -17,8 +18,8 @@ use super::{assert_printable, checksums};
 
 /// Loads a snapshot.
 ///
-/// The input: what is loaded and whether checksums are corrected (1 byte), how it is cut (1 byte),
-/// and then either the content or edits of a snapshot file.
+/// Input layout: the level and whether to fix the checksums (1 byte), the chunk size (1 byte), and
+/// then either a payload or edits of a snapshot file.
 pub fn snapshot_loader(input: &[u8]) {
     let mut reader = InputReader(input);
     let (mode, chunk_selector) = (reader.u8(), reader.u8());
@@ -41,7 +42,8 @@ pub fn snapshot_loader(input: &[u8]) {
     }
 }
 
-/// Loads a content. If it is accepted, the resulting state machine must produce the same content.
+/// Loads a payload. If it is accepted, the resulting state machine must serialize to the same
+/// bytes.
 fn check_payload(payload: &[u8], chunk_selector: u8, fix_checksums: bool) {
     let mut payload = payload.to_vec();
     let mut loaded = load(&payload, payload.len());
@@ -49,7 +51,7 @@ fn check_payload(payload: &[u8], chunk_selector: u8, fix_checksums: bool) {
         hash_or_error(&loaded),
         hash_or_error(&load(&payload, 1 + usize::from(chunk_selector)))
     );
-    // The end contains counts and the state hash. A few attempts correct them.
+    // The trailer contains three counts and the state hash. Each attempt fixes one of them.
     for _ in 0..4 * usize::from(fix_checksums) {
         let Err(error) = &loaded else { break };
         if !fix_trailer(&mut payload, *error) {
@@ -84,10 +86,11 @@ fn serialize(machine: &Machine) -> Vec<u8> {
     payload.to_vec()
 }
 
-/// The length of the content's last part without its first byte: three counts and the hash.
+/// The length of the payload's trailer without its first byte: three counts and the hash.
 const TRAILER_BYTES: usize = 3 * 8 + 16;
 
-/// Corrects what is wrong in the end of the content.
+/// Fixes the trailer field that `error` reports. Returns false if the error isn't about such a
+/// field.
 fn fix_trailer(payload: &mut [u8], error: LoadError) -> bool {
     let Some(trailer) = payload.len().checked_sub(TRAILER_BYTES) else { return false };
     let trailer = &mut payload[trailer..];
@@ -105,12 +108,12 @@ fn fix_trailer(payload: &mut [u8], error: LoadError) -> bool {
 
 fn field_offsets(_: &str, contents: &[u8]) -> Vec<usize> {
     let mut offsets = checksums::snapshot_section_offsets(contents);
-    // The first parts of the content follow the head of the first chunk.
+    // The payload starts after the header of the first chunk.
     offsets.extend([0, 16, 40, 80, 4096 + 8, 4096 + 64, 4096 + 128]);
     offsets
 }
 
-/// Reads a file by itself, as tools do.
+/// Reads a standalone snapshot file, as the tools do.
 fn check_file(contents: &[u8], may_be_valid: bool) {
     let disk = disk_with_files(&FileMap::new());
     let path = Path::new(ROOT).join("file.snap");
@@ -138,7 +141,7 @@ fn check_file(contents: &[u8], may_be_valid: bool) {
 type ReadResult =
     Result<Result<(SnapshotHeader, Option<Machine>), SnapshotFileError>, StorageError>;
 
-/// Reads a file. The state machine is there if the content is valid, too.
+/// Reads a snapshot file. Also returns the state machine if the payload is valid.
 fn read_snapshot(disk: &MemoryDisk, path: &Path) -> ReadResult {
     let file = match SnapshotFile::open(disk, path)? {
         Ok(file) => file,
@@ -157,7 +160,7 @@ fn read_snapshot(disk: &MemoryDisk, path: &Path) -> ReadResult {
     Ok(Ok((header, load(&payload, payload.len()).ok())))
 }
 
-/// The file that a node writes for this state.
+/// Returns the snapshot file that a node writes for this state.
 fn write_snapshot(machine: &Machine, header: SnapshotHeader) -> Vec<u8> {
     let disk = disk_with_files(&fixtures()[1].files);
     let mut worker = file_worker(&disk);
@@ -241,7 +244,8 @@ fn store_chunk(
     }
 }
 
-/// The peer's name for the snapshot: correct for its own file, or that of the valid one.
+/// Returns the snapshot id that the peer announces: that of the mutated file if its checksums were
+/// fixed, otherwise that of the original.
 fn announced_id(contents: &[u8], fix_checksums: bool) -> Option<SnapshotId> {
     let original = &snapshot_fixture().1;
     let source = if fix_checksums { contents } else { original };
@@ -251,7 +255,7 @@ fn announced_id(contents: &[u8], fix_checksums: bool) -> Option<SnapshotId> {
     SnapshotFile::open(&disk, &path).ok()?.ok().map(|file| file.id())
 }
 
-/// The next start must load what was received.
+/// Checks that a restart loads the received snapshot.
 fn check_restart(
     disk: &MemoryDisk,
     worker: FileWorker<MemoryDisk>,

@@ -1,4 +1,4 @@
-//! Encrypted connections, before anybody has proved who it is.
+//! Fuzzes a TLS session with input from an unauthenticated peer.
 
 use std::io::{self, ErrorKind, IoSlice, Read};
 use std::sync::OnceLock;
@@ -11,11 +11,11 @@ use tempfile::TempDir;
 use self::certificates::{TestCa, write_private_file};
 use super::assert_printable;
 
-/// What the other side has sent, in pieces of at most `most` bytes.
+/// Yields the peer's bytes in chunks of at most `max_chunk_len` bytes.
 struct ChunkedReader<'a> {
     bytes: &'a [u8],
     max_chunk_len: usize,
-    /// Whether the next read finds nothing for the moment.
+    /// Toggled on each read, so that every other read returns `WouldBlock`.
     is_blocked: bool,
 }
 
@@ -49,8 +49,10 @@ fn credentials() -> &'static Credentials {
     })
 }
 
-/// The first byte says which side this is, the second how long the pieces are that arrive, and the
-/// rest is what arrives until the other side closes the connection.
+/// Feeds bytes to a TLS handshake, which must fail.
+///
+/// Input layout: server or client side (1 byte), the chunk size (1 byte), and the bytes that the
+/// peer sends before it closes the connection.
 pub fn tls_session(input: &[u8]) {
     let [side, chunk_size, bytes @ ..] = input else { return };
     let expected = ExpectedPeer::new(Some("raft"), NodeId::new(2)).expect("the name is good");
@@ -66,8 +68,8 @@ pub fn tls_session(input: &[u8]) {
     assert!(session.read(&mut source, &mut [0; 100]).is_err(), "the failure is final");
 }
 
-/// Reads and writes until the session fails, which it must: whoever knows no key gets no data
-/// through.
+/// Reads and writes until the session fails. It must fail, since a peer without a key can't deliver
+/// any data.
 fn run_until_error(session: &mut TlsSession, source: &mut ChunkedReader<'_>) -> TlsError {
     let mut sent = Vec::new();
     loop {
@@ -75,7 +77,7 @@ fn run_until_error(session: &mut TlsSession, source: &mut ChunkedReader<'_>) -> 
             Ok(count) => panic!("{count} bytes came from somebody unknown"),
             Err(error) => error,
         };
-        // What is sent in plain text is the handshake's part of this side.
+        // Only handshake messages may be sent in plaintext.
         let _ = session.write(&mut sent, &[IoSlice::new(b"secret")]);
         assert!(!sent.windows(6).any(|window| window == b"secret"), "it was sent in plain text");
         if error.kind() != ErrorKind::WouldBlock {

@@ -1,4 +1,5 @@
-//! One side of a connection: the handshake, the frames, and the requests and replies in them.
+//! Fuzzes one direction of a wire-protocol connection: the handshake, the frames, and the requests
+//! and replies in them.
 
 use std::io::{self, Read};
 
@@ -18,15 +19,14 @@ use raft_wire::{
 
 use super::{assert_printable, checksums};
 
-/// The checksums are corrected.
+/// Input flag: fix the checksums.
 const FIX_CHECKSUMS: u8 = 1;
-/// The first frame gets the length of the stream.
+/// Input flag: extend the first frame to the end of the stream.
 const STRETCH_FIRST_FRAME: u8 = 2;
 
 /// Reads a stream as a node or a client does.
 ///
-/// The input: which side is read (1 byte), how the stream is changed and cut (1 byte), and the
-/// stream.
+/// Input layout: the reader mode (1 byte), the flags and the chunk size (1 byte), and the stream.
 pub fn wire(input: &[u8]) {
     let [mode, flags, stream @ ..] = input else { return };
     let mut stream = stream.to_vec();
@@ -78,7 +78,7 @@ fn parse_capture(stream: impl io::BufRead) -> (Vec<u64>, Option<String>) {
     }
 }
 
-/// The side of the connection that is read.
+/// Which end of the connection reads the stream, and whether the handshake is already complete.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum ReaderMode {
     Inbound,
@@ -111,7 +111,7 @@ impl ReaderMode {
     }
 }
 
-/// Returns a stream in pieces of one to `most` bytes. Between them it would block.
+/// Yields a stream in chunks of 1 to `max_chunk_len` bytes, and returns `WouldBlock` between them.
 struct ChunkedReader<'a> {
     stream: &'a [u8],
     max_chunk_len: usize,
@@ -149,7 +149,7 @@ struct ParsedStream {
     handshake: Option<HandshakeMessage>,
     traffic: TrafficKind,
     frames: Vec<Frame>,
-    /// The error that ended it, if there was one.
+    /// The error that stopped parsing, if any.
     result: Result<(), WireError>,
 }
 
@@ -213,7 +213,7 @@ impl ParsedStream {
     }
 }
 
-/// An encoded value must equal the bytes it was read from, except for tagged fields of a newer
+/// Checks that a handshake message round-trips. Re-encoding may drop tagged fields of a newer
 /// version.
 fn check_handshake(mode: ReaderMode, handshake: &HandshakeMessage, bytes: &[u8]) {
     let mut reencoded = BytesMut::new();
@@ -293,7 +293,7 @@ fn encode(incoming: &DecodedFrame) -> Bytes {
     out.freeze()
 }
 
-/// Texts from other programs are written to the log and to terminals.
+/// Checks that strings from a peer are printable, since they end up in logs and on terminals.
 fn check_printable(incoming: &DecodedFrame) {
     // Printing with `{:?}` would escape them.
     let mut texts: Vec<&str> = Vec::new();
@@ -330,7 +330,7 @@ fn check_printable(incoming: &DecodedFrame) {
     }
 }
 
-/// The content of requests and replies has only one encoding, too.
+/// Checks that the payloads of requests and replies also have exactly one encoding.
 fn check_payload(incoming: &DecodedFrame) {
     let mut reencoded = Vec::new();
     match incoming {
@@ -400,7 +400,7 @@ fn check_payload(incoming: &DecodedFrame) {
     }
 }
 
-/// An error must name an offset within the bytes.
+/// Checks that the offset of an error is within the input.
 fn check_error_offset(error: &DecodeError, length: usize) {
     let (DecodeError::Short { offset, .. }
     | DecodeError::TooLarge { offset, .. }

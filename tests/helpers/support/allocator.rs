@@ -1,10 +1,11 @@
-//! Measures the blocks of mimalloc.
+//! Measures mimalloc's block sizes.
 
 use std::alloc::{GlobalAlloc, Layout};
 
 use mimalloc::MiMalloc;
 
-/// The size of the block that mimalloc takes for a request, which its documentation doesn't promise.
+/// Returns the size of the block that mimalloc allocates for a request. It is measured because
+/// mimalloc's documentation doesn't guarantee it.
 pub fn block_bytes(requested_bytes: usize) -> usize {
     unsafe extern "C" {
         fn mi_usable_size(block: *const u8) -> usize;

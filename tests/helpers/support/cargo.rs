@@ -1,9 +1,10 @@
-//! Cargo, for tests that build something.
+//! Runs cargo from tests.
 
 use std::process::Command;
 
-/// Cargo, without the variables that it sets for the tests. The build of `ring` looks at them: it would run
-/// again here, and once more with the next command of a developer, each time with all that depends on it.
+/// Returns a cargo command without the environment variables that cargo sets for tests. The build
+/// script of `ring` watches them, so `ring` and all its dependents would be rebuilt here, and again
+/// by the developer's next command.
 pub fn command() -> Command {
     let mut cargo = Command::new(env!("CARGO"));
     for (name, _) in std::env::vars_os() {

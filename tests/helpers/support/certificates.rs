@@ -17,7 +17,7 @@ pub struct TestCa {
     issuer: CertifiedIssuer<'static, KeyPair>,
 }
 
-/// A certificate with its key.
+/// A certificate and its private key, in PEM format.
 pub struct CertifiedKeyPem {
     pub certificate: String,
     pub key: String,
@@ -28,12 +28,12 @@ impl TestCa {
         TestCa::valid_until(name, SystemTime::now() + 3650 * DAY, None)
     }
 
-    /// A CA that is valid until `not_after`. With a `parent` it is an intermediate CA.
+    /// Creates a CA that expires at `not_after`. With a `parent`, it is an intermediate CA.
     pub fn valid_until(name: &str, not_after: SystemTime, parent: Option<&TestCa>) -> TestCa {
         TestCa::valid_between(name, UNIX_EPOCH + 5 * 365 * DAY, not_after, parent)
     }
 
-    /// The same from `not_before` on.
+    /// Like `valid_until`, but the CA is valid only from `not_before`.
     pub fn valid_between(
         name: &str,
         not_before: SystemTime,
@@ -54,17 +54,17 @@ impl TestCa {
         TestCa { issuer: issuer.expect("the CA is complete") }
     }
 
-    /// Its certificate.
+    /// The CA certificate in PEM format.
     pub fn pem(&self) -> String {
         self.issuer.pem()
     }
 
-    /// Issues a certificate for this DNS name, which is valid for a year.
+    /// Issues a one-year certificate for the DNS name `name`.
     pub fn issue(&self, name: &str, serial: u64) -> CertifiedKeyPem {
         self.issue_until(name, serial, SystemTime::now() + 365 * DAY)
     }
 
-    /// Issues a certificate that is valid until `not_after`.
+    /// Issues a certificate that expires at `not_after`.
     pub fn issue_until(&self, name: &str, serial: u64, not_after: SystemTime) -> CertifiedKeyPem {
         self.issue_between(name, serial, SystemTime::now() - 3650 * DAY, not_after)
     }
@@ -83,7 +83,7 @@ impl TestCa {
         CertifiedKeyPem { certificate, key: key.serialize_pem() }
     }
 
-    /// Issues a certificate that isn't for servers, as a node needs it.
+    /// Issues a certificate without the server authentication usage, which a node needs.
     pub fn issue_client_only(&self, name: &str, serial: u64) -> CertifiedKeyPem {
         let (mut params, key) = leaf_params(name, serial, SystemTime::now() + 365 * DAY);
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
@@ -91,7 +91,7 @@ impl TestCa {
         CertifiedKeyPem { certificate, key: key.serialize_pem() }
     }
 
-    /// A list of revoked certificates.
+    /// Returns a CRL in PEM format that revokes the given serial numbers.
     pub fn revocation_list(&self, serials: &[u64]) -> String {
         let now = date_time_ymd(1970, 1, 1) + since_unix_epoch(SystemTime::now());
         let revoked = |serial: &u64| RevokedCertParams {
@@ -128,7 +128,8 @@ impl CertifiedKeyPem {
     }
 }
 
-/// Replaces a file at once, so that a node never reads half of it. Only its owner may read it.
+/// Replaces a file atomically, so that a node never reads a partial file. Only the owner may read
+/// it.
 pub fn write_private_file(path: &Path, text: &str) {
     let temp_path = path.with_extension("new");
     fs::write(&temp_path, text).expect("the directory can be written");

@@ -1,7 +1,7 @@
 //! A deadline for a whole test, whatever it waits for: a process, a pipe, a socket or a thread.
 //!
-//! The helpers that start a process or a server call [`start`]. A test that blocks without one of
-//! them calls it itself.
+//! The helpers that start a process or a server call [`start`]. A test that may block and uses none
+//! of these helpers must call it directly.
 
 use std::cell::OnceCell;
 use std::io::{self, Write};
@@ -10,11 +10,12 @@ use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::Duration;
 use std::{fs, thread};
 
-/// Far longer than any test takes, also one that builds an earlier version.
+/// Far longer than any test takes, even one that builds an earlier release.
 const MAX_TEST_TIME: Duration = Duration::from_secs(20 * 60);
 
 thread_local! {
-    /// Each test has a thread of its own. Its end drops the sender, which ends the watchdog.
+    /// Each test runs on its own thread. When that thread exits, it drops the sender, which stops
+    /// the watchdog.
     static WATCHDOG_GUARD: OnceCell<Sender<()>> = const { OnceCell::new() };
 }
 
@@ -23,8 +24,8 @@ pub fn start() {
     start_with_timeout(MAX_TEST_TIME);
 }
 
-/// The same with another time. A blocked thread can't be made to panic, so after this time the
-/// whole test program fails.
+/// Like `start`, with a custom timeout. A blocked thread can't be made to panic, so the whole test
+/// binary fails when the timeout expires.
 pub fn start_with_timeout(timeout: Duration) {
     let spawn_watchdog = || {
         let test_name = thread::current().name().unwrap_or("(a thread of a test)").to_owned();
@@ -51,7 +52,7 @@ pub fn start_with_timeout(timeout: Duration) {
     });
 }
 
-/// The ids of the processes that this one has started, and of those that they have started.
+/// Returns the ids of all direct and indirect children of the process `pid`.
 fn descendants(pid: &str) -> Vec<String> {
     let mut pids = Vec::new();
     for thread in fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten() {

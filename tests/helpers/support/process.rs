@@ -1,4 +1,4 @@
-//! One process of a test. Dropping it kills the process.
+//! A child process that is killed on drop, and whose output is printed if the test fails.
 
 use std::fs::{self, File};
 use std::os::unix::process::ExitStatusExt;
@@ -11,7 +11,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::deadline;
 use crate::wait::wait_for;
 
-/// How much of a process's output is shown when a test fails.
+/// How much of a process's output is printed when a test fails.
 const OUTPUT_TAIL_BYTES: usize = 16 << 10;
 
 /// A child process of the test. Its standard output and standard error go to one file.
@@ -19,12 +19,12 @@ pub struct Process {
     name: String,
     child: Child,
     output_path: PathBuf,
-    /// Once the process has ended, its id may belong to another one.
+    /// Set once the process has exited. Its pid may then be reused.
     status: Option<ExitStatus>,
 }
 
 impl Process {
-    /// Starts `command`, whose output goes to the file `output_path`.
+    /// Starts `command`, redirecting its output to `output_path`.
     #[track_caller]
     pub fn start(mut command: Command, name: &str, output_path: PathBuf) -> Process {
         deadline::start();
@@ -41,12 +41,12 @@ impl Process {
         Pid::from_child(&self.child)
     }
 
-    /// What it has written so far.
+    /// Returns the output so far.
     pub fn output(&self) -> String {
         String::from_utf8_lossy(&fs::read(&self.output_path).unwrap_or_default()).into_owned()
     }
 
-    /// Whether it is still running.
+    /// Whether the process is still running.
     pub fn is_running(&mut self) -> bool {
         if self.status.is_none() {
             self.status = self.child.try_wait().expect("a child of ours can be waited for");
@@ -61,7 +61,8 @@ impl Process {
         kill_process(self.pid(), signal).expect("a child of ours takes signals");
     }
 
-    /// Stops it, and waits until all its threads stand still. Some may run on for a while after the signal.
+    /// Sends SIGSTOP, and waits until all threads have stopped. Some may keep running briefly after
+    /// the signal.
     #[track_caller]
     pub fn freeze(&mut self) {
         self.signal(Signal::STOP);
@@ -76,38 +77,41 @@ impl Process {
         });
     }
 
-    /// Kills it as `kill -9` does, and waits until it has ended.
+    /// Sends SIGKILL, and waits for the process to exit.
     #[track_caller]
     pub fn kill(&mut self) {
         self.signal(Signal::KILL);
         self.wait();
     }
 
-    /// Repeats a signal until it has ended: one right after the first counts as the same request.
+    /// Repeats a signal until the process exits. One repetition isn't enough, since a signal right
+    /// after the first counts as the same request.
     #[track_caller]
     pub fn signal_until_exit(&mut self, signal: Signal) {
         wait_for("a second signal to end it", || {
-            // Until it is waited for, the id is its own even if it has just ended.
+            // The pid can't be reused until the process is reaped, even if it has just exited.
             let is_running = self.is_running() && kill_process(self.pid(), signal).is_ok();
             (!is_running).then_some(())
         });
     }
 
-    /// Tells it to stop, and waits until it has done so in good order.
+    /// Sends SIGTERM, and waits for a clean exit.
     #[track_caller]
     pub fn shut_down(&mut self) {
         self.signal(Signal::TERM);
         self.expect_exit(0, &[]);
     }
 
-    /// Waits until it has ended. It must have this exit code, and have written these texts.
+    /// Waits for the process to exit, and asserts its exit code and that its output contains all
+    /// `texts`.
     #[track_caller]
     pub fn expect_exit(&mut self, code: i32, texts: &[&str]) {
         assert_eq!(self.wait(), code, "the exit code of {}", self.name);
         self.wait_for_outputs(texts);
     }
 
-    /// Waits until it has ended, and returns the exit code: 128 plus the signal if it was killed.
+    /// Waits for the process to exit, and returns the exit code, or 128 + the signal number if it
+    /// was killed.
     #[track_caller]
     pub fn wait(&mut self) -> i32 {
         let description = format!("{} to end", self.name);
@@ -116,7 +120,7 @@ impl Process {
         status.code().or(status.signal().map(|signal| 128 + signal)).expect("one of the two")
     }
 
-    /// Waits until it has written all of these texts.
+    /// Waits until the output contains all `texts`.
     #[track_caller]
     pub fn wait_for_outputs(&mut self, texts: &[&str]) {
         for text in texts {
@@ -124,7 +128,7 @@ impl Process {
         }
     }
 
-    /// Waits until it has written `text`.
+    /// Waits until the output contains `text`.
     #[track_caller]
     pub fn wait_for_output(&mut self, text: &str) {
         let description = format!("{} to write {text:?}", self.name);

@@ -1,10 +1,10 @@
-//! Waits for a condition, with a time limit.
+//! Polls for a condition, with a timeout.
 
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// How long a test waits for something before it fails. This is far longer than anything takes on
-/// an idle machine.
+/// How long a test waits for a condition before it fails. This is far longer than anything takes on
+/// an idle host.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Waits until `condition` returns a value.
@@ -13,7 +13,7 @@ pub fn wait_for<T>(description: &str, condition: impl FnMut() -> Option<T>) -> T
     wait_up_to(WAIT_TIMEOUT, description, condition)
 }
 
-/// The same, for something that may take longer than [`WAIT_TIMEOUT`].
+/// Like `wait_for`, for a condition that may take longer than `WAIT_TIMEOUT`.
 #[track_caller]
 pub fn wait_up_to<T>(
     timeout: Duration,

@@ -1,5 +1,4 @@
-//! Counts the memory allocations for each write once a node has warmed up, and holds them to a
-//! limit.
+//! Checks that a warmed-up node stays within a budget of heap allocations per write.
 
 mod largest_replies;
 
@@ -18,15 +17,14 @@ use raft_wire::{Request, RequestBody};
 
 const CLIENT: ClientId = ClientId(9);
 
-/// Writes before anything is counted.
 const WARM_UP_WRITES: u64 = 20_000;
 
 const MEASURED_WRITES: u64 = 20_000;
 
-/// How many keys there are; each is written again and again.
+/// The number of distinct keys. Each is overwritten repeatedly.
 const KEY_COUNT: u64 = 500;
 
-/// A cluster of one node.
+/// A single-node cluster.
 struct TestNode {
     now: Time,
     driver: Driver,
@@ -34,7 +32,7 @@ struct TestNode {
     file_worker: FileWorker<MemoryDisk>,
     log_queue: Vec<LogWork>,
     last_request_id: u64,
-    /// The allocations of the driver, and those of the log thread.
+    /// The allocation counts of the driver and of the log thread, in that order.
     allocation_counts: [u64; 2],
 }
 
@@ -81,7 +79,7 @@ impl TestNode {
         DriverInput::Request { client: CLIENT, request }
     }
 
-    /// One turn of the event loop: the log thread finishes its work, then the driver handles
+    /// Runs one event loop iteration: the log thread finishes its work, then the driver handles
     /// `inputs` and everything that follows from them.
     fn run_iteration(&mut self, inputs: &mut Vec<DriverInput>) {
         self.now = self.now + Duration::from_micros(100);
@@ -124,8 +122,8 @@ impl TestNode {
         self.allocation_counts[1] += log_allocations.count_total;
     }
 
-    /// Sends batches of `depth` puts, one after the other, and returns the allocations for each
-    /// put.
+    /// Sends consecutive batches of `depth` puts. Returns the mean allocations per put of the
+    /// driver and of the log thread.
     fn allocations_per_put(&mut self, depth: u64) -> [f64; 2] {
         for puts in [WARM_UP_WRITES, MEASURED_WRITES] {
             self.allocation_counts = [0; 2];

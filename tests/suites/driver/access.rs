@@ -1,4 +1,4 @@
-//! From when on a change of users and roles counts, in a whole cluster.
+//! Tests when changes to users and roles take effect across a cluster.
 
 use raft_model::{Index, LogId};
 use raft_server::driver::{ClientId, ClientIdentity, NodeEvent};
@@ -17,7 +17,8 @@ use super::snapshots::{frequent_snapshots, install_count};
 pub(super) const ALICE: ClientId = ClientId(100);
 pub(super) const ROOT: ClientId = ClientId(101);
 
-/// A cluster with these users. Permissions are in force, and the two clients are known to all nodes.
+/// Returns a cluster with the test users and permissions enabled, and its leader. `ALICE` and
+/// `ROOT` are authenticated on all nodes.
 pub(super) fn cluster_with_auth(spec: ClusterSpec) -> (Cluster, u16) {
     let (mut cluster, leader) = cluster_with_users(spec);
     authenticate_clients(&mut cluster);
@@ -27,7 +28,7 @@ pub(super) fn cluster_with_auth(spec: ClusterSpec) -> (Cluster, u16) {
     (cluster, leader)
 }
 
-/// A cluster with the same users, in which permissions aren't in force.
+/// Returns a cluster with the test users and permissions disabled, and its leader.
 fn cluster_with_users(spec: ClusterSpec) -> (Cluster, u16) {
     let (mut cluster, leader) = Cluster::start_and_elect(spec);
     cluster.run_until("users are supported", |it| it.feature_level(leader) == FEATURE_LEVEL);
@@ -44,6 +45,7 @@ pub(super) fn authenticate_clients(cluster: &mut Cluster) {
     }
 }
 
+/// Sends a request as `client`, and waits for its outcome.
 pub(super) fn request_as(
     cluster: &mut Cluster,
     client: ClientId,
@@ -58,7 +60,7 @@ fn get(key: &[u8]) -> RequestBody {
     read(&Query::Get { keys: vec![key] })
 }
 
-/// Takes all permissions away from alice.
+/// A request that revokes all of alice's permissions.
 fn revoke_alice() -> RequestBody {
     permission_request(&PermissionChange::SetUser { name: "alice", roles: [].into() })
 }
@@ -205,7 +207,7 @@ fn new_leader_rejects_write_with_revoked_permission() {
         let (mut cluster, leader) =
             cluster_with_auth(ClusterSpec { seed, ..ClusterSpec::default() });
         assert_eq!(request_as(&mut cluster, ROOT, leader, revoke_alice()), "done");
-        // The others have the entry, but may not know yet that it is committed.
+        // The followers have the entry, but may not know yet that it is committed.
         cluster.kill(leader);
         cluster.run_until("another leader", |cluster| cluster.leader().is_some());
         let new_leader = cluster.leader().unwrap();

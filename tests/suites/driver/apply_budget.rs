@@ -1,4 +1,5 @@
-//! Work that takes several turns: many keys that expire at once, and long transactions.
+//! Tests that expensive work is spread over several event loop iterations: mass expiry and large
+//! transactions.
 
 use std::time::Duration;
 

@@ -113,7 +113,7 @@ fn response_contains_nothing_newer_than_its_read_index() {
     let (mut cluster, leader) = Cluster::start_and_elect(ClusterSpec::single_node());
     cluster.write(leader, "k", "v");
     for consistency in [Consistency::Stale, Consistency::Linearizable] {
-        // The state machine applies another write in the turn in which the read is answered.
+        // The state machine applies another write in the iteration that serves the read.
         cluster.send_put(leader, "k", "w");
         let get = cluster.send_get(leader, "k", consistency);
         let ReplyBody::Answer { read_index, answer: response, .. } = cluster.wait_for_reply(get)
@@ -176,8 +176,8 @@ fn killing_all_nodes_loses_no_acknowledged_write() {
     }
 }
 
-/// A cluster with a member that has just returned and needs entries that the others no longer hold
-/// in memory.
+/// Returns a cluster and a follower that has just restarted and needs entries that its peers no
+/// longer hold in memory.
 fn cluster_with_returning_follower() -> (Cluster, u16) {
     let (mut cluster, leader) =
         Cluster::start_and_elect(ClusterSpec { recent_bytes: 8 << 10, ..ClusterSpec::default() });
@@ -316,7 +316,7 @@ fn diverged_leader_transfers_leadership_and_exits() {
     cluster.wait_for_upgrade(leader);
     cluster.send_put(leader, "k", "v");
     cluster.converge();
-    // The others report another state at the leader's next checkpoint.
+    // The followers report a different state hash at the leader's next checkpoint.
     let checkpoint = cluster.node(leader).driver.raft().last_log_id().index.next();
     for other in cluster.peers(leader) {
         let report = CheckpointReport { index: checkpoint, hash: 4711 };
@@ -440,7 +440,7 @@ fn client_that_does_not_read_replies_gets_backpressure() {
     }
     assert!(produced_bytes > 1 << 20 && produced_bytes < 2 << 20, "{produced_bytes} bytes");
     assert!(!driver.can_accept_requests(CLIENT));
-    // When the client reads again, it gets the other replies.
+    // When the client reads again, it gets the remaining replies.
     unsent_replies.iter().for_each(|replies| cluster.read_replies(leader, CLIENT, replies));
     for get in gets {
         assert_eq!(cluster.wait_for_outcome(get), value);

@@ -1,4 +1,5 @@
-//! A cluster of drivers, with its network, disks and clients.
+//! The test harness: a cluster of drivers with a simulated network, disks and clients, and switches
+//! for injecting faults.
 
 mod clients;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -39,15 +40,15 @@ pub(super) struct ClusterSpec {
     pub(super) seed: u64,
     /// How many bytes of entries are kept in memory.
     pub(super) recent_bytes: u64,
-    /// The most bytes of entries that may wait for the disk.
+    /// The maximum size of the entries that aren't on disk yet.
     pub(super) max_unpersisted_bytes: u64,
-    /// The size of a segment of the log.
+    /// The size of a log segment.
     pub(super) segment_bytes: u64,
     pub(super) snapshot_rules: SnapshotPolicy,
     pub(super) lease_reads: bool,
-    /// The most memory that each node may take.
+    /// The memory limit of each node.
     pub(super) max_memory: Option<u64>,
-    /// Where the nodes say that they keep their data.
+    /// The storage kind that the nodes report. Their disks are always in memory.
     pub(super) storage: StorageKind,
 }
 
@@ -82,7 +83,7 @@ pub(super) struct Cluster {
     pub(super) disks: BTreeMap<u16, MemoryDisk>,
     /// Pairs of nodes without a connection.
     cut_links: BTreeSet<(u16, u16)>,
-    /// Nodes whose process is paused. What is sent to them waits.
+    /// Nodes whose process is paused. Messages to them are queued.
     pub(super) paused: BTreeSet<u16>,
     /// Nodes whose log thread is stalled.
     pub(super) stalled_log_threads: BTreeSet<u16>,
@@ -98,23 +99,23 @@ pub(super) struct Cluster {
     pub(super) no_space_for_chunks: BTreeSet<u16>,
     /// Nodes whose disk has no space for snapshots of their own state.
     pub(super) no_space_for_snapshots: BTreeSet<u16>,
-    /// The space that some nodes measure.
+    /// Overrides the free disk space that a node measures.
     pub(super) usable_bytes: BTreeMap<u16, u64>,
-    /// How many of a node's next reads find that the entries were removed.
+    /// How many of a node's next log reads find that the entries have been compacted.
     pub(super) compacted_reads: BTreeMap<u16, usize>,
-    /// How much memory some nodes may take, as they tell the others when they connect.
+    /// The memory limit that a node advertises to its peers when it connects.
     pub(super) advertised_memory: BTreeMap<u16, u64>,
-    /// Nodes to which the connection is replaced, each once, in a turn in which entries were read
-    /// from disk. The flag says whether the driver first learns that the old connection has ended.
+    /// Peers to reconnect to, one per iteration in which a node reads entries from disk. The flag
+    /// says whether the driver is first notified that the old connection has closed.
     pub(super) pending_reconnects: Vec<(u16, bool)>,
     last_request_id: u64,
-    /// The last reply to each request.
+    /// The final reply to each request.
     pub(super) replies: BTreeMap<u64, Reply>,
-    /// The replies before the last one, for requests with many replies.
+    /// The replies that precede the final one, for streaming requests.
     partial_replies: BTreeMap<u64, Vec<Reply>>,
     /// Clients that don't read their replies.
     pub(super) stalled_clients: BTreeSet<ClientId>,
-    /// The replies that wait for these clients.
+    /// The replies queued for stalled clients.
     unread_replies: Vec<(u16, ClientId, Bytes)>,
     pub(super) events: Vec<(u16, NodeEvent)>,
     /// The match indexes that each leader has reported.
@@ -153,21 +154,23 @@ impl Cluster {
         cluster
     }
 
-    /// A cluster with a leader that can commit, and that leader.
+    /// Starts a cluster, and waits for a leader that can commit. Returns the cluster and the
+    /// leader.
     pub(super) fn start_and_elect(spec: ClusterSpec) -> (Cluster, u16) {
         let mut cluster = Cluster::new(spec);
         let leader = cluster.wait_for_leader();
         (cluster, leader)
     }
 
-    /// The same 20 ms later, when all nodes have the leader's first entries.
+    /// Like `start_and_elect`, then runs for 20 ms so that all nodes have the leader's first
+    /// entries.
     pub(super) fn start_and_settle(spec: ClusterSpec) -> (Cluster, u16) {
         let (mut cluster, leader) = Cluster::start_and_elect(spec);
         cluster.run_ms(20);
         (cluster, leader)
     }
 
-    /// Starts a node from its disk and connects it to the running ones.
+    /// Starts a node from its disk and connects it to the running nodes.
     pub(super) fn start(&mut self, node_id: u16) {
         let ClusterSpec { machine_type, segment_bytes, nodes, .. } = self.spec;
         let (disk, path) = (self.disks[&node_id].clone(), Path::new("/data"));
@@ -278,7 +281,7 @@ impl Cluster {
         self.nodes.get_mut(&node_id).expect("the node runs")
     }
 
-    /// The running nodes except this one.
+    /// The running nodes except `node_id`.
     pub(super) fn peers(&self, node_id: u16) -> Vec<u16> {
         self.nodes.keys().copied().filter(|peer_id| *peer_id != node_id).collect()
     }
@@ -288,7 +291,8 @@ impl Cluster {
         self.node(node_id).driver.handle(now, input);
     }
 
-    /// Lets a millisecond pass: each node receives what is in flight to it and has one turn.
+    /// Advances time by a millisecond: each node receives its in-flight messages and runs one event
+    /// loop iteration.
     pub(super) fn step(&mut self) {
         self.now = self.now + STEP;
         let node_ids: Vec<u16> = self.nodes.keys().copied().collect();
@@ -320,7 +324,7 @@ impl Cluster {
         }
     }
 
-    /// Steps until `condition` returns true, for at most ten seconds.
+    /// Steps until `condition` returns true. Panics after ten simulated seconds.
     #[track_caller]
     pub(super) fn run_until(
         &mut self,
@@ -336,7 +340,7 @@ impl Cluster {
         panic!("not within ten seconds: {description}");
     }
 
-    /// Tells the node to shut down in good order.
+    /// Starts a graceful shutdown of the node.
     pub(super) fn stop(&mut self, node_id: u16, grace_period: Duration) {
         self.handle(node_id, DriverInput::Stop { deadline: self.now + grace_period });
     }
@@ -433,7 +437,7 @@ impl Cluster {
                 DriverOutput::SendToClient { client, replies } => {
                     self.read_replies(node_id, client, &replies);
                 }
-                // Frames are carried at once.
+                // Frames are transmitted immediately, so there is nothing to flush.
                 DriverOutput::FlushPeers => {}
                 DriverOutput::Log(work) => self.node(node_id).log_queue.push_back(work),
                 DriverOutput::File(work) => self.node(node_id).file_queue.push_back(work),
@@ -471,7 +475,7 @@ impl Cluster {
         }
     }
 
-    /// How many entries there are in each write that the log thread was given.
+    /// The number of entries in each write that is queued for the log thread.
     pub(super) fn queued_write_sizes(&mut self, node_id: u16) -> Vec<usize> {
         let queue = self.node(node_id).log_queue.iter();
         queue
@@ -519,7 +523,7 @@ impl Cluster {
         self.nodes[&node_id].driver.state().feature_level()
     }
 
-    /// Waits until the node has applied the present feature level.
+    /// Waits until the node has applied the latest feature level.
     #[track_caller]
     pub(super) fn wait_for_upgrade(&mut self, node_id: u16) {
         self.run_until("the feature level", |cluster| {
@@ -527,7 +531,7 @@ impl Cluster {
         });
     }
 
-    /// The notices of a node so far.
+    /// The events that a node has emitted so far.
     pub(super) fn node_events(&self, node_id: u16) -> impl Iterator<Item = &NodeEvent> {
         self.events.iter().filter(move |(node, _)| *node == node_id).map(|(_, event)| event)
     }

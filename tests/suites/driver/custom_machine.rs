@@ -1,4 +1,4 @@
-//! A cluster that runs a program's own state machine.
+//! Tests a cluster that runs a custom state machine.
 
 use std::sync::mpsc::channel;
 use std::thread;
@@ -35,7 +35,7 @@ fn query(machine: &str, text: &[u8]) -> RequestBody {
     RequestBody::Read { consistency: Consistency::Linearizable, query: Bytes::from(query) }
 }
 
-/// The machine's reply to a request, or the node's text.
+/// Waits for a request, and returns the state machine's reply or the node's error message.
 fn reply_text(cluster: &mut Cluster, request: u64) -> String {
     match &cluster.wait_for_reply(request) {
         ReplyBody::Done { answer: response, .. } | ReplyBody::Answer { answer: response, .. } => {
@@ -212,7 +212,8 @@ fn snapshot_received_during_batch_is_restored_afterwards_without_timeout() {
     assert_eq!(call(&mut cluster, slow_node, query("notes", b"")).split(' ').count(), 300);
 }
 
-/// A cluster in which a follower has begun to restore a snapshot with this note, and that follower.
+/// Returns a cluster, and a follower that has started to restore a snapshot containing the note
+/// `text`.
 fn cluster_restoring_snapshot(text: &[u8]) -> (Cluster, u16) {
     let (mut cluster, leader) = notes_cluster(frequent_snapshots());
     let lagging = leader % 3 + 1;

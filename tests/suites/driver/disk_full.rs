@@ -1,4 +1,4 @@
-//! Nodes whose disks are full.
+//! Tests nodes whose disks are full.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Stalled file threads.
+//! Tests nodes whose file thread is stalled.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! The calls of etcd: earlier revisions, polls, limits and rights.
+//! Tests etcd requests: reads at earlier revisions, polls (with which the gate serves watches),
+//! limits and permissions.
 
 mod history;
 mod memory;
@@ -97,7 +98,7 @@ fn format_kv(kv: &KeyValue) -> String {
     format!("{}={}", kv.key.escape_ascii(), kv.value.escape_ascii())
 }
 
-/// Each event with what the key was before, if that is told.
+/// Formats each event, with the key's previous value if the event includes it.
 fn format_events(changes: &PollResponse) -> Vec<String> {
     let events = changes.events.iter().map(|event| {
         let previous =
@@ -108,7 +109,7 @@ fn format_events(changes: &PollResponse) -> Vec<String> {
     events.collect()
 }
 
-/// A client and the node that it asks.
+/// A cluster, and the client and node through which a test sends etcd requests.
 pub(super) struct EtcdClient {
     pub(super) cluster: Cluster,
     pub(super) node: u16,
@@ -149,7 +150,7 @@ impl EtcdClient {
         EtcdResponse::parse(self.wait_for_response(request)).expect("it is an answer").into_result()
     }
 
-    /// Returns the revision.
+    /// Runs `operations` as one transaction, and returns its revision.
     #[track_caller]
     pub(super) fn write(&mut self, operations: Vec<RequestOp>) -> i64 {
         self.call(&txn(operations))
@@ -159,7 +160,7 @@ impl EtcdClient {
             .revision
     }
 
-    /// The keys of an answer, then the count.
+    /// Reads a range, and formats it as the key-value pairs followed by the total count.
     #[track_caller]
     pub(super) fn range(
         &mut self,
@@ -226,7 +227,7 @@ fn installed_snapshot_drops_old_revisions_but_deduplicates_transactions() {
     let request = etcd.send(sequenced);
     assert_eq!(etcd.wait_for_response(request), response);
     let snapshot_revision = etcd.cluster.applied_index(lagging).0.cast_signed();
-    // The journal still covers the keys that it has covered before the snapshot.
+    // The change journal still covers the keys that it covered before the snapshot.
     assert_eq!(etcd.cluster.write(lagging, "a", "3"), "done");
     assert_eq!(etcd.range("a", snapshot_revision, 0).unwrap(), "a=2 of 1");
 }
@@ -374,7 +375,7 @@ fn transaction_failing_after_its_first_write_has_no_effect() {
         (put("b", &"v".repeat(2 << 20)), TOO_LARGE),
     ];
     for (operation, error) in failing {
-        // The second is executed on what the first has left in the same job.
+        // The second request runs in the same job, on the state that the first leaves behind.
         let failed = etcd.send(request_body(&txn(vec![put("a", "2"), operation]), None));
         let next = etcd.call(&txn(vec![range("a", 0, 0), delete("c")])).unwrap().txn.unwrap();
         assert_eq!(format_kv(&next.responses[0].response_range.as_ref().unwrap().kvs[0]), "a=1");

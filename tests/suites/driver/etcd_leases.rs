@@ -1,4 +1,4 @@
-//! The leases of etcd's clients: their names, their renewal, and who may see them.
+//! Tests etcd leases: their session names, their renewal, and who may see them.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use super::permissions::command;
 
 #[test]
 fn full_restart_renews_every_lease_but_election_does_not() {
-    // The leader renews them in several rounds.
+    // Enough leases that the leader needs several rounds to renew them.
     const LEASE_COUNT: i64 = 1500;
     let mut etcd = EtcdClient::start(ClusterSpec::default());
     let opened_at = etcd.cluster.node(etcd.node).driver.state().log_time();

@@ -1,4 +1,5 @@
-//! Batches of Redis commands that the leader executes.
+//! Tests batches of Redis commands, which the leader runs as jobs on its executor thread before it
+//! logs their effects.
 
 use std::time::Duration;
 
@@ -20,7 +21,8 @@ use super::cluster::{CLIENT, Cluster, ClusterSpec, voter};
 use super::permissions::{encoded, permission_request, watch};
 use super::snapshots::{frequent_snapshots, install_count};
 
-/// Calls have semicolons between them, the commands of a transaction commas, and words spaces.
+/// Encodes a batch from text. Semicolons separate calls, commas the commands of a transaction, and
+/// spaces the arguments.
 fn encode_batch(text: &str) -> Vec<u8> {
     let split_args =
         |command: &str| command.split(' ').map(|arg| Bytes::from(arg.to_owned())).collect();
@@ -239,7 +241,7 @@ fn large_read_runs_on_executor_and_streams_its_response() {
         wait_for_replies(&mut cluster, large_read)
             == [Reply::Array(vec![Reply::bulk("v".repeat(50_000)); 200])]
     );
-    // The head, and 34 parts of up to six values.
+    // The header, and 34 parts of up to six values.
     assert_eq!(cluster.received_replies(large_read).len(), 35);
 }
 
@@ -285,7 +287,7 @@ fn each_call_is_authorized_as_of_the_end_of_the_log() {
         [Reply::Null, denied.clone()]
     );
     assert_eq!(cluster.request(leader, redis_read("GET a/k")), "unsupported", "it is no user");
-    // The request is admitted, and the change of the role gets its entry first.
+    // The request is admitted, but the role change is appended to the log first.
     let push = cluster.send_as(ALICE, leader, 0, redis_write("RPUSH a/b/q z"));
     let change =
         permission_request(&PermissionChange::SetRole { name: "alice", role: Role::default() });
@@ -313,8 +315,8 @@ fn full_memory_rejects_only_calls_that_add_data() {
     assert_eq!(shrinks, Reply::Array(vec![Reply::OK, Reply::Integer(1)]));
 }
 
-/// Repeats a command with a rising number and a value until it is refused, and then with ever shorter values.
-/// Returns the bytes that were accepted, and the refusal.
+/// Repeats a command with an increasing index and a value until it is rejected, and then with ever
+/// shorter values. Returns the number of bytes accepted, and the rejection.
 fn write_until_full(cluster: &mut Cluster, leader: u16, command: &str) -> (usize, Reply) {
     let mut length = 60_000;
     let mut accepted_bytes = 0;
@@ -332,7 +334,7 @@ fn write_until_full(cluster: &mut Cluster, leader: u16, command: &str) -> (usize
     panic!("there is no limit");
 }
 
-/// `used_memory` in percent of `maxmemory`.
+/// `used_memory` as a percentage of `maxmemory`.
 fn used_percent(cluster: &mut Cluster, leader: u16) -> i64 {
     let Reply::Array(items) = call(cluster, leader, redis_read("RAFT.KEYSPACE")) else { panic!() };
     let Some(Reply::Array(memory)) = items.last() else { panic!("{items:?}") };
@@ -362,7 +364,7 @@ fn memory_and_disk_keep_tiered_reserves_for_hashes_and_locks() {
         let moved = call(&mut cluster, leader, redis_write("LMOVE jobs active LEFT LEFT"));
         assert_eq!(moved, Reply::bulk("0"));
 
-        // What a deletion frees belongs to the reserve, also within its batch.
+        // Space freed by a deletion goes back to the reserve, even within the same batch.
         let freeing = redis_write("DEL lock; HSET unacked more 1; HDEL unacked 0; RPUSH jobs more");
         let request = cluster.send(leader, 0, freeing);
         let [success, oom_error] = [Reply::Integer(1), rejection];

@@ -19,7 +19,7 @@ fn start_cluster(lease_reads: bool) -> (Cluster, u16, u16) {
     (cluster, leader, leader % 3 + 1)
 }
 
-/// Puts a key that lives for 50 ms. Returns the log time at which it expires.
+/// Puts a key with a TTL of 50 ms. Returns the log time at which it expires.
 fn put_with_short_ttl(cluster: &mut Cluster, leader: u16, key: &str) -> LogTime {
     let lifetime = ExpiryPolicy::TimeToLive(Duration::from_millis(50));
     let put = cluster
@@ -31,7 +31,7 @@ fn put_with_short_ttl(cluster: &mut Cluster, leader: u16, key: &str) -> LogTime 
     }
 }
 
-/// The log time of an answer, and whether it shows the key.
+/// Returns the log time of a read's response, and whether the key was visible.
 fn read_result(cluster: &Cluster, request: u64) -> (LogTime, bool) {
     match &cluster.replies[&request].body {
         ReplyBody::Answer { log_time, .. } => {

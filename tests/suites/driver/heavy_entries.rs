@@ -1,4 +1,5 @@
-//! Entries with so many effects that the executor thread applies them.
+//! Tests heavy entries: entries with so many effects that the executor thread applies them instead
+//! of the event loop.
 
 use raft_commands::redis::Reply;
 use raft_wire::{Consistency, RequestBody};
@@ -8,7 +9,8 @@ use super::execution::{call, redis_cluster, redis_read, redis_write};
 
 const ELEMENT_COUNT: usize = 20_000;
 
-/// A cluster whose leader has committed a long push. The followers' executor threads stand still.
+/// A cluster whose leader has committed a large `RPUSH`. The followers' executor threads are
+/// stalled.
 fn cluster_with_heavy_entry(spec: ClusterSpec) -> (Cluster, u16) {
     let (mut cluster, leader) = redis_cluster(spec);
     cluster.stalled_executors.extend(cluster.peers(leader));

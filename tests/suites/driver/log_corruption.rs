@@ -1,4 +1,4 @@
-//! Nodes that can no longer read what they once wrote.
+//! Tests running nodes that find their log corrupt or unreadable.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -19,14 +19,14 @@ impl Cluster {
         log.join(names.iter().min().expect("there is one"))
     }
 
-    /// Damages the first entries of a node's log.
+    /// Corrupts the first entries of a node's log.
     fn corrupt_log(&mut self, node_id: u16) {
         let path = self.first_segment(node_id);
         let file = self.disks[&node_id].open(&path, AccessMode::Write).expect("it is there");
         file.write_at(4096 + 200, &[0xA5; 64]).expect("it is long enough");
     }
 
-    /// Cuts off the first entries of a node's log, so that they can't be read.
+    /// Truncates the first segment, so that reading its entries fails.
     fn truncate_first_segment(&mut self, node_id: u16) {
         let path = self.first_segment(node_id);
         let file = self.disks[&node_id].open(&path, AccessMode::Write).expect("it is there");
@@ -96,7 +96,8 @@ fn leader_with_corrupt_log_exits_even_without_a_successor() {
     assert!(elapsed <= Duration::from_millis(250), "that is two election timeouts: {elapsed:?}");
 }
 
-/// A damaged node asks this one for the first entries of its log, and gets none.
+/// Requests the first log entries of `node`, as a peer under repair does, and asserts that none are
+/// returned.
 fn assert_log_fetch_is_empty(cluster: &mut Cluster, node: u16) {
     let behind = vec![cluster.node(node).driver.raft().log_base()];
     let reply = cluster.call(node, RequestBody::Log(LogRequest { behind, until: None }));

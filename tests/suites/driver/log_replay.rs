@@ -24,7 +24,7 @@ fn restart_with_stalled_replay(cluster: &mut Cluster, node: u16) {
     cluster.start(node);
 }
 
-/// Kills the leader, and lets the others find its port closed.
+/// Kills the leader, and notifies the followers that its port is closed.
 fn crash_leader(cluster: &mut Cluster, leader: u16) {
     cluster.kill(leader);
     for other in cluster.peers(leader) {
@@ -32,7 +32,7 @@ fn crash_leader(cluster: &mut Cluster, leader: u16) {
     }
 }
 
-/// Waits until `node` leads, which must take less than an election timeout, and writes there.
+/// Asserts that `node` becomes leader within an election timeout, and accepts a write.
 #[track_caller]
 fn assert_serves_soon(cluster: &mut Cluster, node: u16) {
     let started_at = cluster.now;
@@ -76,15 +76,16 @@ fn replaying_node_that_detects_crash_late_still_elects_its_peer() {
     cluster.run_ms(30);
     cluster.kill(leader);
     cluster.handle(caught_up, DriverInput::PortClosed(id(leader)));
-    // The grace period of the succession is over by then.
+    // The grace period for electing a successor expires during this time.
     cluster.run_ms(15);
     cluster.handle(replaying, DriverInput::PortClosed(id(leader)));
     cluster.run_ms(15);
     assert_eq!(cluster.leader(), Some(caught_up));
 }
 
-/// Five nodes whose leader has crashed. Of the others, only the two returned ones have its last entry, and the
-/// first of these replays. `positions` are their places among the followers.
+/// Returns a five-node cluster whose leader has crashed, and the only two followers that have its
+/// last entry. The first of them is replaying its log. `positions` selects the two from the list of
+/// followers.
 fn crashed_with_differing_logs(positions: [usize; 2]) -> (Cluster, [u16; 2]) {
     let (mut cluster, leader) =
         Cluster::start_and_settle(ClusterSpec { nodes: 5, ..ClusterSpec::default() });

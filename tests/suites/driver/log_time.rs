@@ -1,4 +1,5 @@
-//! Log time never gains on real time, so nothing expires early.
+//! Tests that log time (the timestamp in each entry) never runs faster than real time, so that
+//! nothing expires early.
 
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use super::cluster::{Cluster, ClusterSpec, id};
 #[test]
 fn new_leader_does_not_jump_to_later_log_time_of_earlier_term() {
     let (mut cluster, bystander) = Cluster::start_and_settle(ClusterSpec::default());
-    // Only heartbeats tell of these seconds, and the restarted nodes forget them.
+    // Only heartbeats carry this advance of log time, so the restarted nodes lose it.
     cluster.run_ms(3000);
     cluster.isolate(bystander);
     for restarted in (1..=3).filter(|node| *node != bystander) {

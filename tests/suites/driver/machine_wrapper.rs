@@ -1,4 +1,6 @@
-//! Tests of what a program's own machine gets, and a machine for other tests.
+//! Tests the layer that wraps a custom state machine: sessions, snapshots, and bookmarks (the
+//! node's state that an on-disk state machine stores). Also defines a state machine for other
+//! tests.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -14,12 +16,13 @@ use raft_state::machine::state::ReplicatedState;
 use raft_state::machine::users::{PERMISSIONS_LEVEL, PermissionChange, Role};
 use raft_state::machine::*;
 
-/// Keeps each command as a note and a chunk, and replies with it. Some words do more.
+/// Stores each command as a note, and echoes it. Each note is one snapshot chunk. Some commands
+/// trigger special behaviour.
 #[derive(Default)]
 pub(crate) struct NotesMachine(pub(crate) Vec<Vec<u8>>);
 
 thread_local! {
-    /// What the word "random" notes next.
+    /// The value that the next "random" command stores.
     static NEXT_RANDOM: Cell<u8> = const { Cell::new(0) };
     /// Runs when this thread next takes a snapshot.
     pub(crate) static BEFORE_SNAPSHOT: Cell<Option<Box<dyn FnOnce()>>> = const { Cell::new(None) };
@@ -99,7 +102,7 @@ fn stored_notes(state: &NotesState) -> Vec<Vec<u8>> {
 
 const SESSION: SessionId<'static> = SessionId { name: b"s", opened_at: LogTime(1) };
 
-/// A command with this number in a session, or without one if it is 0.
+/// Encodes a command with sequence number `seq`, or without a session if `seq` is 0.
 pub(crate) fn command(seq: u64, note: &[u8]) -> Vec<u8> {
     let session = SessionHeader { id: SESSION, number: seq, lowest: 1 };
     let mut command = Vec::new();
@@ -107,7 +110,7 @@ pub(crate) fn command(seq: u64, note: &[u8]) -> Vec<u8> {
     command
 }
 
-/// Applies a command. Returns the index of the entry that carried it out, and the answer.
+/// Applies a command. Returns the index of the entry that first executed it, and the response.
 pub(crate) fn apply(state: &mut NotesState, command: &[u8]) -> Result<(u64, Vec<u8>), Error> {
     let id = LogId::new(Term(1), state.applied.index.next());
     let (mut entry, mut response) = (BytesMut::new(), BytesMut::new());
@@ -251,7 +254,7 @@ fn a_commit_writes_only_what_has_changed() {
 proptest::proptest! {
     #![proptest_config(proptest::test_runner::Config::with_cases(32))]
 
-    /// Each name is the beginning of the next longer one, which tries the order of the keys.
+    /// Each session name is a prefix of the next longer one, which exercises the key ordering.
     #[test]
     fn bookmark_tracks_opened_and_closed_sessions(
         steps in proptest::collection::vec((1..50_usize, 0..4_u64, 0..10), 1..300),

@@ -36,8 +36,8 @@ mod watches;
 
 use self::cluster::{Cluster, ClusterSpec};
 
-/// A cluster of three nodes, one of which was cut off while the leader committed a hundred entries.
-/// Returns the leader and the node that lags.
+/// Starts three nodes, and isolates one while the leader commits a hundred entries. Returns the
+/// cluster, the leader and the lagging follower.
 fn cluster_with_lagging_follower(spec: ClusterSpec) -> (Cluster, u16, u16) {
     let (mut cluster, leader) = Cluster::start_and_elect(spec);
     let lagging = if leader == 1 { 2 } else { 1 };

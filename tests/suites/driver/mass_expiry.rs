@@ -1,4 +1,5 @@
-//! Requests while far more keys have expired than an entry deletes.
+//! Tests requests while far more keys have expired than one entry deletes. Expired keys are hidden
+//! until they are deleted.
 
 use bytes::Bytes;
 use raft_commands::etcd::error::COMPACTED;
@@ -12,10 +13,11 @@ use super::etcd::{EtcdClient, delete, put, txn};
 use super::execution::{self, call, redis_write};
 use super::permissions::{encoded, read};
 
-/// It takes 40 checkpoints to delete them.
+/// Deleting this many keys takes 40 checkpoints.
 const KEY_COUNT: usize = 40_000;
 
-/// A cluster in which `k00000` and so on have just expired, and `z` lives on. Returns the leader.
+/// Returns a cluster in which the keys `k00000` and up have just expired and `z` has no TTL, and
+/// its leader.
 fn cluster_with_expired_keys(spec: ClusterSpec, key_count: usize) -> (Cluster, u16) {
     let (mut cluster, leader) = Cluster::start_and_settle(spec);
     cluster.wait_for_upgrade(leader);
@@ -33,7 +35,7 @@ fn stored_key_count(cluster: &Cluster, node: u16) -> usize {
     cluster.nodes[&node].store().key_count() as usize
 }
 
-/// The pages of a scan's answer.
+/// Waits for a scan to finish, and returns its pages.
 fn wait_for_pages(cluster: &mut Cluster, request: u64) -> Vec<Bytes> {
     let is_last = |body: &ReplyBody| !matches!(body, ReplyBody::Part { .. });
     cluster.run_until("the last page", |it| {
@@ -90,7 +92,7 @@ fn skipping_hidden_keys_stays_within_the_database() {
 #[test]
 fn scan_over_many_hidden_keys_does_not_block_event_loop() {
     let (mut cluster, node) = cluster_with_expired_keys(ClusterSpec::single_node(), KEY_COUNT);
-    // With so many keys that expire later, a scan can't leap.
+    // With this many keys that expire later, a scan can't skip the hidden keys in one step.
     let sets = (0..5000).map(|index| format!("SET a{index} 7 EX 60"));
     call(&mut cluster, node, redis_write(&Vec::from_iter(sets).join(", ")));
     let (scan, consistency) = (Scan { from: b"k", ..Scan::ALL }, Consistency::Linearizable);

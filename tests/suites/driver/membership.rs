@@ -1,4 +1,5 @@
-//! Membership changes: by operators, and by the leader on its own when nodes arrive.
+//! Tests membership changes, both those requested by operators and those that the leader makes when
+//! nodes connect.
 
 use raft_model::{Boot, Configuration, Incarnation, Index, Member, MemberInfo, MemberRole};
 use raft_server::driver::DriverInput;
@@ -8,7 +9,8 @@ use raft_wire::{ReplyBody, RequestBody};
 use super::cluster::{Cluster, ClusterSpec, member, voter};
 use super::permissions::transaction;
 
-/// Asks for these nodes as the voters.
+/// A request that makes exactly these nodes the voters. `expected` is the index of the
+/// configuration to replace.
 fn set_voters(expected: u64, voters: &[u16]) -> RequestBody {
     let members = Configuration::new(voters.iter().map(|node_id| voter(*node_id)).collect());
     RequestBody::ChangeMembers { expected: Index(expected), members }
@@ -27,7 +29,7 @@ fn wait_for_members(cluster: &mut Cluster, node_id: u16, expected: &[u16]) {
     });
 }
 
-/// Connects `peer` to the node `node_id`.
+/// Connects `peer` to node `node_id`.
 fn connect_peer(cluster: &mut Cluster, node_id: u16, peer: Member, address: &str) {
     let (boot, address, max_feature_level) = (Boot(1), address.to_owned(), FEATURE_LEVEL);
     let max_memory = None;

@@ -1,4 +1,4 @@
-//! Nodes that have no memory for more data.
+//! Tests nodes that reach their memory limit.
 
 use std::time::Duration;
 
@@ -12,19 +12,17 @@ use raft_wire::{Consistency, MEMORY_FULL, ReplyBody, RequestBody, StorageKind};
 use super::cluster::{Cluster, ClusterSpec, MANUAL_SNAPSHOTS, id};
 use super::permissions::{command, transaction};
 
-/// What a node without data needs, and room for some 50 values.
+/// The base usage of an empty node, plus space for about 50 values.
 const SMALL_MEMORY_LIMIT: u64 = 28 << 20;
 
-/// The length of each value.
 const VALUE_LEN: usize = 60_000;
 
-/// Nodes that may take this much memory.
 fn spec_with_memory(max_memory: u64) -> ClusterSpec {
     let (recent_bytes, storage) = (256 << 10, StorageKind::Synced);
     ClusterSpec { recent_bytes, storage, max_memory: Some(max_memory), ..ClusterSpec::default() }
 }
 
-/// Puts keys with long values until one is refused. Returns how many were written, and the refusal.
+/// Puts large values until one is rejected. Returns the number written, and the rejection message.
 fn fill_memory(cluster: &mut Cluster, leader: u16) -> (u32, String) {
     for index in 0..1000 {
         let put = cluster.send_put(leader, &format!("k{index:03}"), &"v".repeat(VALUE_LEN));
@@ -48,7 +46,8 @@ fn delete(cluster: &mut Cluster, leader: u16, key: &str) {
     assert_eq!(cluster.wait_for_outcome(delete), "done");
 }
 
-/// Changes a key if the condition holds, with a transaction as gates send it. Returns how that ended.
+/// Runs `action` if `condition` holds, in a nested transaction like those that gates send. Returns
+/// the outcome.
 fn write_if(
     cluster: &mut Cluster,
     leader: u16,
@@ -179,7 +178,7 @@ fn locks_leases_and_counters_have_a_reserve_that_other_small_writes_cannot_use_u
         ("small", "v", "disk_full"),
         ("state", "b leads, and a follows", "done"),
         ("state", &*"v".repeat(100), "done"),
-        // Otherwise a value could become long step by step.
+        // Otherwise a value could grow large in small steps.
         ("state", &*"v".repeat(200), "disk_full"),
     ] {
         assert_eq!(cluster.write(leader, key, value), expected, "{key}: {value}");
@@ -202,7 +201,7 @@ fn locks_leases_and_counters_have_a_reserve_that_other_small_writes_cannot_use_u
     assert_eq!(lock("cached", 10, 24 * 3600), "disk_full", "it would stay for a day");
     assert_eq!(lock("long", 5000, 10), "disk_full");
     assert_eq!(lock("lock", 10, 10), "done");
-    // The reserve has (4 MiB + 28 MiB / 64) / 1.25.
+    // The reserve is (4 MiB + 28 MiB / 64) / 1.25.
     let written = (0..1000).find(|index| lock(&format!("lock{index}"), 3900, 3600) != "done");
     assert!(written.is_some_and(|written| (900..920).contains(&written)), "{written:?}");
     assert_eq!(lock("lock", 10, 10), "done", "it can be renewed");
@@ -250,13 +249,13 @@ fn values_are_defragmented_if_process_memory_far_exceeds_estimate() {
     }
 }
 
-/// Puts a key with a long value. Returns how that ended.
+/// Puts a large value, and returns the outcome.
 fn put_large(cluster: &mut Cluster, leader: u16, index: u32) -> String {
     cluster.write(leader, &format!("k{index}"), &"v".repeat(VALUE_LEN))
 }
 
-/// A cluster whose leader has 32 long values and has begun a snapshot, which its disk doesn't take yet.
-/// Returns the leader, and the request for the snapshot.
+/// A cluster whose leader holds 32 large values and has started a snapshot, with its file thread
+/// stalled. Also returns the leader and the id of the snapshot request.
 fn cluster_with_stalled_snapshot() -> (Cluster, u16, u64) {
     let (mut cluster, leader) = Cluster::start_and_elect(spec_with_memory(SMALL_MEMORY_LIMIT));
     for index in 0..32 {
@@ -326,7 +325,7 @@ fn leader_whose_log_was_truncated_since_startup_accepts_writes() {
     let new_leader = cluster.wait_for_leader();
     cluster.start(old_leader);
     cluster.converge();
-    // The next heartbeats tell the leader that the replay is over.
+    // The leader learns from the next heartbeat round that the replay has finished.
     cluster.run_ms(30);
     let transfer = cluster.send(new_leader, 0, RequestBody::Transfer(Some(id(old_leader))));
     assert_eq!(cluster.wait_for_outcome(transfer), format!("leader {old_leader}"));
@@ -378,8 +377,8 @@ fn a_large_state_gets_its_snapshot_at_the_first_checkpoint_after_the_replay() {
     assert!(snapshot_index(&mut cluster) > replayed);
 }
 
-/// A full cluster with a node that needs a snapshot, which doesn't fit beside its present state. Returns
-/// that node.
+/// Returns a full cluster, and a node that needs a snapshot which doesn't fit in memory alongside
+/// its current state.
 fn cluster_needing_snapshot(storage: StorageKind) -> (Cluster, u16) {
     let spec =
         ClusterSpec { segment_bytes: 64 << 10, storage, ..spec_with_memory(SMALL_MEMORY_LIMIT) };
@@ -402,7 +401,8 @@ fn cluster_needing_snapshot(storage: StorageKind) -> (Cluster, u16) {
     (cluster, lagging)
 }
 
-/// Like [`cluster_needing_snapshot`], when that node has dropped its data. Its file thread stands still.
+/// Like `cluster_needing_snapshot`, but the node has already dropped its data, and its file thread
+/// is stalled.
 fn cluster_loading_in_place(storage: StorageKind) -> (Cluster, u16) {
     let (mut cluster, lagging) = cluster_needing_snapshot(storage);
     cluster.run_until("it to drop its data", |cluster| {

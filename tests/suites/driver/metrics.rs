@@ -1,4 +1,4 @@
-//! What monitoring shows of a node.
+//! Tests a node's metrics, readiness and health warnings.
 
 use std::time::Duration;
 
@@ -65,7 +65,7 @@ fn a_node_is_ready_while_it_has_a_leader_and_keeps_up() {
         ["", ""]
     );
     cluster.isolate(lagging);
-    // So many that the node hears several heartbeats before it has caught up.
+    // Enough writes that the node receives several heartbeats before it has caught up.
     for n in 0..5000 {
         cluster.send_put(leader, &format!("k{n}"), &"v".repeat(500));
         if n % 1000 == 999 {

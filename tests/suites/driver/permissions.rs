@@ -1,4 +1,5 @@
-//! Who may do what: what each request needs.
+//! Tests which permission each request requires. Also has the request builders that the other
+//! driver tests use.
 
 use bytes::{Bytes, BytesMut};
 use raft_model::{
@@ -49,7 +50,8 @@ pub(super) fn watch(keys: &KeyRange) -> RequestBody {
     RequestBody::Watch { from: None, keys: encoded(|out| keys.encode(out)) }
 }
 
-/// A transaction with one part of each kind.
+/// A transaction with an optional condition and an optional else action, nested in another
+/// transaction if `is_nested`.
 fn transaction_with(
     condition: Option<&Condition<'_>>,
     action: Option<&Action<'_>>,
@@ -67,8 +69,8 @@ fn transaction_with(
     transaction(if is_nested { &outer } else { &builder })
 }
 
-/// The changes that make these users: `root` may do everything, `alice` may read `a/` and write
-/// `a/b/`, and the others have roles of their own names.
+/// The changes that create the test users, each with a role of the same name. `root` may do
+/// everything, and `alice` may read `a/` and write `a/b/`.
 pub(super) fn user_setup_changes() -> Vec<PermissionChange<'static>> {
     let role = |permitted: &[(&[u8], AccessRight)]| {
         let mut role = Role::default();
@@ -102,7 +104,7 @@ pub(super) fn token(user: &str) -> TokenHash {
     TokenHash::from_token(user.as_bytes())
 }
 
-/// A state with these users, and a session `s` to which a key belongs.
+/// A state machine with the test users, and a session `s` that owns the key `k`.
 fn machine_with_users() -> Machine {
     let mut machine = Machine::new();
     for change in user_setup_changes() {
@@ -112,7 +114,7 @@ fn machine_with_users() -> Machine {
     machine
 }
 
-/// Gives the session `s` a key.
+/// A request that puts a key whose lifetime is tied to the session `s`.
 fn put_in_session(seq: u64, key: &[u8]) -> RequestBody {
     let id = SessionId { name: b"s", opened_at: LogTime(5) };
     let session = Some(SessionHeader { id, number: seq, lowest: 1 });
@@ -160,7 +162,7 @@ fn denial_text(result: Result<(), AuthorizeError>) -> Option<String> {
     }
 }
 
-/// What a request needs, found out with clients that have just that.
+/// Determines which permission a request requires, by trying users that each have just one.
 fn required_permission(request: &RequestBody, machine: &Machine) -> &'static str {
     let anonymous = Requester::new(&ClientIdentity::Anonymous, machine.permissions());
     if authorize(&anonymous, request, machine).is_ok() {

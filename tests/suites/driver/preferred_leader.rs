@@ -1,4 +1,5 @@
-//! The preferred leader. The election timeout is 100 ms, so a node is steady after a second.
+//! Tests leader priorities. The election timeout is 100 ms, so a node counts as stable after one
+//! second.
 
 use std::time::Duration;
 
@@ -7,7 +8,7 @@ use raft_wire::RequestBody;
 
 use super::cluster::{Cluster, ClusterSpec, id};
 
-/// Tells all nodes the priority of one, as its hellos do.
+/// Announces the priority of `node` to all nodes, as its handshakes do.
 fn set_priority(cluster: &mut Cluster, node: u16, priority: u16) {
     for recipient in cluster.peers(0) {
         cluster.handle(recipient, DriverInput::Priority { node: id(node), priority });
@@ -22,7 +23,7 @@ fn cluster_with_preferred_follower(spec: ClusterSpec) -> (Cluster, u16, u16) {
     (cluster, leader, preferred)
 }
 
-/// How many whole seconds pass until this node leads.
+/// Waits until `node` is the leader, and returns the elapsed whole seconds.
 #[track_caller]
 fn seconds_until_leading(cluster: &mut Cluster, node: u16) -> u64 {
     let started_at = cluster.now;
@@ -129,7 +130,7 @@ fn failed_transfers_back_off_exponentially() {
     };
     for expected_secs in [1, 1, 2, 4] {
         let started_at = cluster.now;
-        // The node never stores the last entry, which it would need.
+        // The node never stores the last entry, so the transfer can't complete.
         cluster.run_ms(expected_secs * 1000 - 20);
         cluster.stalled_log_threads.insert(preferred);
         cluster.send_put(leader, "key", "value");

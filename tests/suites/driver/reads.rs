@@ -1,4 +1,4 @@
-//! Reads at followers.
+//! Tests follower reads and lease reads.
 
 use raft_model::LogTime;
 use raft_state::kv::Query;
@@ -8,7 +8,7 @@ use super::cluster::{Cluster, ClusterSpec, id};
 
 const LINEARIZABLE: Consistency = Consistency::Linearizable;
 
-/// The log time of the answer to a read at this node.
+/// Reads at a node, and returns the log time of the response.
 fn read_log_time(cluster: &mut Cluster, node_id: u16) -> LogTime {
     let get = cluster.send_get(node_id, "k", LINEARIZABLE);
     match cluster.wait_for_reply(get) {

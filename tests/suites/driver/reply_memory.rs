@@ -1,4 +1,5 @@
-//! The memory for replies, and the requests that a node tells its clients it is busy with.
+//! Tests the memory budget for replies, and the notifications with which a node reports a client's
+//! slow requests (suspects).
 
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use super::permissions::encoded;
 
 const VALUE_BYTES: usize = 50_000;
 
-/// A node with only the reserve of 24 MiB for replies, and a long value at `k`.
+/// A single node that has only the 24 MiB reserve for replies, and a large value at `k`.
 fn low_memory_cluster() -> Cluster {
     let (mut cluster, node) =
         redis_cluster(ClusterSpec { max_memory: Some(32 << 20), ..ClusterSpec::single_node() });
@@ -21,7 +22,7 @@ fn low_memory_cluster() -> Cluster {
     cluster
 }
 
-/// Tells node 1 that its process takes twice this limit.
+/// Sets the memory limit of node 1, and reports that its process uses twice as much.
 pub(super) fn exceed_memory(cluster: &mut Cluster, max_memory: u64) {
     cluster.node(1).driver.set_limits(NodeLimits {
         max_value_bytes: 64 << 10,
@@ -34,7 +35,7 @@ pub(super) fn exceed_memory(cluster: &mut Cluster, max_memory: u64) {
     cluster.run_ms(1);
 }
 
-/// A transaction whose reply has about so many megabytes, and is built whole.
+/// A transaction whose reply has about the given size, and isn't streamed.
 fn mget(megabytes: usize) -> String {
     format!("PING, MGET{}", " k".repeat(megabytes * 1_000_000 / VALUE_BYTES))
 }
@@ -145,7 +146,7 @@ fn unread_replies_hold_memory_until_client_reads_or_disconnects() {
     assert_eq!(cluster.request(1, redis_read(&mget(5))), "busy");
     assert_eq!(cluster.request(1, large_write()), "busy");
     assert_eq!(call(&mut cluster, 1, redis_write("INCR n")), Reply::Integer(1));
-    // What can never fit isn't put off.
+    // A reply that can never fit gets a permanent error instead of `busy`.
     assert_eq!(
         call(&mut cluster, 1, redis_read("PING, HRANDFIELD h -3300000")),
         Reply::Error(NO_MEMORY.into())
@@ -186,7 +187,7 @@ fn stalled_clients_share_one_budget_and_small_reads_continue() {
     assert_eq!(call(&mut cluster, 1, redis_read("STRLEN k")), Reply::count(VALUE_BYTES));
 }
 
-/// The ids in each notice about suspects that the client has got.
+/// The request ids in each suspect notification that the client has received.
 fn suspect_notifications(cluster: &Cluster) -> Vec<Vec<u64>> {
     let decode_ids = |payload: &[u8]| -> Vec<u64> {
         payload.as_chunks().0.iter().copied().map(u64::from_le_bytes).collect()

@@ -1,4 +1,4 @@
-//! Scans with many replies.
+//! Tests scans that stream their result in pages.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use raft_wire::{Consistency, RejectionCode, ReplyBody, RequestBody};
 use super::cluster::{CLIENT, Cluster, ClusterSpec};
 use super::permissions::encoded;
 
-/// A client in addition to the usual one.
+/// A second client, which doesn't read its replies.
 const SLOW_CLIENT: ClientId = ClientId(10);
 
 /// A scan of all keys, in pages so small that many fit into a connection's buffer.

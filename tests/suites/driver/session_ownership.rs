@@ -1,4 +1,4 @@
-//! Sessions that belong to the user who has opened them, in a whole cluster.
+//! Tests that a session belongs to the user who opened it.
 
 use raft_model::LogTime;
 use raft_server::driver::{ClientId, ClientIdentity};
@@ -90,7 +90,8 @@ fn admin_may_only_read_and_close_session_of_another_user() {
 
 #[test]
 fn restarted_leader_enforces_session_ownership() {
-    // Permissions are turned on long before the upgrade, so the leader applies that first.
+    // Permissions are enabled long before the upgrade, so the replaying leader applies that entry
+    // first.
     let mut cluster = Cluster::new(ClusterSpec::default());
     cluster.kill(3);
     cluster.nodes.values_mut().for_each(|node| node.driver.set_initial_members_level(5));

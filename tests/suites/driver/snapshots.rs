@@ -1,4 +1,4 @@
-//! Snapshots in a whole cluster: taken, kept, sent and installed.
+//! Tests how a cluster takes, retains, sends and installs snapshots.
 
 use std::path::Path;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use raft_wire::{Consistency, RejectionCode, ReplyBody, RequestBody, RetainedSnap
 
 use super::cluster::{Cluster, ClusterSpec, MANUAL_SNAPSHOTS, member};
 
-/// A cluster that takes snapshots often, with small segments and few entries in memory.
+/// Settings with frequent snapshots, small segments and few entries in memory.
 pub(super) fn frequent_snapshots() -> ClusterSpec {
     let snapshot_rules = SnapshotPolicy { min_log_bytes: 10_000, ..MANUAL_SNAPSHOTS };
     ClusterSpec {
@@ -44,7 +44,7 @@ fn put_many(cluster: &mut Cluster, leader: u16, key_count: u32, value_len: usize
     }
 }
 
-/// Cuts off a follower and writes this many keys. Returns the leader and that follower.
+/// Isolates a follower and writes `key_count` keys. Returns the leader and that follower.
 pub(super) fn isolate_follower_and_write(
     cluster: &mut Cluster,
     key_count: u32,
@@ -114,8 +114,9 @@ fn requested_snapshot_includes_writes_acknowledged_by_previous_leader() {
         assert_eq!(cluster.wait_for_leader(), old_leader);
     }
     cluster.converge();
-    // The checkpoint and the second write arrive while the followers store the first write. So they
-    // store both at once, and the old leader can't tell them that these are committed.
+    // The checkpoint and the second write arrive while the followers are storing the first write.
+    // So they store both entries at once, and the old leader dies before it can announce that they
+    // are committed.
     cluster.stalled_log_threads.extend([1, 2]);
     cluster.send_put(old_leader, "k", "u");
     cluster.run_ms(5);

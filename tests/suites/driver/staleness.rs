@@ -1,4 +1,4 @@
-//! How old a node says that its state may be.
+//! Tests the staleness that a node reports with a stale read.
 
 use std::time::Duration;
 
@@ -42,7 +42,7 @@ fn messages_queued_during_pause_do_not_reset_staleness() {
         let paused = if is_leader { leader } else { leader % 3 + 1 };
         cluster.paused.insert(paused);
         cluster.run_ms(1000);
-        // All that the others have sent it is ten seconds old when it goes on.
+        // When the node resumes, all messages queued for it are at least ten seconds old.
         cluster.paused.extend(cluster.peers(paused));
         cluster.run_ms(10_000);
         cluster.paused.remove(&paused);

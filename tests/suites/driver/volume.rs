@@ -1,4 +1,4 @@
-//! The bounds of the log, and volumes that are small for the data.
+//! Tests the size limits of the log, and volumes that are nearly too small for the data.
 
 use raft_model::{LogTime, NodeId};
 use raft_server::driver::{NodeEvent, SnapshotPolicy};
@@ -42,7 +42,7 @@ fn member_with_small_volume_compacts_its_log_independently_of_leader() {
         max_log_bytes = max_log_bytes.max(log_bytes(&mut cluster, small_node));
     }
     assert!(log_bytes(&mut cluster, leader) > 50 * MIB);
-    // Two distances between checkpoints, and a segment.
+    // Two checkpoint intervals, plus a segment.
     assert!(max_log_bytes < 20 * MIB, "{max_log_bytes}");
     cluster.converge();
 }
@@ -56,7 +56,8 @@ fn full_volume_rejects_new_keys_but_accepts_overwrites_and_deletes() {
     let value = "v".repeat(VALUE_BYTES);
     let first_rejected =
         (0..100).find(|key| cluster.write(1, &format!("k{key}"), &value) != "done");
-    // 35 values have 2 MiB. The next one arrives before the turn that counts the last of them.
+    // 35 values take 2 MiB. One more is accepted, because it arrives before the iteration that
+    // counts the 35th.
     assert_eq!(first_rejected, Some(36));
     assert_eq!(cluster.write(1, "more", &value), "disk_full");
     assert_eq!(health_codes(&mut cluster, 1), ["volume_full"]);
@@ -163,7 +164,7 @@ fn leases_are_granted_even_far_above_the_volume_limit() {
 
 #[test]
 fn snapshot_is_retained_while_client_downloads_it() {
-    // A log without a limit would leave no room for a further snapshot.
+    // An unbounded log would leave no space for another snapshot.
     let snapshot_rules = SnapshotPolicy { min_log_bytes: 64 * MIB, ..MANUAL_SNAPSHOTS };
     let (mut cluster, leader) =
         Cluster::start_and_elect(ClusterSpec { snapshot_rules, ..ClusterSpec::single_node() });

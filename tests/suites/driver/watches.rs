@@ -14,17 +14,17 @@ use super::cluster::{CLIENT, Cluster, ClusterSpec};
 use super::permissions::{encoded, transaction};
 use super::snapshots::{frequent_snapshots, install_count, isolate_follower_and_write};
 
-/// A client beside the usual one.
+/// A second client.
 const OTHER_CLIENT: ClientId = ClientId(10);
 
-/// At which entry which key was written, with its version and value, or removed.
+/// The index of the entry, the key, and its new version and value, or `None` if it was removed.
 type KeyChange = (u64, String, Option<(u64, String)>);
 
-/// What a watch was told so far.
+/// What a watch has received so far.
 #[derive(Default, Debug)]
 struct WatchProgress {
-    /// Index, key, and version and value of what was put.
     events: Vec<KeyChange>,
+    /// The index up to which all changes have been received.
     through: Index,
     final_reply: Option<ReplyBody>,
 }
@@ -84,7 +84,7 @@ fn put_many(cluster: &mut Cluster, leader: u16, count: usize, value_len: usize) 
     }
 }
 
-/// The index, key, version and value of a put, as [`WatchProgress`] has them.
+/// The change that a watch is expected to report for a put.
 fn put_event(index: u64, key: &str, version: u64, value: &str) -> KeyChange {
     (index, key.to_owned(), Some((version, value.to_owned())))
 }
@@ -158,7 +158,7 @@ fn idle_watch_gets_progress_notifications() {
     let applied = cluster.applied_index(leader);
     cluster.run_until("progress", |cluster| watch_progress(cluster, idle_watch).through >= applied);
     assert!(cluster.now.since(started_at) < Duration::from_millis(1100));
-    // Sooner where half of what is remembered has passed.
+    // The notification comes sooner once half of the retained history has been replaced.
     let started_at = cluster.now;
     put_many(&mut cluster, leader, 700, 1000);
     let through = watch_progress(&cluster, idle_watch).through;
@@ -302,7 +302,7 @@ fn historical_watches_catch_up_over_several_iterations() {
     cluster.run_ms(5);
     for client in 100..104 {
         for _ in 0..1000 {
-            // Nobody ever changes it, so that nothing is told.
+            // This key never changes, so no events are sent.
             start_watch_as(
                 &mut cluster,
                 ClientId(client),
@@ -340,14 +340,14 @@ fn watches_per_client_are_limited() {
     assert_eq!(watch_progress(&cluster, new_watch).final_reply, None);
 }
 
-/// Follows a watch from node to node.
+/// A client that resumes its watch at one node after another.
 struct ResumingWatcher {
     keys: KeyRange,
     node: u16,
     request: u64,
-    /// Up to where it was told everything, by watches that are over.
+    /// The index up to which earlier watches have delivered all changes.
     through: u64,
-    /// What was told beyond that.
+    /// The changes that earlier watches have delivered.
     events: Vec<KeyChange>,
 }
 
@@ -357,10 +357,10 @@ impl ResumingWatcher {
         ResumingWatcher { keys, node, request, through: 0, events: Vec::new() }
     }
 
-    /// Takes note of what the present watch was told, and goes on at another node.
+    /// Records what the current watch has received, and resumes at `node`.
     fn resume_at(&mut self, cluster: &mut Cluster, node: u16) {
         let progress = watch_progress(cluster, self.request);
-        // Those of an entry that isn't told as a whole come again.
+        // The events of a partly delivered entry will be sent again.
         let complete_events =
             progress.events.into_iter().filter(|event| event.0 <= progress.through.0);
         self.events.extend(complete_events);
@@ -374,7 +374,8 @@ impl ResumingWatcher {
     }
 }
 
-/// The keys as somebody has them who was told of all changes; each has all its versions.
+/// Rebuilds the version, value and modification index of each key from `events`, asserting that no
+/// version is missing.
 fn replay_events(events: &[KeyChange]) -> BTreeMap<&str, (u64, &str, u64)> {
     let mut keys: BTreeMap<&str, (u64, &str, u64)> = BTreeMap::new();
     for (index, key, put) in events {
@@ -420,7 +421,7 @@ fn watch_resumed_across_leader_failures_has_no_gaps_or_duplicates() {
                 cluster.start(leader);
             }
             cluster.heal();
-            // It takes a while until a node that was alone or has just started hears a leader.
+            // A node that was isolated or has just started needs some time to find the leader.
             cluster.run_ms(30);
             for watcher in &mut watchers {
                 watcher.resume_at(&mut cluster, node);

@@ -1,4 +1,5 @@
-//! A counter in one file, which tells the test of its calls.
+//! An on-disk state machine for tests: a counter in a single file, which records the calls to its
+//! methods.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -27,7 +28,8 @@ pub(crate) struct Counter {
     pub(crate) value: u64,
     bookmark: BTreeMap<Vec<u8>, Vec<u8>>,
     pub(crate) calls: CallLog,
-    /// A planted mistake: each command reaches the file before its bookmark.
+    /// A deliberate bug: each command reaches the file before its bookmark (the node's record of
+    /// what has been applied).
     pub(crate) saves_early: bool,
     pub(crate) step: u64,
     pub(crate) has_full_disk: bool,

@@ -1,4 +1,5 @@
-//! A slow machine costs no leader, and a program follows what its node does.
+//! Tests that a slow state machine causes no election, and that an embedding program can observe
+//! its node.
 
 use std::sync::mpsc::channel;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Nodes inside this process, used as an embedding program does.
+//! Tests in-process nodes through the API that an embedding program uses.
 
 mod counter;
 mod leadership;
@@ -49,7 +49,7 @@ impl TestHosts {
         Counter::open(&self.data_dir(node).join("machine")).expect("it can be read")
     }
 
-    /// Starts a counter on each host. They note their calls together.
+    /// Starts a counter on each host. All counters share one call log.
     fn start_all(&self) -> (Vec<Node<Counter>>, CallLog) {
         let calls = CallLog::default();
         let start = |node| {
@@ -71,7 +71,7 @@ fn increment(client: &mut Client) -> u64 {
     parse_counter(&client.propose_bytes("counter", b"0").expect("it is applied").answer)
 }
 
-/// Reads the counter of this very node, once that is up to date.
+/// Reads the counter of one specific node, once that node is up to date.
 fn read_counter(hosts: &TestHosts, node: usize) -> u64 {
     let endpoint = Endpoint::parse(&hosts.addresses[node - 1]).expect("it is an address");
     let mut client =
@@ -83,7 +83,8 @@ fn parse_counter(reply: &[u8]) -> u64 {
     String::from_utf8_lossy(reply).parse().expect("it is a number")
 }
 
-/// After any command, its chunks are errors without end. With `ONLY_FILES`, those for a hash are still good.
+/// A state machine whose snapshot iterator yields endless errors once any command has been applied.
+/// With `ONLY_FILES`, it fails only when writing a snapshot file, not when computing the hash.
 #[derive(Default)]
 struct FailingSnapshotMachine<const ONLY_FILES: bool> {
     is_broken: bool,
@@ -169,7 +170,7 @@ fn free_address() -> String {
     format!("127.0.0.1:{}", lone_node::free_port())
 }
 
-/// Starts the last of these nodes. It joins, unless it is the only one.
+/// Starts the node with the last of `addresses`. It joins the cluster, unless it is the only node.
 fn start_last_node(addresses: &[String]) -> (Node<FailingSnapshotMachine<true>>, TempDir) {
     lone_node::deadline::start();
     let directory = TempDir::new().expect("there is room");
@@ -183,7 +184,7 @@ fn start_last_node(addresses: &[String]) -> (Node<FailingSnapshotMachine<true>>,
     (Node::start(options).expect("it starts"), directory)
 }
 
-/// Repeats a call that may time out on a busy machine.
+/// Retries a request that may time out on a busy host.
 fn eventually<T>(mut call: impl FnMut() -> Result<T, ClientError>) -> T {
     const RETRIES: usize = 10;
     let result = (0..RETRIES).find_map(|_| call().ok());
@@ -226,7 +227,7 @@ fn a_program_adds_a_member_and_removes_the_leader() {
     let (second, _second_directory) = start_last_node(&addresses);
     let mut client = second.client();
     let endpoint = Endpoint::parse(&addresses[1]).unwrap();
-    // Each call can be repeated.
+    // Adding and removing a member are idempotent.
     for _ in 0..2 {
         eventually(|| client.add_member(&endpoint));
         let members = eventually(|| client.status()).configuration;

@@ -1,4 +1,5 @@
-//! A machine on disk resumes, and its mistakes are caught.
+//! Tests that an on-disk state machine resumes from its bookmark (the node's record of what has
+//! been applied), and that its bugs are detected.
 
 use std::fs;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -121,7 +122,7 @@ fn startup_reads_neither_snapshot_nor_outlined_segments() {
     eventually(|| client.take_snapshot());
     node.shut_down().unwrap();
 
-    // A start that read these bytes would refuse them.
+    // Startup would fail if it read these corrupted bytes.
     for (path, offset) in [(&list_files("log")[1], 500_000), (&list_files("snapshots")[0], 4150)] {
         let mut bytes = fs::read(path).unwrap();
         bytes[offset] ^= 1;
@@ -132,7 +133,8 @@ fn startup_reads_neither_snapshot_nor_outlined_segments() {
     assert_eq!(list_files("snapshots")[0].extension().unwrap(), "snap");
     node.shut_down().unwrap();
 
-    // Whoever needs them finds the damage, and the next start looks for it.
+    // Rebuilding the state machine needs these files and detects the corruption. The next startup
+    // then checks for it.
     fs::remove_dir_all(hosts.data_dir(1).join("machine")).unwrap();
     assert_eq!(start().unwrap().wait().unwrap_err().code, 65);
     assert_eq!(start().err().unwrap().code, 65);
@@ -165,7 +167,7 @@ fn a_machine_that_outgrows_its_volume_gets_no_more_data() {
     assert!(rejection.to_string().contains("volume"), "{rejection}");
 }
 
-/// Stands for a file that `Default` opens.
+/// Stands in for a file that `Default` opens.
 static OLD_FILE: AtomicU64 = AtomicU64::new(0);
 
 #[derive(Clone, serde::Serialize, serde::Deserialize)]

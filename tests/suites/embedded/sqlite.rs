@@ -1,4 +1,4 @@
-//! The machine of examples/sqlite, in the simulator and on real nodes.
+//! Tests the state machine of examples/sqlite, in the simulator and on real nodes.
 
 #[path = "../../../examples/sqlite/checksum.rs"]
 mod checksum;
@@ -151,7 +151,7 @@ fn create_database(statements: &[&str]) -> (Sqlite, TempDir) {
     (sqlite, directory)
 }
 
-/// Another program's read transaction.
+/// Opens a read transaction, as another program would.
 fn open_reader(directory: &TempDir) -> Connection {
     let path = directory.path().join("db.sqlite");
     let reader =

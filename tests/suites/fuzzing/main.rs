@@ -1,6 +1,6 @@
-//! A bounded run of every fuzz target: first the inputs that fuzzing has found worth keeping, then
-//! changed ones that depend on a seed. `FUZZ_SEED` chooses another seed, `FUZZ_RUNS` the number of changed
-//! inputs, and `FUZZ_TARGET` a single target. docs/fuzzing.md says how to fuzz for longer.
+//! A bounded run of every fuzz target: first its corpus, then seeded mutations of the corpus.
+//! `FUZZ_SEED` sets the seed, `FUZZ_RUNS` the number of mutated inputs, and `FUZZ_TARGET` selects a
+//! single target. See docs/fuzzing.md for longer runs.
 
 mod mutator;
 
@@ -13,10 +13,11 @@ use raft_fuzz_targets::{FuzzTarget, TARGETS};
 
 const DEFAULT_SEED: u64 = 1;
 
-/// The number of changed inputs for each target.
+/// The number of mutated inputs per target.
 const DEFAULT_RUNS: u64 = 2_000;
 
-/// Whether any thread has panicked. Lua runs on one of its own, where a panic may become a script's error.
+/// Whether any thread has panicked. Lua runs on a separate thread, where a panic may turn into a
+/// script error.
 static HAS_PANICKED: AtomicBool = AtomicBool::new(false);
 
 /// Reads a number from the environment.
@@ -30,7 +31,7 @@ fn selected_targets() -> Vec<FuzzTarget> {
     vec![*target.expect("FUZZ_TARGET is the name of a target")]
 }
 
-/// The folder of the package for libFuzzer.
+/// The directory of the libFuzzer package.
 fn fuzz_dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz")
 }
@@ -48,7 +49,7 @@ fn load_corpus(name: &str) -> Vec<(PathBuf, Vec<u8>)> {
     paths.into_iter().map(read).collect()
 }
 
-/// Notices every panic, as libFuzzer does, also one that the product catches.
+/// Records every panic, as libFuzzer does, even one that the code under test catches.
 fn install_panic_hook() {
     let previous_hook = panic::take_hook();
     panic::set_hook(Box::new(move |panic| {
@@ -57,7 +58,7 @@ fn install_panic_hook() {
     }));
 }
 
-/// Runs one input. If something doesn't hold, prints which input it was.
+/// Runs one input. On failure, saves the input and reports its path.
 fn run_input((name, target): FuzzTarget, input: &[u8], description: &str) {
     let result = panic::catch_unwind(|| target(input));
     if result.is_err() || HAS_PANICKED.load(Ordering::SeqCst) {

@@ -1,17 +1,16 @@
-//! Makes changed inputs from a seed. The changes are those of libFuzzer, but nothing measures
-//! whether an input reaches new code.
+//! Mutates corpus inputs, deterministically for a given seed. The mutations are those of libFuzzer,
+//! but there is no coverage feedback.
 
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-/// The longest input.
 const MAX_INPUT_BYTES: usize = 16 << 10;
 
-/// Numbers at which checks of lengths and counts often fail.
+/// Values at which length and count checks often fail.
 const BOUNDARY_VALUES: &[u64] =
     &[0, 1, 2, 7, 8, 63, 64, 127, 128, 255, 256, 4095, 4096, 65_535, 65_536, 1 << 31, 1 << 62];
 
-/// An endless sequence of inputs.
+/// Generates an endless sequence of mutated inputs.
 pub(super) struct Mutator<'a> {
     rng: SmallRng,
     corpus: &'a [Vec<u8>],

@@ -1,5 +1,6 @@
-//! What programs could write against the library of each release still compiles. An error in one of the
-//! included files is a broken promise. tests/data/versions/README.md says how they are made.
+//! Checks that code written against the library of each release still compiles. A compile error in
+//! an included file means a breaking API change. tests/data/versions/README.md describes how the
+//! files are generated.
 
 #![deny(deprecated)]
 #![allow(unused, clippy::all, reason = "the recorded code is only compiled")]
@@ -9,7 +10,7 @@ use std::panic::{RefUnwindSafe, UnwindSafe};
 
 use raft_node::*;
 
-/// The body of each method in an implementation of a trait.
+/// The placeholder body of every method in the recorded trait implementations.
 const fn any<T>() -> T {
     unreachable!()
 }

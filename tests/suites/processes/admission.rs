@@ -1,4 +1,5 @@
-//! Peers that are refused: the wrong node, the wrong cluster, the wrong protocol.
+//! Tests that conflicting processes and unwanted connections are rejected: a directory or port in
+//! use, the wrong node, the wrong cluster, or the wrong protocol.
 
 use std::fs;
 use std::io::{ErrorKind, Read, Write};
@@ -97,7 +98,7 @@ fn node_running_on_copied_directory_is_detected() {
     cluster.wait_for_convergence();
 }
 
-/// Sends bytes to a node and waits until it closes the connection. Returns what it answered.
+/// Sends `bytes` to a node and waits until it closes the connection. Returns the node's response.
 fn send_raw(cluster: &Cluster, id: u16, bytes: &[u8]) -> Vec<u8> {
     let mut stream = raw::connect(cluster, id);
     // The node may close before it has read everything.
@@ -144,7 +145,7 @@ fn rejected_client_that_keeps_sending_does_not_block_others() {
     let mut requests = client_hello_with(|hello| hello.party.protocol = unsupported_version);
     requests.extend(raw::repeat_request(20_000, &RequestBody::Ping));
     for id in cluster.ids() {
-        // The answer to the hello arrives, whatever the client sends after it.
+        // The hello reply must arrive regardless of what the client sends after its hello.
         let mut stream = raw::connect(&cluster, id);
         stream.write_all(&requests).expect("the node goes on reading");
         let rejection = raw::read_hello_reply(&mut stream).expect_err("it is refused");

@@ -1,4 +1,4 @@
-//! The async client with real nodes.
+//! Tests of the async client against real nodes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -43,7 +43,8 @@ async fn async_client_supports_the_blocking_clients_operations() {
     assert_eq!(client.get_one(b"c").await.unwrap().answer, None);
 }
 
-/// Each key is incremented by one call. Every other future is dropped after a millisecond.
+/// Each task alternates between two increments: one of a fresh key, whose future is dropped after a
+/// millisecond, and one of the task's counter, which runs to completion.
 #[tokio::test]
 async fn concurrent_writes_apply_once_despite_cancellation_and_leader_kills() {
     let mut cluster = Cluster::start(&ClusterSpec::default());

@@ -1,4 +1,5 @@
-//! Nodes with `AutoJoin`, which always start with the same command line, and empty nodes without it.
+//! Tests of `AutoJoin`, which lets a node with an empty data directory join the cluster without a
+//! special command line, and of empty nodes when it is off.
 
 use std::fs;
 
@@ -20,7 +21,7 @@ pub(crate) fn kill_and_wipe(cluster: &mut Cluster, id: u16) {
     fs::remove_dir_all(cluster.data_directory(id)).expect("it can be removed");
 }
 
-/// Waits until the running node `id` has this role, and knows that the change is committed.
+/// Waits until the running node `id` has `role` and knows that the membership change is committed.
 #[track_caller]
 pub(crate) fn wait_for_role(cluster: &Cluster, id: u16, role: MemberRole) {
     wait_until("the node to become a member", || {
@@ -32,7 +33,7 @@ pub(crate) fn wait_for_role(cluster: &Cluster, id: u16, role: MemberRole) {
     });
 }
 
-/// Waits until node `id` gives this reason for being in no cluster.
+/// Waits until node `id` reports `reason` as the reason why it hasn't joined a cluster yet.
 #[track_caller]
 pub(crate) fn wait_for_pending_reason(cluster: &Cluster, id: u16, reason: &str) {
     wait_until(reason, || {
@@ -42,6 +43,7 @@ pub(crate) fn wait_for_pending_reason(cluster: &Cluster, id: u16, reason: &str) 
     });
 }
 
+/// Starts a cluster and waits until every node knows that it is a voter.
 pub(crate) fn bootstrap_cluster(shape: &ClusterSpec) -> Cluster {
     let cluster = Cluster::start_and_elect(shape);
     (1..=shape.nodes).for_each(|id| wait_for_role(&cluster, id, MemberRole::Voter));
@@ -78,7 +80,7 @@ fn new_nodes_get_configured_role_and_wiped_nodes_keep_previous_role() {
     cluster.start_node(5);
     wait_for_role(&cluster, 5, MemberRole::Learner);
 
-    // A removed node stays out.
+    // A removed node doesn't rejoin.
     change_members(&cluster, &["rm", "4"]);
     assert_eq!(cluster.node(4).wait(), 6);
     cluster.start_node(4);
@@ -100,7 +102,7 @@ fn two_wiped_nodes_of_three_wait_until_one_directory_is_restored() {
     cluster.node(1).expect_exit(78, &["--form doesn't work with AutoJoin"]);
     cluster.start_node(1);
     cluster.start_node(2);
-    // That is logged later than a quorum would have formed a cluster.
+    // By the time this event is logged, a quorum would already have bootstrapped a cluster.
     cluster.node(1).wait_for_output("waiting_to_form");
     wait_until("node 1 to wait only for node 3, without advising --form", || {
         let missing = cluster.wait_for_status(1).waits_for;
@@ -156,12 +158,12 @@ fn auto_join_with_tls_requires_the_nodes_own_certificate() {
     let members = member_infos(&cluster);
     kill_and_wipe(&mut cluster, 3);
 
-    // The others accept connections without TLS, but these prove nothing.
+    // The other nodes accept plaintext connections, but a plaintext connection proves no identity.
     cluster.start_node_with(3, &["--set", "Tls.Mode=off"]);
     cluster.node(3).wait_for_output("it must show its certificate");
     cluster.node(3).kill();
 
-    // This node believes that the certificate of node 4 is its own.
+    // Configure node 3 to treat the certificate of node 4 as its own.
     cluster.ctl("tls issue node-4");
     let settings = [
         "--set=Tls.Certificate=tls/node-4.pem",

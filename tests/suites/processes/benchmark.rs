@@ -1,4 +1,4 @@
-//! `raft-ctl bench` on real nodes.
+//! Tests of `raft-ctl bench` against real nodes.
 
 use std::fs;
 use std::path::Path;
@@ -36,7 +36,7 @@ fn column(list: &Value, name: &str) -> Vec<Value> {
     list.as_array().expect("it is a list").iter().map(|item| item[name].clone()).collect()
 }
 
-/// How often [`KEY`] was written.
+/// Returns how many times [`KEY`] has been written.
 fn write_count(cluster: &Cluster) -> u64 {
     let response = cluster.retrying_client().get_one(KEY).expect("the cluster answers");
     response.answer.map_or(0, |value| value.version)
@@ -65,7 +65,7 @@ fn interrupt(mut process: Process) -> Value {
     parse_report(&process.output())
 }
 
-/// The number of latencies in the file of `--histogram all.hgrm`.
+/// Returns the number of latency samples in the file written by `--histogram all.hgrm`.
 fn latency_count(cluster: &Cluster) -> u64 {
     let text = fs::read_to_string(cluster.directory().join("all.hgrm")).expect("it was written");
     let (_, total) = text.rsplit_once(' ').expect("it ends with the total count");

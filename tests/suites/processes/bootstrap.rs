@@ -1,4 +1,4 @@
-//! How a cluster forms, and its first starts.
+//! Tests of cluster bootstrap and of the first restarts after it.
 
 use std::{fs, thread};
 
@@ -93,7 +93,7 @@ fn form_flag_is_rejected_with_fixed_cluster_id() {
     cluster.node(1).expect_exit(78, &["Remove ClusterId"]);
     cluster.start_all();
     cluster.wait_for_leader();
-    // The flag has no effect once the cluster has formed.
+    // The flag has no effect once the cluster is bootstrapped.
     cluster.node(1).kill();
     cluster.start_node_with(1, &["--form"]);
     cluster.wait_for_convergence();
@@ -113,7 +113,7 @@ pub(crate) fn bootstrap_and_lose_third(cluster: &mut Cluster, flags: &[&str]) {
     let fake_node = FakePeer::new(cluster.address(3), init_third_node(cluster));
     let offer_thread = thread::spawn(|| fake_node.wait_for_offer());
     cluster.start_node_with(1, flags);
-    // The pretender has one connection at a time, which must be the founder's.
+    // The fake node serves one connection at a time, which must be that of the bootstrapping node.
     wait_for("node 1 to meet node 3", || {
         cluster.status(1).filter(|status| status.waits_for.iter().all(|node| node.id.number() != 3))
     });
@@ -132,7 +132,7 @@ fn feature_level_is_raised_despite_node_lost_during_bootstrap() {
     wait_for_feature_level(&cluster, FEATURE_LEVEL);
 }
 
-/// The identity of node 3, which is empty. It doesn't run afterwards.
+/// Starts node 3 on an empty directory, stops it again, and returns its identity.
 fn init_third_node(cluster: &mut Cluster) -> Member {
     cluster.start_node(3);
     let status = cluster.wait_for_status(3);
@@ -140,7 +140,7 @@ fn init_third_node(cluster: &mut Cluster) -> Member {
     status.node
 }
 
-/// Makes node `id` found a cluster and offer it to node 3, which never answers.
+/// Makes node `id` bootstrap a cluster and offer it to node 3, which never responds.
 fn bootstrap_alone(cluster: &mut Cluster, id: u16, third: Member) {
     let fake_node = FakePeer::new(cluster.address(3), third);
     cluster.start_node_with(id, &["--form"]);
@@ -252,7 +252,7 @@ fn renumbered_node_reports_where_its_data_is() {
     assert!(output.contains(&format!("data_elsewhere detail=\"{hint}\"")), "{output}");
     assert!(output.contains("node 3 refuses this node: node 2 is"), "{output}");
     assert!(output.contains(&format!(". But {hint}")), "{output}");
-    // As the message advises.
+    // Follow the advice in the message.
     let corrected = swapped.replace("Node1 = B", "Node1 = A").replace("Node2 = A", "Node2 = B");
     fs::write(cluster.directory().join("corrected.ini"), corrected).expect("it can be written");
     cluster.start_node_with_config(1, "corrected.ini", &[]);

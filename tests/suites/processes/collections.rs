@@ -1,4 +1,4 @@
-//! `raft-ctl` with hashes, lists, sets, sorted sets and streams.
+//! Tests of `raft-ctl` with Redis collections: hashes, lists, sets, sorted sets and streams.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read};
@@ -27,7 +27,7 @@ pub(crate) const ALL_TYPES: &str = concat!(
 "#
 );
 
-/// A single node that takes collections.
+/// Starts a single node and waits until its feature level supports collections.
 pub(crate) fn start_single_node() -> Cluster {
     let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
     wait_until("the feature level", || cluster.wait_for_status(1).feature_level == FEATURE_LEVEL);
@@ -39,7 +39,7 @@ pub(crate) fn import(cluster: &Cluster, lines: &str) -> ProcessOutput {
     cluster.try_ctl("import lines")
 }
 
-/// Exported lines without versions and indexes.
+/// Removes the version and the index from each exported line.
 fn strip_versions(lines: &str) -> String {
     let strip =
         |line: &str| line.rsplit_once(",\"version\":").map(|parts| format!("{}}}\n", parts.0));
@@ -50,7 +50,7 @@ pub(crate) fn export(cluster: &Cluster) -> String {
     strip_versions(&cluster.ctl("export --timeout 50s"))
 }
 
-/// The lines of a list with so many thousands of numbers, each with at least `width` digits.
+/// Returns the export lines of a list of `thousands * 1000` numbers, each padded to `width` digits.
 fn list_export(key: &str, thousands: usize, width: usize) -> String {
     let line = |line| {
         let (length, offset, more) = (thousands * 1000, line * 1000, line + 1 < thousands);
@@ -110,7 +110,7 @@ fn commands_that_print_keys_include_their_types() {
     assert!(entry.contains("\\u{1b}[2J") && !entry.contains('\x1b'), "{entry}");
     assert_contains(&cluster.ctl(&format!("log stat {data_dir}")), &["exec"]);
 
-    // The sessions of the import are closed, so this needs one of its own.
+    // The import has closed its sessions, so `outcome` needs a new one to inspect.
     let mut pipeline = cluster.pipeline("job");
     let args = ["LRANGE", "list", "0", "0"].map(Into::into).to_vec();
     let calls = vec![Call::single(Database::default(), args)];
@@ -155,7 +155,7 @@ fn import_rejects_incomplete_or_malformed_collections() {
 #[ignore = "needs tools/test"]
 fn export_resumes_collection_after_failure_unless_it_changed() {
     let mut cluster = start_single_node();
-    // More than the buffers between the node and this test hold.
+    // The list is larger than the buffers between the node and this test.
     let large_list = list_export("a", 300, 60);
     import(&cluster, &large_list).expect_code(0);
     for replacement in [None, Some(list_export("a", 1, 0))] {

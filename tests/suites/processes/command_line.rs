@@ -1,4 +1,4 @@
-//! How `raft` treats its command line.
+//! Tests of the command line of `raft`.
 
 use raft_test_cluster::harness::{
     Cluster, ClusterSpec, ProcessOutput, assert_contains, raft_command, run,

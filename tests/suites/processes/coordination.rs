@@ -1,4 +1,5 @@
-//! What clients build on: transactions, exactly-once requests, expiring keys, locks.
+//! Tests of the coordination primitives: transactions, exactly-once writes, expiring keys and
+//! locks.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -24,8 +25,8 @@ use raft_test_cluster::harness::{
 };
 use rustix::process::Signal;
 
-/// Pauses or kills the leader by turns, `rounds` times, and calls `wait_for_progress` before each time and at
-/// the end.
+/// Alternately pauses and kills the leader, `rounds` times in total. Calls `wait_for_progress`
+/// before each round and after the last.
 fn disrupt_leaders(cluster: &mut Cluster, rounds: u32, mut wait_for_progress: impl FnMut()) {
     for round in 0..rounds {
         wait_for_progress();
@@ -44,7 +45,7 @@ fn disrupt_leaders(cluster: &mut Cluster, rounds: u32, mut wait_for_progress: im
 
 const ACCOUNTS: [&[u8]; 4] = [b"a", b"b", b"c", b"d"];
 
-/// A transaction that was carried out, as its client saw it.
+/// An executed transaction, as its client observed it.
 struct ObservedTransaction {
     called_at: Instant,
     returned_at: Instant,
@@ -53,7 +54,8 @@ struct ObservedTransaction {
     result: TransactionResult,
 }
 
-/// Moves money from one account to another if there is enough, and reads a third one.
+/// Builds a transaction that moves money between two accounts if the balance suffices, and reads a
+/// third account.
 fn payment(seed: u32) -> TransactionBuilder {
     let account = |shift: u32| ACCOUNTS[(seed.wrapping_mul(2_654_435_761) >> shift) as usize % 4];
     let (from, to, third) = (account(8), account(16), account(24));
@@ -71,7 +73,7 @@ fn payment(seed: u32) -> TransactionBuilder {
     builder
 }
 
-/// The answer to each step as a client got it, to be compared with that of the replay.
+/// Formats the result of each step as the client received it, for comparison with the replay.
 fn format_client_results(results: &[WriteResult]) -> Vec<String> {
     let format_result = |result: &WriteResult| match result {
         WriteResult::Incremented(sum) => format!("{} v{}", sum.value, sum.version),
@@ -96,7 +98,7 @@ fn format_replay_results(results: &[Response<'_>]) -> Vec<String> {
     results.iter().map(format_result).collect()
 }
 
-/// Applies commands at the indexes that they had in the cluster.
+/// Replays commands on a local state machine, at the indexes that they had in the cluster.
 struct Replay {
     machine: Machine,
 }
@@ -174,7 +176,7 @@ fn transactions_are_strictly_serializable_across_leader_failures() {
     for ObservedTransaction { called_at, returned_at, index, request, result: client_result } in
         &observed
     {
-        // A transaction that ended before another began must come before it in the log.
+        // A transaction that returned before another was called must precede it in the log.
         assert!(
             latest_call.is_none_or(|latest| *returned_at >= latest),
             "entry {index} is too late"
@@ -201,8 +203,8 @@ fn transactions_are_strictly_serializable_across_leader_failures() {
     cluster.wait_for_convergence();
 }
 
-/// Forwards connections to a node. For every third answer, it closes the connection instead of
-/// passing the answer on.
+/// Starts a proxy for the node at `target`, and returns its address. Instead of forwarding every
+/// third response, the proxy closes the connection.
 fn start_lossy_proxy(target: (std::net::IpAddr, u16)) -> Address {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
     let port = listener.local_addr().expect("it is bound").port();
@@ -226,7 +228,7 @@ fn start_lossy_proxy(target: (std::net::IpAddr, u16)) -> Address {
                             break;
                         }
                     }
-                    // Either one may be closed already.
+                    // Either socket may be closed already.
                     let _ = (from.shutdown(Shutdown::Both), to.shutdown(Shutdown::Both));
                 });
             }
@@ -239,13 +241,13 @@ fn start_lossy_proxy(target: (std::net::IpAddr, u16)) -> Address {
 fn increments_apply_exactly_once_when_responses_are_lost() {
     const CLIENTS: i64 = 4;
     const INCREMENTS: i64 = 100;
-    // The clients know only one node, which must lead all the time.
+    // The clients know only one node, so it must remain the leader.
     let cluster = Cluster::start(&ClusterSpec::STABLE_LEADER);
     let leader = cluster.wait_for_leader();
     let endpoint =
         Endpoint { node: None, label: None, address: start_lossy_proxy(cluster.address(leader)) };
-    // The clients use only this address, even if the node names another leader, so that all of them
-    // lose answers.
+    // Pin the clients to the proxy, even if the node redirects them, so that they all lose
+    // responses.
     let options = Options { fixed: true, ..Options::new(vec![endpoint]) };
     let clients: Vec<_> = (0..CLIENTS)
         .map(|number| {
@@ -296,7 +298,7 @@ fn kept_alive_session_survives_pause_of_leader_and_of_all_nodes() {
     keep_alive();
 
     (1..=3).for_each(|id| cluster.node(id).signal(Signal::STOP));
-    // This tests the pause itself, which is longer than the session's time to live.
+    // The wait is the point of the test: the pause must exceed the session's TTL.
     let paused_at = Instant::now();
     wait_until("the pause to be over", || paused_at.elapsed() > ttl);
     (1..=3).for_each(|id| cluster.node(id).signal(Signal::CONT));
@@ -354,13 +356,14 @@ fn lock_is_exclusive_and_fencing_tokens_increase_across_leader_failures() {
 #[test]
 fn lock_keep_alive_fails_before_lock_expires_if_cluster_is_unresponsive() {
     let mut cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
-    // `keep` leaves half of the last quarter, which must outlast a pause of a busy machine.
+    // The keep-alive is sent in the last quarter of the TTL and leaves half of that quarter, which
+    // must outlast a pause on a busy host.
     let ttl = Duration::from_secs(16);
     let lock = Lock::enqueue(cluster.retrying_options(), b"lock", b"", ttl);
     let mut lock = lock.expect("the cluster is there");
     assert!(lock.acquire(WAIT_TIMEOUT).expect("it is there"));
     cluster.node(1).signal(Signal::STOP);
-    // The time that is left is shorter than the usual timeout of a call.
+    // Wait until the remaining TTL is shorter than the usual request timeout.
     let remaining = |lock: &Lock| lock.alive_until().saturating_duration_since(Instant::now());
     wait_until("the last moments", || remaining(&lock) < ttl / 4);
     lock.renew().expect_err("the node stands still");
@@ -405,7 +408,7 @@ fn queue_key_blocks_lock_only_while_its_session_is_open() {
     let second = Lock::enqueue(cluster.retrying_options(), b"lock", b"", Duration::from_secs(3));
     let mut second = second.expect("it is there");
     assert!(!second.acquire(Duration::ZERO).expect("it is there"));
-    // The key stays when the session ends.
+    // Make the key outlive its session.
     first.set_expiry(key, ExpiryPolicy::Permanent).expect("it is there");
     assert!(!second.acquire(Duration::from_millis(100)).expect("it is there"));
     first.close_session().expect("it is there");
@@ -446,7 +449,7 @@ fn locked_command_is_terminated_when_lock_key_is_deleted() {
     }
 }
 
-/// An example program, built together with the tests.
+/// Returns the path of an example program, which Cargo builds together with the tests.
 pub(crate) fn example_path(name: &str) -> PathBuf {
     let test_exe = std::env::current_exe().expect("it is running");
     let profile_dir = test_exe.parent().and_then(|deps_dir| deps_dir.parent());

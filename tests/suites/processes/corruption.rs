@@ -1,4 +1,4 @@
-//! Damaged files: the node repairs itself from the other nodes' data, or refuses to start.
+//! Tests with corrupt files: a node either repairs itself from its peers or refuses to start.
 
 use std::fs;
 
@@ -16,20 +16,20 @@ use crate::snapshots::{compact_logs, take_snapshot, take_snapshots_until};
 /// depends on the addresses in it, and hit the padding between two blocks, which is never read.
 const FIRST_ENTRY_OFFSET: u64 = 4096 + 64 + 20;
 
-/// Where the copies of the hard state and of the identity begin.
+/// The offset of the second copy in the hard state file and in the identity file.
 const SECOND_COPY_OFFSETS: [(&str, u64); 2] = [("hardstate", 32_768), ("identity", 4096)];
 
-/// Damages the log of a running node, not at its end, and leaves the node stopped.
+/// Stops a running node and corrupts its log before the tail.
 pub(crate) fn corrupt_first_segment(cluster: &mut Cluster, id: u16) {
     cluster.node(id).shut_down();
-    // Each start begins a segment.
+    // Each restart opens a new segment.
     cluster.start_node(id);
     cluster.node(id).wait_for_output("serving");
     cluster.node(id).shut_down();
     flip_file_bit(&data_files(cluster, id, "log", "seg")[0], FIRST_ENTRY_OFFSET);
 }
 
-/// Writes a few keys, and waits until all nodes have them.
+/// Writes 20 keys that start with `prefix`.
 fn write_keys(cluster: &Cluster, prefix: &str) {
     let mut client = cluster.client();
     for number in 0..20 {
@@ -47,7 +47,7 @@ fn assert_written(cluster: &Cluster, prefixes: &[&str]) {
     }
 }
 
-/// A cluster of three nodes. Node 2 has several segments and is stopped.
+/// Returns a three-node cluster in which node 2 has several segments and is stopped.
 fn cluster_with_segments() -> Cluster {
     let mut cluster = Cluster::start(&ClusterSpec::default());
     for prefix in ["one", "two", "three"] {
@@ -189,7 +189,7 @@ fn leader_that_reads_corrupt_entry_transfers_leadership_and_repairs_on_restart()
     extra_settings.wait_for_convergence();
     extra_settings.node(3).shut_down();
     write_keys(&extra_settings, "one");
-    // So much that the leader must read older entries from its disk.
+    // Write enough that the leader must read the older entries from disk.
     let mut client = extra_settings.client();
     for number in 0..40 {
         client.put_until_acked(&format!("long-{number}"), &"v".repeat(100_000));
@@ -286,7 +286,7 @@ fn node_recovers_from_any_corrupt_snapshots() {
         cluster.start_node(2);
         cluster.wait_for_convergence();
         assert_written(&cluster, &["one", "two", "three"]);
-        // Afterwards there are two snapshots again.
+        // Make sure that the next round has two snapshots again.
         for prefix in ["more", "and more"] {
             write_keys(&cluster, prefix);
             cluster.ctl("snapshot trigger");

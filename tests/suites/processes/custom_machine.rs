@@ -1,4 +1,5 @@
-//! The ledger of examples/ledger, as processes of its own and inside this one.
+//! Tests of custom state machines, mostly the ledger of examples/ledger, both as separate processes
+//! and embedded in the test process.
 
 #[path = "../../../examples/ledger/machine.rs"]
 mod machine;
@@ -26,7 +27,7 @@ use crate::coordination::example_path;
 use crate::corruption::corrupt_first_segment;
 use crate::members::node_address;
 
-/// Runs a command. Returns whether it succeeded, and all that it printed.
+/// Runs a command. Returns whether it succeeded, and its combined output.
 fn run(command: &mut Command, args: &str) -> (bool, String) {
     let output = command.args(args.split(' ')).output().expect("it can be started");
     let printed = [output.stdout, output.stderr].concat();
@@ -38,7 +39,7 @@ fn run_ledger(cluster: &Cluster, args: &str) -> (bool, String) {
     run(ledger.current_dir(cluster.directory()).env("RAFT_CONFIG", cluster.config_path()), args)
 }
 
-/// Repeats a command of `raft-ctl` until it succeeds. Returns what it printed.
+/// Retries a `raft-ctl` command until it succeeds, and returns its output.
 #[track_caller]
 pub(crate) fn retry_ctl(cluster: &Cluster, args: &str) -> String {
     wait_for(args, || {
@@ -47,10 +48,11 @@ pub(crate) fn retry_ctl(cluster: &Cluster, args: &str) -> String {
     })
 }
 
-/// Makes nodes 1 to 3 remove the beginning of their logs, by killing and starting each.
+/// Makes nodes 1 to 3 compact their logs, by restarting each node.
 ///
-/// Only whole segments are removed, and each start begins one. But a new leader may replace the last entry
-/// of the old segment. That segment can then only be removed with the new one, which needs another start.
+/// Only whole segments are removed, and each restart opens a new one. However, a new leader may
+/// replace the last entry of the old segment. That segment can then be removed only together with
+/// the new one, which takes another restart.
 #[track_caller]
 pub(crate) fn compact_short_logs(cluster: &mut Cluster) {
     for id in 1..=3 {
@@ -76,7 +78,7 @@ fn ledger_cluster(shape: &ClusterSpec) -> Cluster {
     cluster
 }
 
-/// Opens an account with the ledger's own client, however many attempts that takes.
+/// Opens an account with the ledger's command-line client, retrying as needed.
 #[track_caller]
 fn open_account(cluster: &Cluster, account: &str) {
     wait_for("an account", || {
@@ -90,7 +92,7 @@ fn balances(cluster: &Cluster) -> String {
     wait_for("the balances", || Some(run_ledger(cluster, "balances")).filter(|result| result.0)).1
 }
 
-/// Waits until this node has applied the account.
+/// Waits until node `id` has `account`, and returns its balance.
 #[track_caller]
 fn wait_for_account(cluster: &Cluster, id: u16, account: &str) -> u64 {
     let mut stale_client = cluster.stale_client_for([id]);
@@ -100,7 +102,7 @@ fn wait_for_account(cluster: &Cluster, id: u16, account: &str) -> u64 {
 /// Set in the process that [`rerun_current_test`] starts.
 const SUBPROCESS_ENV: &str = "RUNS_ONE_TEST_AGAIN";
 
-/// The command that runs the present test in a process of its own.
+/// Returns a command that runs the current test in a separate process.
 fn rerun_current_test() -> Command {
     let mut command = isolated_command(&env::current_exe().expect("it runs"));
     command
@@ -253,8 +255,9 @@ fn peer_or_log_of_different_state_machine_is_rejected() {
 
 #[test]
 fn embedded_nodes_report_leadership_and_restart_in_same_process() {
-    // The logger is the whole process's. And a process that another test starts holds a node's lock
-    // and port until its `exec`, so that the node couldn't start again at once.
+    // This test needs its own process, because the logger is global. Also, a child that another
+    // test forks holds a node's lock and port until its `exec`, which would prevent an immediate
+    // restart.
     if env::var_os(SUBPROCESS_ENV).is_none() {
         let (succeeded, text) = run(&mut rerun_current_test(), "--nocapture");
         return assert!(succeeded && text.contains(" 1 passed"), "{text}");
@@ -274,7 +277,7 @@ fn embedded_nodes_report_leadership_and_restart_in_same_process() {
         });
         Node::<Ledger>::start(options).unwrap()
     };
-    // Alone it forms no cluster, and must let go of its directory all the same.
+    // A node that can't bootstrap alone must still release its directory on shutdown.
     start(1).shut_down().unwrap();
     let mut nodes: Vec<_> = cluster.ids().map(start).collect();
     let first_leader = leader_rx.recv_timeout(WAIT_TIMEOUT).unwrap();
@@ -293,7 +296,7 @@ fn embedded_nodes_report_leadership_and_restart_in_same_process() {
     let nodes: Vec<_> = cluster.ids().map(start).collect();
     let balances = wait_for("an answer", || nodes[0].client().query::<Ledger>(&()).ok()).answer;
     assert_eq!(balances["ann"], 100);
-    // Each node has its own events, also those of its earlier starts.
+    // Each node keeps its own events, including those of earlier runs.
     wait_for("7 starts and 4 stops among the events", || {
         let events = retry_ctl(&cluster, "events --json");
         let count = |event| events.matches(&format!("\"event\":\"{event}\"")).count();
@@ -302,7 +305,7 @@ fn embedded_nodes_report_leadership_and_restart_in_same_process() {
     nodes.into_iter().for_each(|node| node.shut_down().unwrap());
 }
 
-/// The ledger's next version, made as docs/embedding.md says.
+/// The ledger's next version, written as docs/embedding.md recommends.
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct NewLedger {
     accounts: BTreeMap<String, u64>,
@@ -359,7 +362,7 @@ fn rolling_upgrade_adds_command_and_old_node_exits_without_data_loss() {
         cluster.wait_for_convergence();
     }
 
-    // Too early: node 3 is still old.
+    // Propose the new command too early, while node 3 still runs the old version.
     wait_for("a new leader to take it", || {
         make_leader(&cluster, 1);
         client.propose::<NewLedger>(&close).ok()
@@ -433,7 +436,7 @@ fn panic_in_apply_aborts_process_and_reports_entry() {
         panic!("it has ended in order: {code:?}");
     }
     let cluster = Cluster::new(&ClusterSpec { nodes: 1, ..ClusterSpec::default() });
-    // This test is the program, too.
+    // The test binary doubles as the node program.
     let mut command = rerun_current_test();
     command.current_dir(cluster.directory());
     let mut node = Process::start(command, "faulty", cluster.directory().join("output"));

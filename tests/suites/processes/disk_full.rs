@@ -1,4 +1,4 @@
-//! A disk that fills up while a node runs, and has free space again later.
+//! Tests in which a disk fills up while a node runs, and later has free space again.
 
 use raft_test_cluster::harness::{
     Cluster, ClusterSpec, TestVolume, make_leader, wait_for, wait_until,
@@ -59,7 +59,7 @@ fn full_disk_is_not_mistaken_for_empty_queue() {
     let mut worker = gate.connect();
     wait_until("a job", || redis_query::<u64>(&mut worker, "RPUSH jobs a").is_ok());
     cluster.fill_volume(&disk);
-    // On a busy machine, the gate may give up before the node has answered.
+    // On a busy host, the gate may time out before the node responds.
     wait_until("the node's refusal", || {
         let rejection = redis_query::<redis::Value>(&mut worker, "BLPOP jobs 0.1").unwrap_err();
         rejection.to_string().contains("disk is full")

@@ -1,11 +1,11 @@
-//! Disks that fill up or stall, and power failures.
+//! Tests with full disks, stalled disks and power loss.
 
 use raft_test_cluster::harness::{Cluster, ClusterSpec, TestVolume, make_leader, wait_until};
 use rustix::process::Signal;
 
 use crate::load::Load;
 
-/// How many power failures the test simulates. `RAFT_POWER_CUTS=50` asks for more.
+/// The default number of simulated power losses. Set `RAFT_POWER_CUTS=50` for more.
 const POWER_LOSSES: u32 = 3;
 
 /// Gives each node its own file system.
@@ -26,7 +26,7 @@ fn acknowledged_writes_survive_power_loss_on_all_nodes() {
         load.wait_for_writes(40 + 17 * u64::from(round % 7));
         TestVolume::simulate_power_loss(&images);
         for id in cluster.ids() {
-            // A node that has nothing to write doesn't notice.
+            // A node that has nothing to write doesn't notice the power loss.
             if cluster.is_running(id) {
                 cluster.node(id).kill();
             }
@@ -100,7 +100,7 @@ fn long_disk_stall_exits_with_dedicated_code() {
     let load = Load::start_and_warm_up(&cluster);
     image.freeze();
     cluster.node(1).wait_for_output("the disk has not finished an operation");
-    // The process can't end while a thread of it waits for the disk.
+    // The process can't exit while one of its threads is blocked on the disk.
     image.thaw();
     assert_eq!(cluster.node(1).wait(), 76);
     cluster.start_node(1);

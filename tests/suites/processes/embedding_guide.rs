@@ -1,4 +1,4 @@
-//! The commands with which docs/embedding.md gets from an empty crate to three nodes.
+//! Runs the commands of docs/embedding.md that lead from an empty crate to a three-node cluster.
 
 use std::os::unix::fs::symlink;
 use std::path::Path;
@@ -7,8 +7,9 @@ use raft_test_cluster::harness::{Cluster, ClusterSpec, isolated_command, repo_pa
 
 const PAGE: &str = include_str!("../../../docs/embedding.md");
 
-/// Runs before the page's commands. The crate gets the versions of this project's dependencies, which are there
-/// offline, and a target directory that outlives the test. The nodes end with the shell.
+/// Runs before the page's commands. It gives the crate this project's dependency versions, which
+/// are available offline, and a target directory that outlives the test. The nodes are killed when
+/// the shell exits.
 const PRELUDE: &str = r#"
 cargo() {
   "$CARGO" --offline "$@"
@@ -20,12 +21,12 @@ cargo() {
 trap 'kill -9 $(jobs -p) || true; wait; tail node-*.log >&2' EXIT
 "#;
 
-/// It compiles the node and SQLite once more, so `tools/test` runs it instead of `cargo test`.
+/// This test compiles the node and SQLite again, so only `tools/test` runs it.
 #[test]
 #[ignore = "needs cc"]
 fn embedding_guide_builds_three_node_cluster_from_empty_crate() {
     let commands = PAGE.split("```").find_map(|part| part.strip_prefix("sh\n")).unwrap();
-    // The page's ports are free at a test's own address.
+    // Each test has its own IP address, on which the page's ports are free.
     let (host, _) = Cluster::new(&ClusterSpec::SINGLE_NODE).address(1);
     assert!(commands.contains("Host = 127.0.0.1"));
     let commands = commands.replace("127.0.0.1", &host.to_string());

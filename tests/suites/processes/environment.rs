@@ -1,4 +1,4 @@
-//! A cluster without a file: `RAFT_NODES` lists its nodes.
+//! Tests a cluster that has no configuration file and lists its nodes in `RAFT_NODES`.
 
 use std::fs;
 use std::net::TcpStream;

@@ -1,4 +1,4 @@
-//! What nodes record of what happens to them, and `raft-ctl events`.
+//! Tests of the event log of nodes, and of `raft-ctl events`.
 
 use std::fs;
 use std::io::Write;
@@ -8,7 +8,7 @@ use raft_test_cluster::harness::{Cluster, ClusterSpec, raw, wait_for, wait_until
 use raft_wire::{AdminRequest, Consistency, FrameReader, RequestBody, TrafficKind};
 use rustix::process::Signal;
 
-/// What `raft-ctl events` prints with these further words.
+/// Returns the output of `raft-ctl events` with `args`.
 #[track_caller]
 fn run_events(cluster: &Cluster, args: &str) -> String {
     let ran = cluster.try_ctl(&format!("events {args}"));
@@ -16,7 +16,7 @@ fn run_events(cluster: &Cluster, args: &str) -> String {
     ran.combined()
 }
 
-/// How many of these lines are this event of this node, with this text in it.
+/// Counts the JSON lines that record `event` for `node` and contain `text`.
 fn count_events(lines: &str, node: u16, event: &str, text: &str) -> usize {
     let (node, event) = (format!("\"node\":{node},"), format!("\"event\":\"{event}\""));
     let lines = lines.lines().filter(|line| line.contains(&node) && line.contains(&event));
@@ -29,7 +29,7 @@ fn killed_leaders_events_survive_and_are_merged_with_other_nodes() {
     let old_leader = cluster.wait_for_leader();
     cluster.client().put_until_acked("key", "value");
     let leader_role = "\"role\":\"leader\"";
-    // A busy disk may hold up the events, and those that aren't in the file yet are lost.
+    // A busy disk may delay events, and the kill loses any that aren't in the file yet.
     let file = cluster.data_directory(old_leader).join("events.jsonl");
     wait_for("the record of its election", || {
         fs::read_to_string(&file).ok().filter(|events| events.contains(leader_role))
@@ -51,7 +51,7 @@ fn killed_leaders_events_survive_and_are_merged_with_other_nodes() {
     let output = run_events(&cluster, "--json --level debug");
     assert_eq!(count_events(&output, old_leader, "role", leader_role), elections, "{output}");
     assert_eq!(count_events(&output, old_leader, "node_started", "\"boot\":"), 2, "{output}");
-    // The present node still has all that its directory has, and each event is shown once.
+    // The restarted node and its directory have the same events, and each is printed only once.
     let merged = run_events(&cluster, &format!("--json --level debug data/{old_leader}"));
     assert!(output.lines().all(|line| merged.matches(line).count() == 1), "{output}\n{merged}");
     let times = output.lines().map(|line| line.split("\"time\":").nth(1).expect("a time"));
@@ -86,7 +86,7 @@ fn events_follow_continues_across_node_restart() {
 fn unresponsive_node_does_not_delay_events_of_other_nodes() {
     let mut cluster = Cluster::start(&ClusterSpec::STABLE_LEADER);
     let leader = cluster.wait_for_leader();
-    // Longer than this test waits for anything.
+    // The timeout is longer than any wait in this test.
     let tail = cluster.start_ctl("events --follow --json --timeout 1h");
     let roles = |output: &str, node| count_events(output, node, "role", "");
     let elections = |output: &str| output.matches("won the vote").count();
@@ -157,6 +157,6 @@ fn many_pipelined_event_requests_use_bounded_memory() {
         }
         (replies == 1000).then_some(())
     });
-    // A page has 256 KiB, so all of them would have had 250 MiB.
+    // A full page of events is 256 KiB, so 1,000 full pages would be 250 MiB.
     assert!((200_000..100 << 20).contains(&bytes), "{bytes}");
 }

@@ -1,4 +1,5 @@
-//! How a node exits when it can't go on, and what the tools say about its directory afterwards.
+//! Tests of how a node exits when it can't continue, and of what the tools report about its
+//! directory afterwards.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -31,7 +32,7 @@ fn node_with_corrupt_log_exits_and_reports_file_and_offset() {
     assert_contains(&cluster.try_ctl("log verify data/1").expect_code(7), &["BAD", "offset 0x"]);
 }
 
-/// A terminal of its own, on which a node can be started.
+/// A pseudo-terminal on which a node can be started.
 struct Terminal {
     master: OwnedFd,
     path: String,
@@ -39,7 +40,8 @@ struct Terminal {
 
 impl Terminal {
     fn open() -> Terminal {
-        // Otherwise the nodes would inherit this end, and the terminal would never close.
+        // Without `CLOEXEC`, the nodes would inherit the master side and the terminal would never
+        // close.
         let master = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC)
             .expect("a terminal");
         grantpt(&master).expect("it is ours");
@@ -53,14 +55,14 @@ impl Terminal {
         format!("exec \"$0\" \"$@\" 2>{}", self.path)
     }
 
-    /// Stops the output, as Ctrl-S does.
+    /// Suspends the output, as Ctrl-S does.
     fn suspend_output(&self) {
         let tty = File::options().read(true).write(true).open(&self.path).expect("it is open");
         tcflow(&tty, Action::OOff).expect("it can be stopped");
     }
 }
 
-/// A cluster whose leader was started on this terminal.
+/// Starts a cluster whose leader logs to `terminal`. Also returns the leader's id.
 fn start_with_leader_on(terminal: &Terminal) -> (Cluster, u16) {
     let mut cluster = Cluster::start(&ClusterSpec::STABLE_LEADER);
     let leader = cluster.wait_for_leader();
@@ -71,7 +73,7 @@ fn start_with_leader_on(terminal: &Terminal) -> (Cluster, u16) {
     (cluster, leader)
 }
 
-/// How often leadership was transferred to the other nodes.
+/// Counts the leadership transfers to nodes other than `leader`.
 fn count_transfers(cluster: &mut Cluster, leader: u16) -> usize {
     let followers = cluster.ids().filter(|id| *id != leader);
     followers
@@ -79,7 +81,7 @@ fn count_transfers(cluster: &mut Cluster, leader: u16) -> usize {
         .sum()
 }
 
-/// Tells the leader to stop, and checks that it transfers leadership before it exits.
+/// Shuts the leader down, and checks that it transfers leadership before it exits.
 fn assert_graceful_shutdown(cluster: &mut Cluster, leader: u16) {
     let before = count_transfers(cluster, leader);
     cluster.node(leader).shut_down();
@@ -121,7 +123,7 @@ fn sighup_while_reading_configuration_is_not_fatal() {
     fs::rename(&path, &saved_path).expect("the file can be moved");
     mknodat(CWD, &path, FileType::Fifo, Mode::RWXU, 0).expect("a pipe can be made");
     cluster.start_node(1);
-    // This waits until the node reads it.
+    // This blocks until the node opens the FIFO for reading.
     let mut fifo = File::options().write(true).open(&path).expect("the pipe is there");
     cluster.node(1).signal(Signal::HUP);
     // The node has opened the pipe by now. When it reloads the configuration, it finds a file.
@@ -143,7 +145,7 @@ fn quoted_data_path_is_rejected_unless_it_contains_data() {
     let error = "error: DataDirectory = \"data\": remove the quotation marks";
     cluster.node(1).expect_exit(78, &[error]);
     assert!(!cluster.directory().join("\"data\"").exists());
-    // An earlier version created this directory, before such paths were refused.
+    // Simulate a directory that an earlier version created before such paths were rejected.
     cluster.write_config(&original_config.replace(&data_dir, "data"));
     cluster.start_node(1);
     cluster.client().put_until_acked("greeting", "hello");

@@ -1,4 +1,4 @@
-//! Keys with a time to live, as clients of the leader and of a follower see them.
+//! Tests of keys with a TTL, as seen by clients of the leader and of a follower.
 
 use std::thread;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use raft_model::LogTime;
 use raft_state::kv::ExpiryPolicy;
 use raft_test_cluster::harness::{Cluster, ClusterSpec, WAIT_TIMEOUT, wait_for};
 
-/// Puts the key so that it expires soon. Returns when it does.
+/// Writes the key with a short TTL, and returns its expiry time.
 fn put_with_short_ttl(client: &mut Client) -> LogTime {
     wait_for("a key that is read before it expires", || {
         client

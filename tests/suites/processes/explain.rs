@@ -1,4 +1,4 @@
-//! `raft-ctl explain` names the cause after trouble of each kind.
+//! Tests that `raft-ctl explain` identifies the cause of each kind of incident.
 
 mod advice;
 mod ambiguous_causes;
@@ -17,8 +17,8 @@ use crate::load::Load;
 use crate::members::change_members;
 use crate::membership_failover::TappedCluster;
 
-/// Waits until `explain` names this cause in the first line about some incident. Returns all that it
-/// says.
+/// Waits until the headline of some incident in the output of `explain` contains `cause`. Returns
+/// the whole output.
 #[track_caller]
 fn wait_for_cause(cluster: &Cluster, directories: &[PathBuf], cause: &str) -> String {
     wait_for(&format!("this cause: {cause}"), || {
@@ -30,15 +30,15 @@ fn wait_for_cause(cluster: &Cluster, directories: &[PathBuf], cause: &str) -> St
     })
 }
 
-/// Waits until `explain` says this anywhere. Returns all that it says.
+/// Waits until the output of `explain` contains `expected` anywhere. Returns the whole output.
 #[track_caller]
 fn wait_for_explanation(cluster: &Cluster, expected: &str) -> String {
     let explain = || Some(cluster.try_ctl("explain --all --since 1h").stdout);
     wait_for(expected, || explain().filter(|text| text.contains(expected)))
 }
 
-/// A cluster whose nodes have all found each other, and its leader. That stays until the test causes
-/// its trouble, even if the machine is busy.
+/// Starts a fully connected cluster, and returns it with its leader. The election timeout is long
+/// enough that the leader doesn't change until the test injects a fault, even on a busy host.
 fn start_cluster() -> (Cluster, u16) {
     let cluster = Cluster::start(&ClusterSpec { election_timeout: "1s", ..ClusterSpec::DEFAULT });
     cluster.wait_for_convergence();
@@ -46,7 +46,7 @@ fn start_cluster() -> (Cluster, u16) {
     (cluster, leader)
 }
 
-/// Lets each sync of a node take 1.5 s longer, until the returned process ends.
+/// Delays each sync of a node by 1.5 s, until the returned process exits.
 fn slow_down_disk(cluster: &mut Cluster, id: u16) -> Process {
     let mut strace = Command::new("strace");
     strace.args(["-f", "-qq", "-o", "/dev/null", "-e", "trace=fsync,fdatasync,msync", "-e"]);
@@ -147,7 +147,7 @@ fn explains_heartbeat_interval_above_election_timeout() {
     cluster.start_all();
     cluster.wait_for_convergence();
     let cause = ": node 1, the leader, has a HeartbeatInterval of 4.0 s, but node ";
-    // On a busy machine, another cause may come first.
+    // On a busy host, another cause may come first.
     wait_for(cause, || {
         cluster.try_ctl("transfer-leader 1");
         cluster.wait_for_successor(1);
@@ -155,7 +155,7 @@ fn explains_heartbeat_interval_above_election_timeout() {
     });
 }
 
-/// A processor that this process may use.
+/// Returns a CPU on which this process may run.
 fn allowed_cpu() -> String {
     let status = fs::read_to_string("/proc/self/status").expect("Linux has it");
     let allowed = status.lines().find_map(|line| line.strip_prefix("Cpus_allowed_list:"));
@@ -171,7 +171,7 @@ fn explains_overloaded_host() {
     cluster.start_node_with_wrapper(1, &taskset);
     cluster.start_all();
     make_leader(&cluster, 1);
-    // From now on node 1 only gets what others leave of its processor, and they leave nothing.
+    // From now on node 1 runs only when its CPU is idle, which the busy loops below prevent.
     let pid = cluster.node(1).pid().as_raw_pid().to_string();
     run(Command::new("chrt").args(["--all-tasks", "--idle", "--pid", "0", &pid])).expect_code(0);
     let spin = |_| {
@@ -185,7 +185,7 @@ fn explains_overloaded_host() {
     wait_for_cause(&cluster, &[], "because its host was overloaded: it waited ");
 }
 
-/// Starts all nodes, and lets no two of them elect a leader before the last one runs.
+/// Starts all nodes, and keeps them from electing a leader until the last one is running.
 fn start_together(cluster: &mut Cluster) {
     for id in cluster.ids() {
         cluster.start_node(id);
@@ -248,8 +248,8 @@ fn explains_lost_majority_during_and_after_outage() {
     wait_for_cause(&cluster, &[], &format!("{cause}ended without shutting down"));
 }
 
-/// Replaces the C library's function that reads the wall clock. It is an hour ahead as soon as the
-/// file `ahead` is in the working directory.
+/// A replacement for libc's `clock_gettime`. It puts the wall clock an hour ahead once the file
+/// `ahead` exists in the working directory.
 const FAKE_CLOCK_SOURCE: &str = r#"
 #define _GNU_SOURCE
 #include <sys/syscall.h>
@@ -282,7 +282,7 @@ fn clock_jump_is_reported_without_affecting_diagnosis() {
     cluster.start_all();
     make_leader(&cluster, 1);
     fs::write(cluster.directory().join("ahead"), "").expect("a file can be written");
-    // What a process that is killed hasn't written to the disk yet is lost.
+    // The kill loses any events that the node hasn't written yet.
     let events = cluster.data_directory(1).join("events.jsonl");
     wait_for("the record of the new time", || {
         fs::read_to_string(&events).ok().filter(|text| text.contains("clock_set"))

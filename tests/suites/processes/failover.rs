@@ -1,5 +1,5 @@
-//! A leader whose process ends is replaced without an election timeout. Here that timeout is far
-//! longer than a test waits.
+//! Tests that a leader whose process exits is replaced without waiting for the election timeout.
+//! The timeout here is far longer than any wait in a test.
 
 use raft_test_cluster::harness::{Cluster, ClusterSpec, wait_until};
 
@@ -13,7 +13,7 @@ fn start_with_debug_log(mut cluster: Cluster) -> Cluster {
     cluster
 }
 
-/// Kills the leader once the others follow it and know its port, and waits for the next one.
+/// Kills the leader once the other nodes follow it and have dialed it, and waits for its successor.
 fn kill_leader(cluster: &mut Cluster) {
     let leader = cluster.wait_for_leader();
     let (leader_event, peer_field) =

@@ -1,4 +1,4 @@
-//! Tests that the check of client histories finds a stale answer.
+//! Tests that the checker of client histories detects a stale read.
 
 use raft_client::Client;
 use raft_sim::check::{CheckKind, CheckReport, Freshness};
@@ -9,8 +9,8 @@ use crate::recorder::Recorder;
 
 const KEY: &[u8] = b"key";
 
-/// A node misses an acknowledged write, and answers a read while it is alone. The check then
-/// expects answers of this freshness.
+/// Makes a node miss an acknowledged write and then serve a read while it is alone. Records the
+/// read with `freshness`, and checks the history.
 fn check_read_from_lagging_node(freshness: Freshness) -> CheckReport {
     let mut cluster = Cluster::start(&ClusterSpec::default());
     let recorder = Recorder::new();

@@ -1,11 +1,11 @@
-//! Node and gate use transparent huge pages only if they are small.
+//! Tests that the node and the gate use transparent huge pages only if the huge page size is small.
 
 use std::fs;
 use std::process::Command;
 
 use raft_test_cluster::harness::{Cluster, ClusterSpec, binary_path, run};
 
-/// Traces the program `$0` on a kernel whose huge pages seem to have the size in the file `size`.
+/// Traces the program `$0`, with the kernel's reported huge page size replaced by the file `size`.
 const TRACE_SCRIPT: &str = "mount --bind size /sys/kernel/mm/transparent_hugepage/hpage_pmd_size \
                             && strace -e trace=prctl,madvise \"$0\" --version 2>&1";
 

@@ -1,4 +1,4 @@
-//! `raft-ctl import` and `raft-ctl export` keep all data, whatever happens to the leader meanwhile.
+//! Tests that `raft-ctl import` and `raft-ctl export` preserve all data, even if the leader fails.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -48,7 +48,7 @@ fn import_survives_two_leader_kills_and_round_trips() {
             input.write_all(line.as_bytes()).expect("the import reads on");
         }
         if batch < 2 {
-            // Some records of this batch have arrived, and the others are on their way.
+            // Kill the leader when part of this batch has arrived and the rest is in flight.
             let goal = batch * 1000 + 100;
             let mut client = cluster.client();
             wait_until("records to arrive", || client.scan().len() >= goal);

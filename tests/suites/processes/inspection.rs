@@ -1,4 +1,4 @@
-//! The tools that inspect a running cluster, on a real one.
+//! Tests of the `raft-ctl` commands that inspect a running cluster.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::Stdio;
@@ -39,7 +39,7 @@ fn status_watch_survives_loss_of_nodes_and_quorum() {
     watch.wait_for_output("voters 2/3 up");
     watch.wait_for_output("DOWN");
     let new_leader = cluster.wait_for_leader();
-    // The present leader has never heard from the node that is down.
+    // The new leader has never received a message from the node that is down.
     let status = cluster.try_ctl("status --json").stdout;
     let down_node = status.split("\"up\":false").nth(1).expect("one is down");
     let down_node = down_node.split("waits_for").next().expect("it has fields");
@@ -76,7 +76,7 @@ fn log_level_can_be_changed_at_runtime() {
 #[test]
 fn node_lists_its_busiest_clients() {
     let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
-    // A new leader may refuse a write for a moment, which would count as a request.
+    // A new leader may briefly reject writes, and each retry would count as a request.
     cluster.retrying_client().put(b"key", b"").expect("the node serves");
     let mut busy = cluster.retrying_client();
     for _ in 0..50 {
@@ -85,7 +85,7 @@ fn node_lists_its_busiest_clients() {
     let mut idle = cluster.retrying_client();
     idle.ping().expect("the node answers");
     let mut admin = cluster.retrying_client();
-    // The client that asks isn't listed. Earlier ones are until the node has seen that they left.
+    // The requesting client isn't listed. Earlier clients are, until the node sees them disconnect.
     let text = wait_for("two clients to be listed", || {
         let response = admin.admin_request(&AdminRequest::Clients).expect("the node answers");
         let text = String::from_utf8(response.to_vec()).expect("it is text");

@@ -1,10 +1,10 @@
-//! `history` and `get --at`, of raft-ctl and of the library, at real nodes.
+//! Tests of `history` and `get --at`, in `raft-ctl` and in the client library, against real nodes.
 
 use raft_client::{AsyncClient, Client, ClientAuth, ClientError, Value, ValueAt};
 use raft_model::Index;
 use raft_test_cluster::harness::{Cluster, ClusterSpec, assert_contains, number_after};
 
-/// Runs a change with raft-ctl, and returns its entry.
+/// Runs a write command of `raft-ctl`, and returns the index of its log entry.
 fn run_write(cluster: &Cluster, line: &str) -> u64 {
     number_after(&cluster.ctl(&format!("{line} --json")), "\"index\":")
 }
@@ -46,7 +46,7 @@ async fn evicted_value_is_reported_as_unknown() {
     });
     let client = AsyncClient::new(cluster.retrying_options());
     let cold_index = client.put(b"cold", b"old").await.unwrap().id.index;
-    // Several polls are needed for those that stay known.
+    // The values are so large that fetching the retained ones takes several polls.
     let mut written = Vec::new();
     for number in 0..32 {
         written.push(client.put(b"hot", &vec![number; 256 << 10]).await.unwrap().id.index);

@@ -1,4 +1,4 @@
-//! The leader is killed, paused or told to stop while clients write.
+//! Tests in which the leader is killed, paused or shut down while clients write.
 
 use std::thread;
 use std::time::Instant;
@@ -78,7 +78,7 @@ fn shut_down_leader(cluster: &mut Cluster, signals: &[Signal]) {
         for signal in signals {
             let _ = kill_process(process.pid(), *signal);
         }
-        // A busy machine may pause this thread between two signals.
+        // A busy host may pause this thread between two signals.
         let is_one_request = started_at.elapsed() < SIGNAL_DEBOUNCE / 2;
         let (code, output) = (process.wait(), process.output());
         if !is_one_request && code != 0 {
@@ -89,7 +89,7 @@ fn shut_down_leader(cluster: &mut Cluster, signals: &[Signal]) {
         let stopping_line =
             output.lines().find(|line| line.contains(" stopping")).expect("it says so");
         if !stopping_line.contains(" leader ") {
-            // It has just lost leadership: try again.
+            // The node had just lost leadership, so try again.
             cluster.start_node(leader);
             return None;
         }
@@ -116,7 +116,7 @@ fn node_shuts_down_gracefully_during_startup() {
 fn simultaneous_signals_count_as_one_shutdown_request() {
     // The program `timeout` does this: it signals the process and its group.
     let consecutive = [Signal::TERM, Signal::INT, Signal::TERM];
-    // Both wait until the process runs again.
+    // SIGTERM and SIGINT both stay pending until the process resumes.
     let simultaneous = [Signal::STOP, Signal::TERM, Signal::INT, Signal::CONT];
     for signals in [&consecutive[..], &simultaneous] {
         let mut cluster = Cluster::start(&ClusterSpec::default());
@@ -127,8 +127,8 @@ fn simultaneous_signals_count_as_one_shutdown_request() {
 
 #[test]
 fn second_signal_exits_immediately() {
-    // Without the others, the leader can neither transfer leadership nor answer open requests until
-    // it steps down.
+    // Without its followers, the leader can neither transfer leadership nor respond to pending
+    // requests until it steps down.
     let (election_timeout, extra_settings) = ("10s", "ShutdownTimeout = 10m");
     let mut extra_settings =
         Cluster::start(&ClusterSpec { election_timeout, extra_settings, ..ClusterSpec::default() });

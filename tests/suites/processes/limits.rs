@@ -1,4 +1,4 @@
-//! Clients that ask for more than their share.
+//! Tests with clients that use more than their share of a node's resources.
 
 use std::fs;
 use std::io::{ErrorKind, Read, Write};
@@ -14,7 +14,7 @@ use raft_test_cluster::harness::{Cluster, ClusterSpec, raw, wait_for, wait_until
 use raft_wire::{Consistency, RequestBody};
 use rustix::process::Signal;
 
-/// Repeats something on its own thread until it is dropped.
+/// Calls a closure in a loop on a background thread, until the `Flood` is dropped.
 struct Flood {
     stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
@@ -112,7 +112,7 @@ fn health_reports_node_at_connection_limit() {
     wait_until("places to be free", || !reports_full());
     let clients: Vec<TcpStream> = (0..8).map(connect).collect();
     assert!(reports_full(), "every other client is refused");
-    // The events help to find the reason.
+    // The events must remain available, because they help to find the cause.
     cluster.ctl(&format!("events --node {leader}"));
     drop(clients);
     wait_until("places to be free again", || !reports_full());
@@ -171,7 +171,7 @@ fn flooding_clients_do_not_starve_members_or_other_clients() {
     assert_eq!((status.term, cluster.wait_for_leader()), (term, leader), "it led all the time");
 }
 
-/// 1,000 requests for the same long value.
+/// Encodes 1,000 requests for the same large value.
 fn large_get_requests() -> BytesMut {
     let mut query = BytesMut::new();
     Query::Get { keys: vec![b"long".as_slice()] }.encode(&mut query);
@@ -189,7 +189,7 @@ fn client_that_reads_no_replies_is_disconnected_after_30_seconds() {
     let mut stream = raw::connect_with_hello(&cluster, leader);
     let sent_at = Instant::now();
     stream.write_all(&large_get_requests()).expect("the node reads");
-    // The two clients, and the one that asks for the status.
+    // The count includes the two clients above and the one that requests the status.
     let client_count = || cluster.status(leader).map(|status| status.clients);
     wait_for("all earlier ones to be gone", || client_count().filter(|clients| *clients == 3));
     wait_for("the one that does not read to be dropped", || {
@@ -223,7 +223,7 @@ fn backpressure_applies_to_stalled_client_before_bootstrap() {
         }
         (sent > 1 << 30).then_some(())
     });
-    // At most what fits into the socket buffers.
+    // The client can send no more than fits into the socket buffers.
     assert!(sent < 10 << 20, "{sent} bytes were taken of it");
     // A client that reads its replies gets all of them.
     let mut stream = raw::connect_with_hello(&cluster, 1);

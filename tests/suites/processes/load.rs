@@ -1,5 +1,5 @@
-//! Clients that read and write until they are stopped, and a check whether a correct store could
-//! have given these answers.
+//! A background workload for tests. Its clients read and write until they are stopped, and their
+//! history is then checked against what a correct store could have returned.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -21,7 +21,7 @@ pub(crate) struct Load {
 
 struct SharedState {
     recorder: Recorder,
-    /// How many changes were acknowledged.
+    /// The number of acknowledged writes.
     acknowledged: AtomicU64,
     stop: AtomicBool,
 }
@@ -29,7 +29,7 @@ struct SharedState {
 /// The prefix of all keys of a load.
 const PREFIX: &[u8] = b"load/";
 
-/// How many keys hold text, and how many numbers.
+/// The numbers of keys that hold text and counters.
 const TEXT_KEYS: u32 = 6;
 const COUNTER_KEYS: u32 = 2;
 
@@ -50,7 +50,7 @@ impl Load {
         Load { shared, clients }
     }
 
-    /// Two clients whose first changes have been acknowledged.
+    /// Starts two clients, and waits until their first writes are acknowledged.
     #[track_caller]
     pub(crate) fn start_and_warm_up(cluster: &Cluster) -> Load {
         let load = Load::start(cluster, 2);
@@ -58,14 +58,14 @@ impl Load {
         load
     }
 
-    /// Waits until this many further changes have been acknowledged.
+    /// Waits until `count` more writes are acknowledged.
     #[track_caller]
     pub(crate) fn wait_for_writes(&self, count: u64) {
         wait_for_more_successes(&self.shared.acknowledged, count);
     }
 
-    /// Ends the load, reads what `cluster` contains, and checks that a correct store could have
-    /// given all answers. If the check can't decide, it fails.
+    /// Stops the load, reads the final contents of `cluster`, and checks that a correct store could
+    /// have returned all responses. An inconclusive check counts as a failure.
     #[track_caller]
     pub(crate) fn stop_and_check(mut self, cluster: &Cluster) {
         self.shared.stop.store(true, Ordering::Relaxed);
@@ -84,7 +84,6 @@ impl Drop for Load {
     }
 }
 
-/// One of the clients.
 struct LoadClient {
     id: u32,
     client: Client,
@@ -97,7 +96,7 @@ impl LoadClient {
     fn run(mut self) {
         if self.id.is_multiple_of(2) {
             let name = format!("load {}", self.id);
-            // Without a session, its changes aren't retried. That is fine, too.
+            // If this fails, the client's writes aren't retried, which is also a valid workload.
             let _ = self.client.open_session(name.as_bytes());
         }
         let mut rng = SmallRng::seed_from_u64(self.id.into());

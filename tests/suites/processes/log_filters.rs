@@ -1,4 +1,4 @@
-//! The filters of `raft-ctl log` keep what was asked for, and say why they find nothing.
+//! Tests that the filters of `raft-ctl log` select the right entries, and explain an empty result.
 
 use raft_state::kv::{Action, Operation, TransactionBuilder};
 use raft_test_cluster::harness::{Cluster, ClusterSpec, assert_contains, run};

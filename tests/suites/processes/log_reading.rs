@@ -1,4 +1,4 @@
-//! `raft-ctl log` on the logs of real nodes, as docs/log.md describes it.
+//! Tests of `raft-ctl log` on the logs of real nodes, as described in docs/log.md.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -28,7 +28,7 @@ fn put(cluster: &Cluster, key_and_value: &str) -> u64 {
     number_after(&cluster.ctl(&format!("put {key_and_value} --json")), "\"index\":")
 }
 
-/// Type and data of each line of a listing, without the session.
+/// Returns the type and data of each entry in a listing, without the session.
 fn parse_listing(listing: &str, skipped_columns: usize) -> Vec<String> {
     let entries =
         listing.lines().filter(|line| line.starts_with(|first: char| first.is_ascii_digit()));
@@ -143,7 +143,7 @@ fn log_readers_survive_compaction_and_restart() {
     let mut tail = cluster.start_ctl("-n 1 log tail -f --key mark");
     tail.wait_for_output("before");
 
-    // As under a pager, it stands still once the pipe is full.
+    // The dump blocks once the pipe is full, as it would under a pager.
     let mut dump = cluster.ctl_command(&format!("-n 1 log dump --json --to {last}"));
     let mut dump = dump.stdout(Stdio::piped()).spawn().expect("it starts");
     let mut lines = BufReader::new(dump.stdout.take().expect("it is piped")).lines();
@@ -162,7 +162,8 @@ fn log_readers_survive_compaction_and_restart() {
     assert_eq!(parse_listing(&tail.output(), 9), ["\"before\"", "\"between\"", "\"after\""]);
 }
 
-/// Writes a key, and returns when that began.
+/// Writes `key`, and checks that the entry's date matches the wall clock. Returns a time just
+/// before the write.
 #[track_caller]
 fn put_and_check_date(cluster: &Cluster, key: &str) -> SystemTime {
     const TOLERANCE: Duration = Duration::from_millis(300);

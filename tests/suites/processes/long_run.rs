@@ -1,11 +1,11 @@
-//! The long run of `tools/compare`, at a small size.
+//! Runs a scaled-down version of the soak test in `tools/compare/long_run.py`.
 
 use std::fs;
 use std::process::Command;
 
 use raft_test_cluster::harness::{assert_contains, binary_path, number_after, repo_path, run};
 
-/// The bounds that a run of seconds may miss: times, and growth before it has levelled off.
+/// The bounds that such a short run may miss: durations, and growth before it has levelled off.
 const OPTIONAL_BOUNDS: [&str; 3] = ["longest wait", "start until", "its growth"];
 
 #[test]
@@ -34,6 +34,7 @@ fn long_run_restarts_each_node_three_times_and_plots_results() {
     for node in 1..=3 {
         assert_eq!(output.matches(&format!("node {node} restarted")).count(), 3, "{output}");
     }
-    // Requests and syncs, the memory of three nodes and the gate, and three disks.
+    // The plot has lines for requests and syncs, the memory of three nodes and the gate, and three
+    // disks.
     assert_eq!(fs::read_to_string(plot).unwrap().matches("<polyline").count(), 2 + 4 + 3);
 }

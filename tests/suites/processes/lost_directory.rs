@@ -1,16 +1,17 @@
-//! The files of a running node are deleted or replaced.
+//! Tests in which the files of a running node are deleted or replaced.
 
 use std::fs;
 use std::path::Path;
 
 use raft_test_cluster::harness::{Cluster, ClusterSpec, copy_directory, data_files};
 
-/// Changes the data directory of a node that runs. The node must then stop, and name this file.
+/// Applies `modify` to the data directory of a running node. The node must exit with an error that
+/// mentions `file`.
 #[track_caller]
 fn assert_exits_after(file: &str, modify: impl FnOnce(&Cluster, &Path)) {
     let mut cluster = Cluster::start(&ClusterSpec::SINGLE_NODE);
     cluster.client().put_until_acked("greeting", "hello");
-    // The node learns of its first segment at its start, or else within a second.
+    // Restart the node so that it tracks its first segment at once, rather than within a second.
     cluster.node(1).shut_down();
     cluster.start_node(1);
     cluster.client().put_until_acked("greeting", "hello again");
@@ -23,7 +24,7 @@ fn assert_exits_after(file: &str, modify: impl FnOnce(&Cluster, &Path)) {
 #[test]
 fn node_exits_when_its_directory_is_deleted() {
     assert_exits_after("LOCK", |cluster, directory| {
-        // In one step, so that the node can't see a part of the deletion.
+        // Rename first, so that the node can't observe a partial deletion.
         let trash = cluster.directory().join("trash");
         fs::rename(directory, &trash).expect("it can be moved");
         fs::remove_dir_all(trash).expect("it can be removed");

@@ -1,5 +1,5 @@
-//! Members that join, leave, are replaced and move: an operator follows the procedures of
-//! docs/membership.md while clients write.
+//! Tests that add, remove, replace and move members by the procedures of docs/membership.md, while
+//! clients write.
 
 use std::fs;
 
@@ -18,7 +18,7 @@ fn try_change_members(cluster: &Cluster, args: &[&str]) -> ProcessOutput {
     cluster.try_ctl(&format!("members {}", args.join(" ")))
 }
 
-/// The same, and it must succeed.
+/// Runs `raft-ctl members`, which must succeed, and returns its output.
 #[track_caller]
 pub(crate) fn change_members(cluster: &Cluster, args: &[&str]) -> String {
     try_change_members(cluster, args).expect_code(0)
@@ -46,7 +46,7 @@ pub(crate) fn voters(cluster: &Cluster) -> Vec<u16> {
     voters.map(|member| member.id.number()).collect()
 }
 
-/// The identity of a node, once it answers.
+/// Returns the identity of a node, once it responds.
 pub(crate) fn node_identity(cluster: &Cluster, id: u16) -> Member {
     cluster.wait_for_status(id).node
 }
@@ -56,7 +56,8 @@ fn wait_for_address_update(cluster: &Cluster, id: u16, port: u16) {
     let (host, _) = cluster.address(id);
     let new_address = format!("{host}:{port}");
     wait_until("the new address to be written down", || {
-        // The moved node may lead, and the test doesn't ask it at its new port.
+        // Query all nodes, because the moved node may be the leader and the test doesn't use its
+        // new port.
         let mut statuses = cluster.ids().filter_map(|other| cluster.status(other));
         let has_new_address = |member: &MemberInfo| member.address == new_address;
         statuses.any(|status| status.configuration.members().iter().any(has_new_address))
@@ -114,7 +115,7 @@ fn non_member_waits_with_join_flag_and_exits_without_it() {
     cluster.start_node_with(4, &["--join"]);
     cluster.node(4).wait_for_output(&hint);
     assert!(cluster.is_running(4));
-    // It was started with `--join`, so it doesn't advise that.
+    // The node was started with `--join`, so it must not suggest that flag.
     assert!(!cluster.node(4).output().contains("start it with --join"));
     assert_eq!(member_infos(&cluster).len(), 3);
 }
@@ -157,7 +158,7 @@ fn lost_host_is_replaced_under_load() {
     );
     load.stop_and_check(&cluster);
     cluster.wait_for_convergence();
-    // The lost directory turns up again. A node with it is refused.
+    // If the lost directory reappears, a node that uses it is rejected.
     cluster.node(3).kill();
     fs::remove_dir_all(cluster.data_directory(3)).expect("it can be removed");
     fs::rename(&old_dir, cluster.data_directory(3)).expect("it can be moved");
@@ -174,7 +175,7 @@ fn node_restarted_at_new_address_is_rediscovered() {
     let port = cluster.allocate_port();
     cluster.start_node_with(2, &["--port", &port.to_string()]);
     wait_for_address_update(&cluster, 2, port);
-    // The others connect to it there, even if they are started only now.
+    // The other nodes use the new address even after they restart.
     cluster.node(3).kill();
     cluster.start_node(3);
     cluster.node(1).kill();
@@ -187,10 +188,10 @@ fn node_restarted_at_new_address_is_rediscovered() {
     });
 }
 
-/// A cluster of nodes 2, 3 and 4, which node 4 leads. Node 3 is down, and of these knows only node 2.
+/// Returns a cluster of nodes 2, 3 and 4, led by node 4. Node 3 is down and doesn't know node 4.
 fn reconfigure_while_node_3_is_down() -> Cluster {
     let mut cluster = Cluster::start_and_elect(&ClusterSpec { spares: 1, ..WITH_SPARES });
-    // A node that has joined no cluster yet would call all nodes anyway.
+    // A node that hasn't joined a cluster yet would dial all nodes anyway.
     wait_for("node 3 to know a leader", || cluster.status(3)?.leader);
     cluster.node(3).kill();
     start_joining_node(&mut cluster, 4);
@@ -205,7 +206,7 @@ fn reconfigure_while_node_3_is_down() -> Cluster {
 fn moved_node_finds_leader_added_while_it_was_down() {
     let mut cluster = reconfigure_while_node_3_is_down();
     let port = cluster.allocate_port();
-    // Its file doesn't name node 4, so it must learn of it from node 2.
+    // The raft.ini of node 3 doesn't list node 4, so node 3 must learn of it from node 2.
     cluster.start_node_with(3, &["--port", &port.to_string()]);
     wait_for_address_update(&cluster, 3, port);
     cluster.node(2).kill();
@@ -220,7 +221,7 @@ fn moved_node_dials_new_member_that_needs_its_vote() {
     cluster.node(4).kill();
     cluster.start_node(4);
     let port = cluster.allocate_port();
-    // Only this file can tell it of node 4.
+    // Node 3 can learn of node 4 only from this configuration file.
     cluster.start_node_with_config(3, EXPANDED_CONFIG_FILE, &["--port", &port.to_string()]);
     wait_for_address_update(&cluster, 3, port);
     cluster.client().put_until_acked("by", "3 and 4");
@@ -237,7 +238,7 @@ fn removed_leader_completes_change_and_transfers_leadership() {
     load.wait_for_writes(50);
     assert_eq!(voters(&cluster), remaining);
     load.stop_and_check(&cluster);
-    // The removed node is told so, and the others don't miss it, though the file names it.
+    // The removed node is notified, and the cluster is healthy although raft.ini still lists it.
     assert_eq!(cluster.node(leader).wait(), 6);
     wait_until("the record that leadership was transferred, not lost", || {
         remaining
@@ -295,7 +296,7 @@ fn concurrent_membership_changes_succeed_after_retry() {
         [add(4), add(5)].map(|thread| thread.join().expect("it doesn't panic"))
     });
     assert!(results.iter().all(|ran| [0, 4, 6].contains(&ran.code)), "{results:?}");
-    // Repeat the changes that were refused.
+    // Retry any change that was rejected.
     for id in [4, 5] {
         change_members(&cluster, &["add", &node_address(&cluster, id)]);
     }

@@ -1,5 +1,7 @@
-//! The leader dies at each step of a membership change: the next one completes the change, or it
-//! has never begun.
+//! Kills the leader at each step of a membership change. Either the next leader completes the
+//! change, or the change leaves no trace.
+//!
+//! The nodes communicate through taps: proxies that can withhold chosen log entries.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -12,33 +14,33 @@ use raft_wire::{StatusReply, StatusRole};
 
 use crate::load::Load;
 
-/// A membership change that an operator asks for.
+/// A membership change that an operator requests.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum MembershipOp {
     /// Node 4 is added.
     Add,
-    /// The follower with the highest number is removed.
+    /// The follower with the highest id is removed.
     Remove,
-    /// The follower with the highest number has lost its disk and is replaced.
+    /// The follower with the highest id has lost its disk and is replaced.
     Replace,
 }
 
-/// What becomes of a change whose leader dies.
+/// The expected outcome of a membership change whose leader is killed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum ExpectedOutcome {
-    /// No other node has received it.
+    /// No other node has received the change.
     NeverStarted,
-    /// The next leader completes it while the dead one stays down.
+    /// The next leader completes the change while the old leader stays down.
     Completes,
-    /// The same, but the dead leader's vote is needed.
+    /// The change completes only after the old leader restarts, because its vote is needed.
     CompletesAfterRestart,
 }
 
 /// A cluster whose members talk to each other through taps.
 pub(crate) struct TappedCluster {
     pub(crate) taps: FaultInjector,
-    /// For each node, the tap at its address, and the flag that makes the node listen at another
-    /// one.
+    /// For each node, the tap on its advertised address, and the setting that makes the node itself
+    /// listen on another port.
     nodes: BTreeMap<u16, (FaultProxy, String)>,
     pub(crate) cluster: Cluster,
 }
@@ -68,14 +70,14 @@ impl TappedCluster {
         self.cluster.start_node_with(id, &flags);
     }
 
-    /// The status of the leader.
+    /// Returns the status of the leader with the highest term.
     fn leader_status(&self) -> Option<StatusReply> {
         let statuses = self.cluster.ids().filter_map(|id| self.cluster.status(id));
         let leaders = statuses.filter(|status| status.role == StatusRole::Leader);
         leaders.max_by_key(|status| status.term)
     }
 
-    /// The configuration, once a leader reports it as committed.
+    /// Returns the members, once a leader reports its configuration as committed.
     fn committed_members(&self) -> Vec<MemberInfo> {
         wait_for("a leader to be sure of the members", || {
             let leader = self.leader_status()?;
@@ -129,7 +131,8 @@ impl MembershipOp {
     }
 }
 
-/// Kills the leader when it has appended the entry that is withheld, so that no other node has it.
+/// Runs `op` on three nodes, and kills the leader once it has appended the withheld entry, which no
+/// other node has.
 fn kill_leader_during(op: MembershipOp, withheld: DropRule, outcome: ExpectedOutcome) {
     kill_leader_in_cluster_of(3, op, withheld, outcome);
 }
@@ -140,7 +143,7 @@ fn kill_leader_in_cluster_of(
     withheld: DropRule,
     outcome: ExpectedOutcome,
 ) {
-    // The test must kill the leader before the others miss it.
+    // The long election timeout lets the test kill the leader before the followers time out.
     let mut tapped =
         TappedCluster::start(ClusterSpec { nodes, election_timeout: "2s", ..ClusterSpec::DEFAULT });
     let load = Load::start_and_warm_up(&tapped.cluster);
@@ -149,7 +152,7 @@ fn kill_leader_in_cluster_of(
     tapped.taps.set_drop_rule(Some(withheld));
     let operator = tapped.cluster.start_ctl(&format!("{args} --no-wait"));
     let leader = wait_for("an entry to be withheld", || tapped.taps.dropped_sender());
-    // Otherwise it would retry at the next leader.
+    // Stop `raft-ctl`, which would otherwise retry at the next leader.
     drop(operator);
     if matches!(withheld, DropRule::EntriesFor(_)) {
         wait_for("the change to be prepared", || {

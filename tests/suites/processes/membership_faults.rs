@@ -1,4 +1,5 @@
-//! Membership changes while nodes are paused, come back with an old directory, or are lost again.
+//! Tests of membership changes while nodes are paused, return with an old directory, or are lost
+//! again.
 
 use std::fs;
 
@@ -12,7 +13,7 @@ use crate::members::{
     voters,
 };
 
-/// The followers, the one with the lowest number first.
+/// Returns the ids of the followers in ascending order.
 fn followers(cluster: &Cluster) -> [u16; 2] {
     let leader = cluster.wait_for_leader();
     let mut ids = [1, 2, 3].into_iter().filter(|id| *id != leader);

@@ -1,4 +1,4 @@
-//! Nodes whose data needs as much memory as they may take.
+//! Tests of nodes whose data reaches `MaxMemory`.
 
 use raft_test_cluster::harness::{Cluster, ClusterSpec, WriteOutcome, assert_contains, wait_until};
 use redis::Commands;
@@ -29,7 +29,7 @@ fn memory_limit_rejects_writes_but_allows_deletes_restart_and_reload() {
     cluster.wait_for_convergence();
     let mut client = cluster.client();
     assert_eq!(client.get(&key(written - 1)), Some(value.clone()), "it was acknowledged");
-    // After a start, there are fewer recent entries in memory.
+    // A restarted node caches fewer recent entries, so some memory is free again.
     let mut extra_writes = 0;
     wait_until("the data to need all memory again", || {
         extra_writes += 1;
@@ -41,7 +41,7 @@ fn memory_limit_rejects_writes_but_allows_deletes_restart_and_reload() {
     let mut redis = gate.connect();
     let error = redis.set::<_, _, ()>("key", &value).expect_err("there is no memory");
     assert_eq!(error.code(), Some("OOM"), "{error}");
-    // The gate sends both together. The deletion makes hardly any room.
+    // The gate sends both commands together. The deletion frees hardly any memory.
     let error = redis::pipe().del("greeting").set("key", &value).exec(&mut redis);
     assert!(error.is_err());
     assert_eq!(client.get("greeting"), None);
@@ -70,7 +70,7 @@ fn consumer_can_drain_stream_at_memory_limit() {
     let mut redis = gate.connect();
     redis_query::<()>(&mut redis, "XGROUP CREATE jobs workers 0 MKSTREAM").unwrap();
     let mut added = 0;
-    // Shorter jobs take the memory that longer ones have left.
+    // Smaller jobs fill the memory that the larger ones have left.
     for bytes in [100_000, 1000, 10] {
         let add = format!("XADD jobs * job {}", "v".repeat(bytes));
         let error = loop {

@@ -1,4 +1,5 @@
-//! `raft-ctl import` from a real etcd and from the files of other stores, and `export --ttl`.
+//! Tests of `raft-ctl import` from a real etcd and from the export files of other stores, and of
+//! `export --ttl`.
 
 use std::fs;
 use std::process::Command;
@@ -73,7 +74,7 @@ impl EtcdServer<'_> {
         self.try_ctl(line).expect_code(0)
     }
 
-    /// Puts a key with a new lease, and returns that.
+    /// Puts a key with a new lease, and returns the lease id.
     fn put_leased(&self, key: &str, seconds: u32) -> String {
         let granted = self.ctl(&format!("lease grant {seconds}"));
         let lease = granted.split(' ').nth(1).expect("it names the lease");
@@ -86,7 +87,7 @@ fn write_file(cluster: &Cluster, name: &str, text: &str) {
     fs::write(cluster.directory().join(name), text).expect("a file can be written");
 }
 
-/// The seconds that a key has left according to an export.
+/// Returns the remaining TTL of `key` according to an export.
 fn remaining_ttl_secs(cluster: &Cluster, key: &str) -> u64 {
     let expires_at_ms =
         number_after(&cluster.ctl(&format!("export --ttl {key}")), "\"expires_at_ms\":");
@@ -98,7 +99,7 @@ fn remaining_ttl_secs(cluster: &Cluster, key: &str) -> u64 {
 fn import_from_etcd_server_or_file_keeps_leases() {
     let cluster = collections::start_single_node();
     let etcd = EtcdServer::new(&cluster, false);
-    // More than the first page has.
+    // Write more keys than fit on the first page.
     (0..20).for_each(|key| drop(etcd.ctl(&format!("put app/{key} value-{key}"))));
     let lease = etcd.put_leased("lock", 9000);
     let import = format!("import --from etcd://{}", etcd.address);
@@ -156,7 +157,7 @@ fn import_follows_etcd_across_restart_until_cutover() {
         let last = output.lines().last().unwrap_or_default();
         last.starts_with("safe to switch") && cluster.client().get("app/new").is_some()
     });
-    // A change that it may not have seen when it is stopped.
+    // The import may not have seen this write yet when it is stopped.
     etcd.ctl("put app/last 1");
     import.signal(Signal::TERM);
     import.expect_exit(0, &["start the clients now", "compared 2 keys: no difference\n"]);

@@ -1,4 +1,4 @@
-//! The HTTP port of real nodes, and the rules and the dashboard that use it.
+//! Tests of the nodes' HTTP endpoints, and of the alerting rules and the dashboard that use them.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -11,7 +11,7 @@ use raft_test_cluster::harness::{
 
 use crate::auto_join::{AUTO_JOIN, kill_and_wipe};
 
-/// A cluster whose nodes answer HTTP.
+/// A cluster whose nodes serve HTTP.
 struct MonitoredCluster {
     cluster: Cluster,
     http_ports: Vec<u16>,
@@ -19,7 +19,7 @@ struct MonitoredCluster {
 
 impl MonitoredCluster {
     fn start(nodes: u16) -> MonitoredCluster {
-        // What a node has counted is compared with what it did as the leader.
+        // The leader must be stable, because the tests compare its metrics with the requests sent.
         MonitoredCluster::start_with(&ClusterSpec { nodes, ..ClusterSpec::STABLE_LEADER })
     }
 
@@ -37,7 +37,7 @@ impl MonitoredCluster {
         self.cluster.start_node_with(id, &["--set", &format!("Node.{label}.Http={host}:{port}")]);
     }
 
-    /// The status code and the body. `None` if the node doesn't listen yet.
+    /// Returns the status code and the body, or `None` if the node isn't listening yet.
     fn get(&self, id: u16, target: &str) -> Option<(u16, String)> {
         let (host, _) = self.cluster.address(id);
         let mut stream = TcpStream::connect((host, self.http_ports[usize::from(id) - 1])).ok()?;
@@ -145,7 +145,7 @@ fn http_metrics_are_superset_of_ctl_metrics() {
     let leader = monitored.cluster.wait_for_leader();
     let mut client = monitored.cluster.client();
     (0..20).for_each(|n| client.put_until_acked(&format!("key{n}"), "value"));
-    // A sample may appear at any time, so the page comes second.
+    // New samples may appear at any time, so fetch the HTTP page second.
     let ctl_metrics = monitored.cluster.ctl(&format!("-n {leader} metrics"));
     let page = monitored.get_ok(leader, "/metrics");
     let mut compared = 0;
@@ -191,7 +191,7 @@ fn http_metrics_are_superset_of_ctl_metrics() {
     }
 }
 
-/// The metrics that a text names, without the suffixes of histograms.
+/// Returns the metric names that occur in `text`, without histogram suffixes.
 fn metric_names(text: &str) -> BTreeSet<&str> {
     let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
     let metrics = words.filter(|word| word.starts_with("raft_") || word.starts_with("process_"));
@@ -215,7 +215,7 @@ fn rules_and_dashboard_use_only_exported_metrics() {
         let text = fs::read_to_string(directory.join(file)).expect("the file is there");
         let used = metric_names(&text);
         assert!(used.len() > 5, "{file}: {used:?}");
-        // gate/health.rs checks the one of gates.
+        // The gate's metric is checked in gate/health.rs.
         let unknown = used.difference(&exported).filter(|name| **name != "raft_gate_writable");
         let unknown: Vec<&&str> = unknown.collect();
         assert!(unknown.is_empty(), "{file}: {unknown:?}");

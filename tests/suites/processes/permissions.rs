@@ -1,4 +1,4 @@
-//! Users with tokens, at a real node.
+//! Tests of users, tokens and permissions against real nodes.
 
 use std::fs;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use raft_wire::{AUTH_TOKEN, Authentication, RejectionCode, ReplyBody, RequestBod
 
 use crate::gate::{Gate, redis_query};
 
-/// A client that sends this token.
+/// Connects a client that authenticates with `token`.
 fn connect(cluster: &Cluster, token: &str) -> raw::Client {
     let authentication = Authentication { method: AUTH_TOKEN, proof: token.into() };
     let hello = raw::client_hello_with(|hello| hello.authentication = authentication);
@@ -31,7 +31,7 @@ fn put(client: &mut raw::Client, key: &str) -> ReplyBody {
     write(client, |out| kv::Command::Change { session: None, operation }.encode(out))
 }
 
-/// Runs `raft-ctl`, which must be denied. Returns what it prints.
+/// Runs a `raft-ctl` command that must be denied, and returns its output.
 #[track_caller]
 fn assert_denied(cluster: &Cluster, line: &str) -> String {
     let ran = cluster.try_ctl(line);
@@ -138,8 +138,8 @@ fn tls_client_is_identified_by_certificate_or_token() {
     }
 }
 
-/// Turns permissions on at a node. Returns the tokens of these users, each of whom may read and write
-/// the keys that begin with its name and a slash.
+/// Enables permissions and creates a user for each of `names`, who may read and write the keys
+/// under `NAME/`. Returns their tokens.
 fn enable_permissions<const N: usize>(cluster: &Cluster, names: [&str; N]) -> [String; N] {
     let ctl = |line: String| cluster.ctl(&line).trim_end().to_owned();
     let add_user = |name: &str, role_flags: &str| {
@@ -174,7 +174,7 @@ fn gate_user_cannot_use_session_of_another_user() {
     assert_eq!(billing("GET billing/sum"), Ok(70));
     assert_eq!(guest("EXISTS guest/x"), Ok(0));
 
-    // More users than the gate has connections, so that its own sessions pass between users.
+    // Use more users than the gate has connections, so that its sessions are reused across users.
     for number in 0..30 {
         cluster.ctl(&format!("user add user-{number} --role guest --token-file token"));
         let token = cluster.ctl(&format!("user token user-{number} --token-file token"));

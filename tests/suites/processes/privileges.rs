@@ -1,4 +1,5 @@
-//! The rights `monitor` and `backup`, dry runs, and the events that say who did what.
+//! Tests of the `monitor` and `backup` privileges, of permission checks in dry runs, and of audit
+//! events.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -13,7 +14,8 @@ use raft_wire::{Consistency, ReplyBody, RequestBody};
 
 use crate::gate::{Gate, cluster_with_gate};
 
-/// A cluster with TLS and permissions. The tokens of its users bot, dashboard and backup are in files.
+/// Starts a cluster with TLS and permissions. The users `bot`, `dashboard` and `backup` have their
+/// tokens in `NAME.token`.
 fn start_cluster() -> Cluster {
     let mut cluster = Cluster::with_tls(&ClusterSpec::SINGLE_NODE, "require");
     cluster.start_all();
@@ -155,7 +157,7 @@ fn audit_events_have_user_and_address_but_no_keys_or_tokens() {
         wait_for_event(&cluster, &[r#""event":"request_denied","user":"bot","address":"127."#]);
     assert_contains(&denied, &[r#""reason":"user bot may not write (hidden)","count":1"#]);
     fs::write(cluster.directory().join("wrong.token"), "guessed").unwrap();
-    // It tries again until its timeout, since the token might be new.
+    // The client retries until its timeout, since the token might be new.
     let _client = cluster.start_ctl("--token-file wrong.token get secret");
     wait_for_event(&cluster, &[r#""event":"login_failed","user":"-","address":"127."#]);
 
@@ -224,7 +226,8 @@ fn membership_change_is_audited() {
     assert_contains(changes[0], &[r#""address":"127."#, r#""change":"set 3 learner 127."#]);
 }
 
-/// Sends these lines to a port of the gate. Returns the client's address and so many lines of the answer.
+/// Sends `request` to a port of the gate. Returns the client's address as a JSON field, and the
+/// first `line_count` lines of the response.
 fn exchange(gate: &Gate, port: u16, request: &str, line_count: usize) -> (String, String) {
     let mut stream = TcpStream::connect((gate.host, port)).expect("the gate accepts it");
     stream.write_all(request.as_bytes()).expect("the gate reads it");

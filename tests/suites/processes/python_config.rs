@@ -1,4 +1,4 @@
-//! The unchanged raft.ini of the Python project that this one grew from.
+//! Tests the unmodified raft.ini of the Python project from which this project is derived.
 
 use std::fs;
 
@@ -6,7 +6,7 @@ use raft_test_cluster::harness::{Cluster, ClusterSpec, node_label, raft_command}
 
 #[test]
 fn python_projects_config_starts_cluster_unmodified() {
-    // Flags set only the addresses, so that other tests don't use the same ones.
+    // Only the addresses are overridden, so that they don't conflict with other tests.
     let cluster = Cluster::new(&ClusterSpec { nodes: 5, ..ClusterSpec::default() });
     let original = include_str!("../../../src/ops/config/tests/original.ini");
     fs::write(cluster.directory().join("original.ini"), original).expect("a file can be written");
@@ -19,7 +19,7 @@ fn python_projects_config_starts_cluster_unmodified() {
     }
     let mut nodes = cluster.launch(command, "all nodes");
     nodes.wait_for_output("debug");
-    // Its election timeout is 12 to 24 seconds.
+    // The file's election timeout is 12 to 24 seconds.
     let mut client = cluster.client();
     client.put_until_acked("greeting", "hello");
     assert_eq!(client.get("greeting").as_deref(), Some("hello"));

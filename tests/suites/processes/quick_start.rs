@@ -1,4 +1,5 @@
-//! `tools/run`, what follows it in the README, and the tutorial.
+//! Runs `tools/run` and the commands of the README and the tutorial, as a new user would on a fresh
+//! host.
 
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
@@ -16,7 +17,7 @@ use tempfile::TempDir;
 const README: &str = include_str!("../../../README.md");
 const TUTORIAL: &str = include_str!("../../../docs/tutorial.md");
 
-/// A clone with the scripts and raft.ini. Its folder `bin` has mock programs.
+/// A minimal checkout with the scripts and raft.ini. Its `bin` directory holds mock programs.
 struct Checkout(TempDir);
 
 impl Checkout {
@@ -38,7 +39,7 @@ impl Checkout {
     }
 
     fn write_script(&self, name: &str, text: &str) {
-        // Nobody may have the file open for writing when it runs, so this process never opens it.
+        // A file can't be executed while it is open for writing, so this process never opens it.
         let mut write = Command::new("sh");
         write.args(["-c", "printf '#!/bin/sh\\n%s\\n' \"$1\" > \"$0\""]).arg(self.path(name));
         assert!(write.arg(text).status().expect("sh starts").success());
@@ -47,9 +48,9 @@ impl Checkout {
     }
 }
 
-/// A clone on a machine of its own, on which the README's ports are free: a network namespace.
+/// A checkout with its own network namespace, in which the README's ports are free.
 struct FreshHost {
-    /// Keeps the namespace.
+    /// The process that keeps the namespace alive.
     network: Process,
     checkout: Checkout,
 }
@@ -68,7 +69,7 @@ impl FreshHost {
         FreshHost { network, checkout }
     }
 
-    /// Types commands in the clone. As at a terminal, they have a process group of their own.
+    /// Runs `commands` in the checkout. As in a terminal, they get their own process group.
     fn spawn_shell(&self, name: &str, commands: &str) -> Process {
         let mut shell = isolated_command(Path::new("nsenter"));
         shell.args(["--net", "--target", &self.network.pid().to_string()]);
@@ -79,7 +80,7 @@ impl FreshHost {
         Process::start(shell, name, self.checkout.path(&format!("{name}.log")))
     }
 
-    /// What the commands print. All must succeed.
+    /// Runs `commands`, which must all succeed, and returns their output.
     #[track_caller]
     fn output(&self, commands: &str) -> String {
         let mut terminal = self.spawn_shell("other", commands);
@@ -87,7 +88,7 @@ impl FreshHost {
         terminal.output()
     }
 
-    /// Types the README's first command. Also returns the commands that it says to type next.
+    /// Runs the README's first command. Also returns the commands that it suggests running next.
     fn start_cluster(&self) -> (Process, String) {
         let mut cluster = self.spawn_shell("run", &format!("exec {}", shell_blocks(README)[0]));
         cluster.wait_for_output("  redis-cli -p ");
@@ -102,7 +103,7 @@ impl FreshHost {
     }
 }
 
-/// The blocks of commands in this part of a page.
+/// Returns the `sh` code blocks of a Markdown text.
 fn shell_blocks(text: &str) -> Vec<&str> {
     text.split("```").filter_map(|part| part.strip_prefix("sh\n")).collect()
 }
@@ -124,7 +125,7 @@ fn readme_and_tutorial_work_on_one_host() {
     let ["tools/run\n", usage, "cargo test\n", redis] = shell_blocks(README)[..] else {
         panic!("the README has other commands now: {:?}", shell_blocks(README))
     };
-    // Five debug builds beside other tests can't take the full load.
+    // Five debug builds that run alongside other tests can't handle the full load.
     let usage = usage.replace("bench put", "bench put --clients 2 --depth 2");
     let output = host.output(&(usage + redis));
     assert_eq!(output.lines().filter(|line| *line == "hello").count(), 2, "{output}");
@@ -190,7 +191,7 @@ fn hung_test_fails_with_its_name_and_leaks_no_process() {
     }
     let name = std::thread::current().name().expect("a test has one").to_owned();
     let mut test = isolated_command(&env::current_exe().expect("it is running"));
-    // The pipes close only when `sleep` has ended, too.
+    // The pipes close only after `sleep` has exited too.
     let ProcessOutput { code, stderr, .. } = run(test.args(["--exact", &name]).env(CHILD_ENV, "1"));
     assert_eq!(code, 101, "{stderr}");
     assert!(stderr.contains(&format!("test {name} FAILED: it still runs")), "{stderr}");

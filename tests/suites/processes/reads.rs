@@ -1,4 +1,4 @@
-//! Reads that wait at a leader that is paused while another one is elected.
+//! Tests of reads that are pending at a paused leader while another leader is elected.
 
 use std::thread;
 
@@ -12,7 +12,8 @@ use rustix::process::Signal;
 const CLUSTERS: usize = 5;
 const ROUNDS: usize = 100;
 
-/// Reads the key `round` in both ways, without waiting. Returns the number of the last request.
+/// Sends a lease read and a linearizable read of the key `round`, without waiting. Returns the id
+/// of the second request.
 fn send_reads(client: &mut raw::Client) -> u64 {
     let mut query = Vec::new();
     Query::Get { keys: vec![b"round"] }.encode(&mut query);

@@ -1,5 +1,5 @@
-//! Records the history of client calls, so that a check can tell whether a correct store could have
-//! given these answers.
+//! Records the history of client calls, so that the history checker can decide whether a correct
+//! store could have returned the same responses.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
@@ -13,8 +13,8 @@ use raft_state::kv::{CommandRejection, Item, Operation, PageItem, PreviousState,
 use raft_test_support::wait::wait_for;
 use raft_wire::Consistency;
 
-/// Records the calls of clients on several threads and their results, with times of the machine's
-/// monotonic clock.
+/// Records the calls and results of clients on several threads, with timestamps from the monotonic
+/// clock.
 pub(crate) struct Recorder {
     started_at: Instant,
     history: Mutex<History>,
@@ -25,12 +25,12 @@ impl Recorder {
         Recorder { started_at: Instant::now(), history: Mutex::default() }
     }
 
-    /// How many calls were made so far.
+    /// Returns the number of calls so far.
     pub(crate) fn call_count(&self) -> usize {
         self.history().len()
     }
 
-    /// Requests a change, and returns whether it was done.
+    /// Performs a write, and returns whether it was acknowledged.
     pub(crate) fn write(
         &self,
         client: &mut Client,
@@ -68,13 +68,13 @@ impl Recorder {
         }
     }
 
-    /// Reads these keys with the client's own consistency.
+    /// Reads `keys` with the client's consistency level.
     pub(crate) fn get(&self, client: &mut Client, client_id: u32, keys: &[&[u8]]) {
         self.get_with_freshness(client, client_id, keys, freshness(client));
     }
 
-    /// The same, but the check expects an answer of this freshness, whatever consistency the client
-    /// used.
+    /// Reads `keys` and records the read with `freshness`, regardless of the client's consistency
+    /// level. Returns whether the read succeeded.
     pub(crate) fn get_with_freshness(
         &self,
         client: &mut Client,

@@ -1,4 +1,4 @@
-//! A majority is lost for good. These tests follow the procedure of docs/lost-majority.md.
+//! Tests of recovery from a permanently lost majority, following docs/lost-majority.md.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ use crate::snapshots::{KEY_COUNT, compact_logs, put_many};
 
 const FIVE_NODES: ClusterSpec = ClusterSpec { nodes: 5, ..ClusterSpec::DEFAULT };
 
-/// All files of a directory and their bytes.
+/// Returns the paths and contents of all files under `directory`.
 fn read_all_files(directory: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     let mut files = Vec::new();
     for entry in fs::read_dir(directory).expect("it is a directory") {
@@ -29,7 +29,7 @@ fn read_all_files(directory: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     files
 }
 
-/// Kills nodes and removes their directories. A copy of each directory remains.
+/// Kills the nodes `ids` and removes their data directories, keeping a copy of each in `copy-ID`.
 pub(crate) fn destroy_nodes(cluster: &mut Cluster, ids: &[u16]) {
     for id in ids {
         cluster.node(*id).kill();
@@ -41,7 +41,7 @@ pub(crate) fn destroy_nodes(cluster: &mut Cluster, ids: &[u16]) {
     }
 }
 
-/// The status of the nodes, once all have applied the same entries.
+/// Waits until the nodes `ids` have applied the same entries, and returns their statuses.
 #[track_caller]
 fn wait_until_converged(cluster: &Cluster, ids: &[u16]) -> Vec<StatusReply> {
     wait_for("the nodes to have the same entries", || {
@@ -64,7 +64,7 @@ fn two_survivors_of_five_recover_with_their_data() {
     }
     cluster.wait_for_convergence();
     cluster.node(2).kill();
-    // Node 2 misses these.
+    // Node 2 misses these writes.
     for number in 0..20 {
         client.put_until_acked(&format!("key-{number}"), "new");
     }
@@ -95,7 +95,7 @@ fn two_survivors_of_five_recover_with_their_data() {
 
     let apply_output = cluster.ctl(&apply);
     assert!(apply_output.contains("start raft on nodes 1 and 2"), "{apply_output}");
-    // Doing it again does no harm.
+    // Applying the plan is idempotent.
     let retry_output = cluster.ctl(&apply);
     assert!(retry_output.contains("was begun before"), "{retry_output}");
     cluster.start_node(1);
@@ -114,7 +114,7 @@ fn two_survivors_of_five_recover_with_their_data() {
     let status = cluster.ctl("status");
     assert!(status.contains(" epoch 2  leader "), "{status}");
 
-    // A lost node that comes back with its old directory is refused, says why, and stops.
+    // A lost node that returns with its old directory is rejected, logs the reason, and exits.
     copy_directory(&cluster.directory().join("copy-4"), &cluster.data_directory(4));
     cluster.start_node(4);
     cluster.node(4).expect_exit(
@@ -126,7 +126,7 @@ fn two_survivors_of_five_recover_with_their_data() {
     let voters = statuses[0].configuration.members();
     assert!(voters.len() == 2 && voters.iter().all(|member| member.standing == MemberRole::Voter));
 
-    // The new epoch outlives restarts and snapshots.
+    // The new epoch survives restarts and snapshots.
     cluster.ctl("snapshot trigger");
     for id in [1, 2] {
         cluster.node(id).kill();
@@ -135,7 +135,7 @@ fn two_survivors_of_five_recover_with_their_data() {
     assert_eq!(client.get("greeting").as_deref(), Some("hello again"));
     wait_until_converged(&cluster, &[1, 2]);
 
-    // New nodes can join it.
+    // New nodes can join the recovered cluster.
     fs::remove_dir_all(cluster.data_directory(4)).expect("it can be removed");
     cluster.start_node_with(4, &["--join"]);
     cluster.wait_for_status(4);
@@ -166,14 +166,14 @@ fn separate_hosts_recover_from_shared_plan_and_lagging_node_gets_snapshot() {
     destroy_nodes(&mut cluster, &[3, 4, 5]);
     cluster.node(1).kill();
 
-    // On each host.
+    // The operator surveys each host.
     for id in [1, 2] {
         cluster.ctl(&format!("recover survey data/{id} --save node-{id}.json"));
     }
-    // On one of them.
+    // The plan is created on one host.
     let plan = cluster.ctl("recover plan node-1.json node-2.json --save plan.json --json");
     let hash = json_string_field(&plan, "hash").expect("a plan has one");
-    // On each of them.
+    // The plan is applied on each host.
     for id in [1, 2] {
         let apply_output =
             cluster.ctl(&format!("recover apply --plan {hash} --from plan.json data/{id}"));
@@ -224,7 +224,7 @@ fn survivor_without_applied_plan_exits_and_rejoins_once_it_is_applied() {
     cluster.start_node(1);
     cluster.start_node(2);
     cluster.node(2).expect_exit(6, &["run `raft-ctl recover apply`"]);
-    // It has run since the plan was made, and holds the same entries.
+    // Node 2 has run since the plan was created, but still has the same entries.
     cluster.ctl(&format!("recover apply --plan {hash} --from plan.json data/2"));
     cluster.start_node(2);
     cluster.client().put_until_acked("greeting", "hello again");

@@ -1,4 +1,4 @@
-//! SIGHUP reloads the configuration.
+//! Tests that SIGHUP reloads the configuration.
 
 use raft_test_cluster::harness::{Cluster, ClusterSpec, WriteOutcome};
 use rustix::process::Signal;

@@ -1,4 +1,4 @@
-//! `raft-ctl report`: it works in any state of the cluster, and reveals no data and no secret.
+//! Tests that `raft-ctl report` works in any cluster state and reveals neither data nor secrets.
 
 use std::fs::{self, OpenOptions};
 use std::io::Write;
@@ -12,12 +12,13 @@ use rustix::process::Signal;
 
 use crate::gate::{Gate, redis_query};
 
-/// Part of every key, value, script and wrong password of these tests.
+/// A marker in every key, value, script and wrong password of these tests. It must not reach a
+/// report.
 const CANARY: &str = "planted";
 
 const SLOW_SCRIPT: &str = "redis.log(redis.LOG_WARNING, 'planted', KEYS[1]) while true do end";
 
-/// Checks both formats of a report.
+/// Checks that the text and JSON reports contain all of `expected` and none of `secrets`.
 #[track_caller]
 fn check_report(cluster: &Cluster, line: &str, expected: &[&str], secrets: &[String]) {
     for format in ["text", "json"] {
@@ -69,7 +70,7 @@ fn no_key_value_token_or_private_key_reaches_the_report() {
         cluster.try_ctl("explain --all").stdout.contains(&digest)
     });
 
-    // A private key and a token were pasted into raft.ini.
+    // Simulate a private key and a token that were pasted into raft.ini.
     let config = cluster.config();
     cluster.append_config(&format!("{}\nToken = {token}", secrets[1]));
     cluster.node(1).signal(Signal::HUP);
@@ -94,7 +95,8 @@ fn no_key_value_token_or_private_key_reaches_the_report() {
     check_report(&cluster, "report data/1", &expected, &secrets);
 }
 
-/// Runs a report that may fail. Returns all that it prints.
+/// Runs a report command, which may fail, and checks that it doesn't print `secret`. Returns the
+/// output.
 #[track_caller]
 fn assert_not_leaked(secret: &str, command: &mut Command) -> String {
     const PREFIX_LEN: usize = 16;

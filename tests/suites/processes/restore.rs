@@ -1,4 +1,4 @@
-//! A new cluster from a backup, made as docs/backup.md describes.
+//! Tests that restore a new cluster from a backup, following docs/backup.md.
 
 use std::fs::{self, OpenOptions};
 use std::path::Path;
@@ -15,7 +15,8 @@ use crate::bootstrap::{bootstrap_and_lose_third, wait_for_feature_level};
 use crate::load::Load;
 use crate::snapshots::compact_logs;
 
-/// A cluster with a few keys, and the file name of its backup, which lies in its directory.
+/// Starts a cluster, writes a few keys and saves a backup. Returns the cluster and the backup's
+/// path.
 fn cluster_with_backup() -> (Cluster, String) {
     let cluster = Cluster::start(&ClusterSpec::default());
     let mut client = cluster.client();
@@ -32,7 +33,7 @@ pub(crate) fn save_backup(cluster: &Cluster, name: &str) -> String {
     cluster.directory().join(name).display().to_string()
 }
 
-/// A new cluster. Each node is started with this backup.
+/// Starts a new cluster whose nodes are all restored from `file`.
 fn start_from_backup(file: &str) -> Cluster {
     let mut cluster = Cluster::new(&ClusterSpec::default());
     for id in cluster.ids() {
@@ -58,7 +59,7 @@ fn restored_cluster_has_all_keys_and_rejects_old_nodes() {
     assert!(after.log_time >= before.applied_time, "{:?}", after.log_time);
     assert_healthy(&new);
 
-    // New changes get higher indexes than everything in the backup.
+    // New writes get higher indexes than everything in the backup.
     let mut client = new.client();
     client.put_until_acked("key-1", "changed");
     let scanned = new.ctl("scan --json");
@@ -71,7 +72,7 @@ fn restored_cluster_has_all_keys_and_rejects_old_nodes() {
         "{scanned}"
     );
 
-    // A node of the old cluster takes the place of one of the new cluster.
+    // Replace a node of the new cluster with one of the old cluster.
     new.node(3).shut_down();
     let data_dir = old.data_directory(3).display().to_string();
     new.start_node_with(3, &["--data", &data_dir]);

@@ -1,4 +1,5 @@
-//! After a restore or a recovery, no revision or fencing token of the lost cluster is used again.
+//! Tests that a restored or recovered cluster never reuses a revision or fencing token of the lost
+//! cluster.
 
 use raft_test_cluster::harness::{
     Cluster, ClusterSpec, Release, ReleaseCheckout, assert_contains, isolated_command,
@@ -14,15 +15,15 @@ use crate::upgrade::assert_same_state;
 /// "kept" in base64.
 const KEPT_KEY: &str = "a2VwdA==";
 
-/// Writes so often, and returns the last index.
+/// Writes `key` `count` times, and returns the index of the last write.
 fn write(cluster: &Cluster, key: &str, count: usize) -> u64 {
     let mut client = cluster.client();
     (0..count).for_each(|_| client.put_until_acked(key, "value"));
     number_after(&cluster.ctl(&format!("get {key} --json")), "\"mod_index\":")
 }
 
-/// Checks that the cluster has the key `kept` as the entry `kept_at` wrote it, and treats the revisions up to
-/// `lost_at` as compacted. Returns a new revision.
+/// Checks that the key `kept` still has the revision `kept_at`, and that revisions up to `lost_at`
+/// count as compacted. Returns the revision of a new write.
 #[track_caller]
 fn assert_continues_above(cluster: &Cluster, kept_at: u64, lost_at: u64) -> u64 {
     let revision = write(cluster, "new", 1);
@@ -65,7 +66,7 @@ fn recovered_cluster_continues_above_revisions_of_lost_majority() {
     cluster.wait_for_convergence();
     cluster.node(1).kill();
     let lost_at = write(&cluster, "lost", 50);
-    // It runs through the recovery, since the cluster keeps its id.
+    // The gate keeps running through the recovery, since the cluster keeps its id.
     let gate = Gate::start(&cluster);
     let mut watch = EtcdClient::connect(&gate);
     watch.send("watch", &format!(r#"{{"create_request":{{"key":"{KEPT_KEY}"}}}}"#));

@@ -1,4 +1,5 @@
-//! Scripts that hang or crash their interpreter, which is a child process of the node.
+//! Tests with Lua scripts that hang or crash their interpreter, which is a child process of the
+//! node.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -11,10 +12,10 @@ use raft_wire::{ReplyBody, RequestBody};
 use rustix::process::{Pid, Signal, getpid, kill_process};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_getcpu, sched_setaffinity};
 
-/// It takes years, in a single call of a function in C.
+/// A pattern match that backtracks for years inside a single call of a C function.
 const BACKTRACKING: &str = "string.find(('a'):rep(1e5), '.-.-.-.-b')";
 
-/// A client of the leader, and the leader's process.
+/// A client that runs scripts on the leader, and the leader's process id.
 struct ScriptClient {
     client: raw::Client,
     node_pid: Pid,
@@ -62,14 +63,16 @@ impl ScriptClient {
         CallOutcome::decode_all(response).expect("it is an answer").into_iter().map(reply).collect()
     }
 
-    /// A script works, and sees the key as it was at first. Returns the interpreter.
+    /// Checks that a script runs and that the key is unchanged. Returns the interpreter's process
+    /// id.
     fn assert_healthy(&mut self) -> Pid {
         self.send("return redis.call('get', 'a')");
         assert_eq!(self.reply(), Reply::bulk("100"));
         interpreter_pid(self.node_pid)
     }
 
-    /// Starts a script that changes the key and never ends. Returns the interpreter once it computes.
+    /// Starts a script that deletes the key and never returns. Returns the interpreter's process id
+    /// once it is using CPU time.
     fn start_endless_script(&mut self) -> Pid {
         let interpreter = self.assert_healthy();
         let cpu_ticks = || stat_fields(interpreter)?.get(11)?.parse::<u64>().ok();
@@ -107,7 +110,7 @@ fn open_files(pid: Pid) -> BTreeSet<PathBuf> {
     files.flatten().flat_map(|file| fs::read_link(file.path())).collect()
 }
 
-/// The fields of a process after its name; `None` once it has ended.
+/// Returns the fields of `/proc/PID/stat` after the name, or `None` once the process has exited.
 fn stat_fields(pid: Pid) -> Option<Vec<String>> {
     let stat = read_proc_file(pid, "stat");
     let fields = stat.rsplit_once(") ")?.1;
@@ -132,19 +135,19 @@ fn no_script_crashes_node_or_causes_election() {
         scripts.send(&format!("redis.call('del', 'a') {code}"));
         scripts.assert_failed(expected);
     }
-    // On a busy machine, the time may be up before the memory is.
+    // On a busy host, the script may time out before it runs out of memory.
     wait_until("a script to run out of memory", || {
         scripts
             .send("redis.call('del', 'a') local s = ('x'):rep(4e6) while true do s = s .. s end");
         scripts.assert_failed("").contains("not enough memory")
     });
-    // On a busy machine, the node may have ended it first.
+    // On a busy host, the node may have killed the interpreter first.
     let _ = kill_process(scripts.start_endless_script(), Signal::KILL);
     scripts.assert_failed("");
     kill_process(scripts.assert_healthy(), Signal::STOP).unwrap();
     scripts.send("return 1");
     scripts.assert_failed("ended after 2s");
-    // One that is killed between two scripts costs none.
+    // Killing an idle interpreter doesn't fail the next script.
     let idle = scripts.assert_healthy();
     kill_process(idle, Signal::KILL).unwrap();
     wait_until("the interpreter has ended", || stat_fields(idle).is_none());
@@ -187,7 +190,8 @@ fn interpreter_is_sandboxed_and_ignores_shutdown_signals() {
         &read_proc_file(interpreter, "status"),
         &[&permitted, &effective, "NoNewPrivs:\t1", "Seccomp:\t2"],
     );
-    // The node passes on what it has inherited itself, but nothing that it has opened.
+    // The interpreter gets the file descriptors that the node inherited, but no file that the node
+    // opened.
     let shared =
         &(&open_files(interpreter) & &open_files(scripts.node_pid)) - &open_files(getpid());
     let shared: Vec<_> = shared.iter().filter(|path| !path.ends_with("null")).collect();
@@ -197,7 +201,7 @@ fn interpreter_is_sandboxed_and_ignores_shutdown_signals() {
         kill_process(interpreter, signal).unwrap();
         assert_eq!(scripts.assert_healthy(), interpreter);
     }
-    // The kernel's limit leaves room for all of Lua's memory, again and again.
+    // The kernel's limit lets Lua use all of its memory repeatedly.
     for _ in 0..20 {
         scripts.send("local s = ('x'):rep(1e6) s = s..s..s..s..s s = s..s..s return #(s .. 'x')");
         let reply = scripts.reply();
@@ -206,7 +210,7 @@ fn interpreter_is_sandboxed_and_ignores_shutdown_signals() {
             "{reply:?}"
         );
     }
-    // An interpreter that has grown so large isn't kept, since its memory would be missing for data.
+    // An interpreter that has grown this large is replaced, to free its memory for data.
     assert_ne!(scripts.assert_healthy(), interpreter);
 }
 
@@ -246,7 +250,7 @@ fn script_commands_need_no_context_switch_with_second_cpu() {
         let before = switches();
         scripts.send(&text);
         assert_eq!(scripts.reply(), Reply::Integer(COMMANDS));
-        // On the processor of the executor, each command needs one.
+        // If the interpreter shares the executor's CPU, each command needs a context switch.
         let has_spun = switches() - before < COMMANDS;
         has_spun == has_second_cpu
     });

@@ -1,5 +1,5 @@
-//! Snapshots: they are the same on every node, are sent to followers that lag too far, load at a
-//! start, and are checked.
+//! Tests that snapshots are identical on all nodes, are sent to lagging followers, are loaded at
+//! startup, and are verified.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,10 +14,10 @@ use raft_test_cluster::harness::{
 
 use crate::load::Load;
 
-/// How many keys the tests overwrite again and again: the log grows, the state doesn't.
+/// The number of keys that the tests keep overwriting, so that the log grows but the state doesn't.
 pub(crate) const KEY_COUNT: usize = 1000;
 
-/// Puts `count` values of this many bytes, and waits until all are acknowledged.
+/// Puts `count` values of `value_bytes` bytes each, and waits until all are acknowledged.
 pub(crate) fn put_many(pipeline: &mut Pipeline, count: usize, value_bytes: usize) {
     let mut value = vec![b'v'; value_bytes];
     for number in 0..count {
@@ -39,18 +39,17 @@ fn receive(pipeline: &mut Pipeline) -> Option<()> {
     })
 }
 
-/// The name of a file, without its directory.
 fn file_name(path: &Path) -> String {
     path.file_name().expect("it has a name").to_string_lossy().into_owned()
 }
 
-/// Makes every node take a snapshot, and waits until it is the newest one of each.
+/// Triggers a snapshot, and waits until all nodes have the same newest snapshot. Returns its index.
 #[track_caller]
 pub(crate) fn take_snapshot(cluster: &Cluster) -> Index {
     take_snapshot_without(cluster, None)
 }
 
-/// The same while a node is away.
+/// Like `take_snapshot`, but doesn't wait for the node `offline`.
 #[track_caller]
 fn take_snapshot_without(cluster: &Cluster, offline: Option<u16>) -> Index {
     cluster.ctl("snapshot trigger");
@@ -63,8 +62,8 @@ fn take_snapshot_without(cluster: &Cluster, offline: Option<u16>) -> Index {
     })
 }
 
-/// Triggers snapshots until a condition holds. No fixed number will do: a trigger waits only for the leader,
-/// and a follower that still writes one snapshot leaves the next out.
+/// Triggers snapshots until `is_done` holds. No fixed number is enough, because a trigger waits
+/// only for the leader, and a follower that is still writing one snapshot skips the next.
 #[track_caller]
 pub(crate) fn take_snapshots_until(
     cluster: &Cluster,
@@ -80,19 +79,19 @@ pub(crate) fn take_snapshots_until(
     });
 }
 
-/// Triggers snapshots until the logs of these nodes begin after this entry. Its segment must be complete.
+/// Triggers snapshots until the logs of the nodes `ids` start after `through`. The segment of that
+/// entry must be complete.
 #[track_caller]
 pub(crate) fn compact_logs(cluster: &Cluster, ids: &[u16], through: Index) {
     let is_compacted = |id: &u16| cluster.status(*id).is_some_and(|status| status.first > through);
     take_snapshots_until(cluster, "the logs to be compacted", || ids.iter().all(is_compacted));
 }
 
-/// Flips a bit in the middle of a file.
 fn flip_middle_bit(path: &Path) {
     flip_file_bit(path, fs::metadata(path).expect("it is there").len() / 2);
 }
 
-/// Waits until the logs of all running nodes begin after this entry.
+/// Waits until the logs of all running nodes start after `through`.
 #[track_caller]
 fn wait_until_compacted(cluster: &mut Cluster, through: Index) {
     for id in cluster.ids() {
@@ -159,7 +158,7 @@ fn lagging_follower_installs_snapshot_and_restarts_from_it() {
 
 #[test]
 fn snapshot_transfer_resumes_after_receiver_is_killed() {
-    // Small chunks, so that it takes a while.
+    // Use small chunks, so that the transfer takes a while.
     let settings = "MaxInflightBytes = 64KiB";
     let mut cluster = Cluster::start_with(
         &ClusterSpec { extra_settings: settings, ..ClusterSpec::default() },
@@ -174,12 +173,12 @@ fn snapshot_transfer_resumes_after_receiver_is_killed() {
         let last_index = cluster.wait_for_status(leader).last;
         for _ in 0..2 {
             put_many(&mut pipeline, KEY_COUNT, 40_000);
-            // A node that still writes the snapshot before leaves this one out.
+            // A node that is still writing the previous snapshot would skip this one.
             take_snapshot_without(&cluster, Some(offline));
         }
         wait_until_compacted(&mut cluster, last_index);
         cluster.start_node(offline);
-        // A transfer that is over before this thread runs again takes another round.
+        // If the transfer completes before this thread runs again, the outer loop retries.
         let partial = wait_for("a part of the snapshot to be there", || {
             let is_large = |partial: &PathBuf| {
                 fs::metadata(partial).is_ok_and(|metadata| metadata.len() > 2 << 20)
@@ -227,6 +226,7 @@ fn node_falls_back_to_older_snapshot_if_newest_is_corrupt() {
     assert!(report.contains("\"kind\":\"corrupt\""), "{report}");
     cluster.client_for([1, 3]).put_until_acked("greeting", "the others go on");
 
+    // Flipping the same bit again repairs the older snapshot.
     flip_middle_bit(older);
     cluster.start_node(2);
     cluster.wait_for_convergence();

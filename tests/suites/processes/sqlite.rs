@@ -1,4 +1,4 @@
-//! The program of examples/sqlite, whose machine is on disk, in the hands of an operator.
+//! Runs operator procedures on examples/sqlite, whose state machine is stored on disk.
 
 use std::fs;
 use std::process::Command;
@@ -136,7 +136,7 @@ fn snapshots_with_different_bytes_agree_unless_states_diverge() {
     let mut cluster = sqlite_cluster(&ClusterSpec { nodes: 2, ..ClusterSpec::STABLE_LEADER });
     cluster.start_all();
     insert(&cluster, 1);
-    // It takes several steps to write this one.
+    // The table is large enough that writing the snapshot takes several steps.
     sql(&cluster, "execute", "CREATE TABLE IF NOT EXISTS large AS SELECT zeroblob(2500000)");
     cluster.ctl("snapshot save --trigger first.snap");
     wait_until("both snapshots", || cluster.ctl("snapshot ls --json").contains(r#""agree":true"#));

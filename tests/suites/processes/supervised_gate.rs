@@ -1,4 +1,5 @@
-//! `--gate` and `--single`: one process runs a node and its gate.
+//! Tests of `--gate` and `--single`, with which one supervisor runs a node and its gate (the Redis
+//! and etcd proxy).
 
 use std::fs;
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -36,7 +37,7 @@ impl GateHost {
         self.cluster.launch(command, flags)
     }
 
-    /// Starts node 1 with a gate, and waits until that takes writes.
+    /// Starts node 1 with a gate, and waits until the gate accepts writes.
     fn start_serving(&self, command: Command) -> Process {
         let supervisor = self.start(command, "-n 1 --gate");
         self.wait_for_reply("SET greeting hello", "OK");
@@ -104,7 +105,7 @@ fn gate_of_all_nodes_survives_node_kill_and_logs_json() {
 fn node_and_gate_reload_and_gate_stops_first() {
     let host = GateHost::new(&ClusterSpec::SINGLE_NODE);
     let mut supervisor = host.start(raft_command(), "-n 1 --gate");
-    // The children may not have their handlers yet.
+    // The children may not have installed their signal handlers yet.
     supervisor.wait_for_output("gate_started");
     supervisor.signal(Signal::HUP);
     wait_until("both to reload", || supervisor.output().matches(" reloaded").count() == 2);
@@ -148,7 +149,7 @@ fn assert_gate_follows_its_node(shape: &ClusterSpec) {
     host.cluster.client().put_until_acked("owner", "nobody");
     host.cluster.wait_for_convergence();
 
-    // The volumes are mounted in turn. The short timeout is for the command that must fail.
+    // The volumes are remounted one by one. The short timeout is for the command that must fail.
     host.cluster.node(1).shut_down();
     host.cluster.wait_for_successor(1);
     let mut supervisor = host.start(raft_command(), "-n 1 --gate --set Gate.Timeout=1s");

@@ -1,4 +1,4 @@
-//! `--all`: the nodes of this host, started and stopped together.
+//! Tests of `raft --all`, the supervisor that starts and stops all nodes of a host together.
 
 use std::fs;
 use std::net::TcpListener;
@@ -23,7 +23,7 @@ pub(crate) fn node_pid(supervisor: &Process, id: u16) -> Pid {
     last_started_pid(supervisor, &format!("started node={id} "))
 }
 
-/// The process id in the last line of the supervisor's output that has this text.
+/// Returns the process id in the last line of the supervisor's output that contains `event`.
 pub(crate) fn last_started_pid(supervisor: &Process, event: &str) -> Pid {
     let line = wait_for("the record of the start", || {
         let output = supervisor.output();
@@ -33,7 +33,7 @@ pub(crate) fn last_started_pid(supervisor: &Process, event: &str) -> Pid {
     Pid::from_raw(number_after(&line, "process=") as i32).expect("a process id")
 }
 
-/// Whether the process has ended. A zombie counts as ended.
+/// Returns whether the process has exited. A zombie counts as exited.
 fn has_exited(pid: Pid) -> bool {
     let stat = fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_pid()));
     stat.map_or(true, |stat| stat.rsplit_once(") ").is_some_and(|(_, rest)| rest.starts_with('Z')))
@@ -62,7 +62,7 @@ fn all_nodes_start_together_and_one_signal_stops_all() {
     }
 }
 
-/// How much disk space a directory takes.
+/// Returns the disk space that `path` occupies, in bytes.
 fn disk_usage(path: &Path) -> u64 {
     let metadata = fs::symlink_metadata(path).expect("it is there");
     let entries = if metadata.is_dir() {
@@ -76,7 +76,7 @@ fn disk_usage(path: &Path) -> u64 {
 #[test]
 fn first_start_has_concise_output_and_uses_little_disk_space() {
     let cluster = Cluster::new(&ClusterSpec { nodes: 5, ..ClusterSpec::STABLE_LEADER });
-    // As in the raft.ini that comes with the project.
+    // Use the segment size of the raft.ini that comes with the project.
     let mut supervisor = cluster.supervise(raft_command(), &["--set", "Storage.SegmentSize=64MiB"]);
     supervisor.wait_for_output(" leads; try: raft-ctl put greeting hello\n");
     cluster.ctl("put greeting hello");

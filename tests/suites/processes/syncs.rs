@@ -1,4 +1,4 @@
-//! Syncs that fail or take long. `strace` injects the faults.
+//! Tests with failing or slow disk syncs, which `strace` injects.
 
 use std::fs;
 
@@ -7,8 +7,8 @@ use rustix::process::Signal;
 
 use crate::load::Load;
 
-/// Starts a node under `strace`, which injects `fault` into the syncs of each thread. The file
-/// `trace` gets the node's syncs, what it sends, and its exit.
+/// Starts a node under `strace`, which injects `fault` into the syncs of each thread. The node's
+/// syncs, sends and exit are recorded in the file `trace`.
 fn start_with_sync_fault(cluster: &mut Cluster, id: u16, fault: &str) {
     let inject = format!("inject=fsync,fdatasync,msync:{fault}");
     let strace =
@@ -42,11 +42,11 @@ fn any_failed_sync_is_fatal_and_loses_no_data() {
     cluster.wait_for_convergence();
 }
 
-/// Without the closing bracket: `strace` ends the line with `<unfinished ...>` instead if another thread's
-/// line comes before the call's result.
+/// The node's exit in the trace. It has no closing parenthesis, because `strace` ends the line with
+/// `<unfinished ...>` if another thread's line comes before the call's result.
 const EXIT_SYSCALL: &str = "exit_group(74";
 
-/// The seconds since 1970 at which a line of the trace was written.
+/// Returns the Unix time of a trace line, in seconds.
 fn parse_timestamp(line: &str) -> f64 {
     let time = line.split_whitespace().nth(1).expect("it stands behind the thread");
     time.parse().expect("a number")

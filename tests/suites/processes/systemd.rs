@@ -1,4 +1,4 @@
-//! A node as a service of systemd: what it reports, and the priorities of its log.
+//! Tests of a node as a systemd service: its notifications and the priorities of its log lines.
 
 use std::os::unix::net::UnixDatagram;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use tempfile::TempDir;
 
 use crate::corruption::corrupt_first_segment;
 
-/// The socket on which systemd would listen.
+/// A mock of systemd's notification socket.
 pub(crate) struct MockSystemd {
     socket: UnixDatagram,
     directory: TempDir,
@@ -30,7 +30,7 @@ impl MockSystemd {
         ["env".to_owned(), socket, "WATCHDOG_USEC=100000".to_owned()]
     }
 
-    /// Whether nothing is reported for this long.
+    /// Returns whether no notification arrives within `duration`.
     pub(crate) fn is_silent_for(&self, duration: Duration) -> bool {
         self.socket.set_read_timeout(Some(duration)).expect("a time");
         let is_silent = self.socket.recv(&mut [0; 4096]).is_err();
@@ -38,7 +38,7 @@ impl MockSystemd {
         is_silent
     }
 
-    /// Takes the reports up to the first one that contains `text`, and returns all of them.
+    /// Receives notifications until one contains `text`, and returns all of them.
     #[track_caller]
     pub(crate) fn wait_for(&self, text: &str) -> String {
         let (mut received, mut buffer) = (String::new(), [0; 4096]);
@@ -78,7 +78,7 @@ fn service_is_ready_before_bootstrap_and_reports_status() {
     assert_eq!(cluster.node(1).wait(), 0);
 }
 
-/// Otherwise its host wouldn't finish booting before the others are back.
+/// Otherwise the node's host wouldn't finish booting until its peers are back.
 #[test]
 fn node_waiting_for_repair_is_ready_with_watchdog_disabled() {
     let systemd = MockSystemd::new();
@@ -98,7 +98,7 @@ fn node_waiting_for_repair_is_ready_with_watchdog_disabled() {
     assert!(received.contains("WATCHDOG_USEC=100000\n"), "{received}");
 }
 
-/// Tells a program that its standard error is the journal, and becomes that program.
+/// A shell script that marks standard error as the systemd journal and then executes its arguments.
 pub(crate) const JOURNAL_WRAPPER: &str =
     "export JOURNAL_STREAM=$(stat -L -c %d:%i /dev/stderr); exec \"$0\" \"$@\"";
 

@@ -1,5 +1,5 @@
-//! A cluster that takes only connections with TLS, with the certificates of `raft-ctl tls init`, and
-//! everything that connects to it.
+//! Tests of a cluster that requires TLS and uses the certificates of `raft-ctl tls init`, with
+//! every kind of client.
 
 use raft_client::{Client, ClientAuthFiles, Watch};
 use raft_ops::config::{self, Overrides};
@@ -17,7 +17,7 @@ use crate::members::node_address;
 fn tls_init_provides_certificates_for_nodes_and_all_clients() {
     let cluster = Cluster::with_tls(&ClusterSpec::STABLE_LEADER, "require");
     let mut supervisor = cluster.supervise(raft_command(), &[]);
-    // It has asked them with TLS, too.
+    // This line shows that the supervisor can query the nodes over TLS too.
     supervisor.wait_for_output("3 nodes are up");
 
     cluster.ctl("put a 1");
@@ -34,7 +34,7 @@ fn tls_init_provides_certificates_for_nodes_and_all_clients() {
     let mut watch =
         Watch::open_with(setup.clone(), KeyRange::all(), None).expect("a node serves it");
     Client::from_setup(setup).put(b"b", b"2").expect("the cluster serves");
-    // The node that serves the watch may apply the changes of `a` only now.
+    // The node that serves the watch may apply the writes to `a` only now.
     wait_for("the watch to report the change", || {
         let batch = watch.next(WAIT_TIMEOUT).expect("the watch lives on")?;
         batch.events.iter().any(|event| event.key == b"b").then_some(())

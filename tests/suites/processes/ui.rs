@@ -1,4 +1,4 @@
-//! `raft-ctl ui` in a real browser. The steps are in `tools/raft-ctl/tests/ui`.
+//! Tests `raft-ctl ui` in a real browser. The steps are in `tools/raft-ctl/tests/ui`.
 
 use std::path::Path;
 

@@ -1,5 +1,6 @@
-//! The data that earlier versions have left in tests/data/versions: what their nodes stored, and what
-//! their `raft-ctl` exchanged with them. Its README.md says what is there.
+//! Compatibility tests against the fixtures in tests/data/versions: the data directories of earlier
+//! versions, and the recorded traffic of their `raft-ctl`. The README.md there describes the
+//! fixtures.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -18,7 +19,7 @@ use raft_wire::{
     TrafficKind,
 };
 
-/// The folder of each version.
+/// Returns the fixture directory of each version.
 fn version_dirs() -> Vec<PathBuf> {
     let root = repo_path("tests/data/versions");
     let entries = fs::read_dir(root).expect("the folder is there");
@@ -28,7 +29,7 @@ fn version_dirs() -> Vec<PathBuf> {
     dirs
 }
 
-/// A cluster of one node with a copy of this data directory. The node hasn't been started.
+/// Creates a single-node cluster from the data directory fixture `name`, without starting the node.
 fn cluster_from_fixture(version: &Path, name: &str) -> Cluster {
     let cluster = empty_cluster();
     let data = cluster.data_directory(1);
@@ -51,14 +52,14 @@ fn read_listing(version: &Path, name: &str) -> BTreeMap<String, String> {
     parts.map(|(command, output)| (command.to_owned(), output.trim_end().to_owned())).collect()
 }
 
-/// What the present version prints for this command.
+/// Returns what the current version prints for `command`.
 fn ctl_output(cluster: &Cluster, command: &str) -> String {
     let ran = cluster.try_ctl(command);
     assert!(!ran.stdout.is_empty(), "raft-ctl {command}: {ran:?}");
     ran.stdout.trim_end().to_owned()
 }
 
-/// JSON without the fields that depend on when it was asked for, or that a later version has added.
+/// Masks the JSON fields that depend on time, and removes those that later versions added.
 fn normalize_json(json: &str) -> String {
     let added = ["\"ignored_by\":[],", "\"backup\":false,", "\"monitor\":false,"];
     let mut text = added.iter().fold(json.to_owned(), |text, field| text.replace(field, ""));
@@ -122,7 +123,7 @@ fn node_reads_all_data_stored_by_earlier_versions() {
             cluster.wait_for_leader();
             let listing = read_listing(&version, name);
             assert_matches_listing(&cluster, &listing);
-            // A request that was carried out then is only answered again.
+            // A request that the earlier version executed only gets its cached response.
             let retry = "--client-id job --seq 2 incr counted 5 --json";
             let response = ctl_output(&cluster, retry);
             let outcome = &listing["outcome --client-id job --seq 2 --json"];
@@ -153,7 +154,8 @@ fn backups_of_earlier_versions_can_be_restored() {
     }
 }
 
-/// The next message of a node: its answer to the hello, or a frame. Both name their length.
+/// Reads a node's next message, which is either the hello reply or a frame. Both headers contain
+/// the length.
 fn receive(stream: &mut TcpStream, is_hello_reply: bool) -> Vec<u8> {
     let mut bytes = vec![0; if is_hello_reply { 12 } else { 4 }];
     stream.read_exact(&mut bytes).expect("the node answers");
@@ -180,8 +182,8 @@ fn decode_reply(bytes: &[u8]) -> Reply {
     reply
 }
 
-/// The bytes of a recorded reply, with the places, times and explanations of the one that was
-/// `received`.
+/// Returns the `recorded` reply, with its log positions, times and error texts replaced by those of
+/// the `received` reply.
 fn expected_reply(recorded: &[u8], received: &[u8]) -> BytesMut {
     let (mut old, new) = (decode_reply(recorded), decode_reply(received));
     if let (
@@ -204,7 +206,8 @@ fn expected_reply(recorded: &[u8], received: &[u8]) -> BytesMut {
         (ReplyBody::Refused { text, .. }, ReplyBody::Refused { text: new_text, .. }) => {
             *text = new_text
         }
-        // Nearly everything in it depends on the time; tests/data/wire-vectors.md has its bytes.
+        // Nearly all of a status depends on time. Its encoding is covered by
+        // tests/data/wire-vectors.md.
         (ReplyBody::Status(old), ReplyBody::Status(new)) => *old = new,
         _ => {}
     }
@@ -213,8 +216,8 @@ fn expected_reply(recorded: &[u8], received: &[u8]) -> BytesMut {
     bytes
 }
 
-/// A recorded list of sessions, in which etcd's leases have the times of the `received` one: the start of the
-/// cluster renews them. `None` for other answers.
+/// Returns the `recorded` session list with the times of etcd leases taken from `received`, because
+/// a cluster renews them at startup. Returns `None` for any other response.
 fn with_renewed_leases(recorded: &[u8], received: &[u8]) -> Option<Bytes> {
     let (Ok(Response::Sessions(mut old)), Ok(Response::Sessions(new))) =
         (Response::decode(recorded), Response::decode(received))

@@ -1,5 +1,5 @@
-//! Watches on real nodes: they miss nothing when a node fails, and a slow one doesn't hold up
-//! others.
+//! Tests of watches on real nodes: they miss no event when a node fails, and a slow watcher doesn't
+//! block other clients.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,10 +20,10 @@ use crate::load::Load;
 /// The prefix of all keys of a load.
 const PREFIX: &[u8] = b"load/";
 
-/// The state according to a watch: version, value and entry of each key.
+/// The state as reconstructed from a watch: the version, value and modification index of each key.
 type WatchedState = BTreeMap<Vec<u8>, (u64, Vec<u8>, Index)>;
 
-/// Records a change. Versions must rise by one, so a missed or repeated change is found.
+/// Applies a watch event. Versions must increase by one, which detects missed and duplicate events.
 fn apply_event(state: &mut WatchedState, event: KeyEvent) {
     let KeyEvent { index, key, kind } = event;
     let previous = state.get(&key).map_or(0, |previous| previous.0);
@@ -126,7 +126,7 @@ fn slow_watcher_is_cancelled_with_restart_index_and_blocks_no_writer() {
     let mut keys = BytesMut::new();
     KeyRange::all().encode(&mut keys);
     slow_client.send(RequestBody::Watch { from: None, keys: keys.freeze() });
-    // More than the socket buffers and the node's memory of recent changes can hold.
+    // Write more than the socket buffers and the node's cache of recent changes can hold.
     let mut client = cluster.client();
     let value = "v".repeat(200_000);
     for number in 0..200 {

@@ -1,4 +1,5 @@
-//! An address that has led to one cluster leads to another, as after a move with a stale name in DNS.
+//! Tests in which a known address starts to serve a different cluster, as with a stale DNS name
+//! after a migration.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::process::Stdio;
@@ -18,7 +19,7 @@ const SHORT_TIMEOUT: [&str; 2] = ["--timeout", "1s"];
 
 const CLUSTER_ID: &str = "00112233445566778899aabbccddeeff";
 
-/// Starts the only node again on this data directory, at the same address.
+/// Restarts the only node at the same address, with `directory` as its data directory.
 fn restart_with_directory(cluster: &mut Cluster, directory: &str) {
     cluster.node(1).kill();
     cluster.start_node_with(1, &["--data", directory]);
@@ -43,7 +44,7 @@ fn gate_stays_pinned_to_its_first_cluster() {
     let error =
         redis_query::<()>(&mut gate.connect(), "HSET stray field 1").unwrap_err().to_string();
     assert_contains(&error, &["this is cluster"]);
-    // This side of the gate has no connection yet.
+    // The gate's etcd side hasn't connected to a node yet.
     let error = EtcdClient::connect(&gate).call("kv/put", r#"{"key":"c3RyYXk="}"#);
     assert_contains(&error, &["this is cluster"]);
     gate.process.wait_for_output("cluster_replaced");

@@ -1,4 +1,5 @@
-//! A node with a backlog: it has too much left to apply to serve clients.
+//! Tests of elections and leadership transfer on a node with a backlog: so many committed but
+//! unapplied entries that it can't serve clients.
 
 use std::time::Duration;
 
@@ -9,10 +10,10 @@ use raft_model::{
 };
 use raft_sim::script::{ScriptHost, bootstrapped_disk, member, test_config, voters};
 
-/// How many committed entries the node has.
+/// The follower's commit index, which is also its last index.
 const COMMIT_INDEX: Index = Index(20);
 
-/// Node 2. Its leader, node 1, has just told it that its whole log is committed.
+/// Node 2, which has just learned from its leader, node 1, that its whole log is committed.
 struct BackloggedFollower {
     raft: Raft,
     now: Time,
@@ -52,7 +53,7 @@ impl BackloggedFollower {
         self.handle(Input::Message(message));
     }
 
-    /// Time passes without a message, longer than any election timeout.
+    /// Advances time past the longest election timeout without delivering a message.
     fn elapse_election_timeout(&mut self) {
         self.now = self.now + Duration::from_millis(200);
         self.handle(Input::Tick);
@@ -130,8 +131,8 @@ fn deferred_campaign_yields_to_candidate_with_longer_log() {
     assert_eq!(follower.role(), RoleKind::Follower);
 }
 
-/// Node 1, elected with a backlog. The others have its log and don't decline, but never take over, like busy
-/// nodes of an earlier version.
+/// Node 1, elected despite a backlog. Its followers are caught up and don't decline a transfer, but
+/// never take over, like busy nodes of an earlier version.
 struct BackloggedLeader {
     host: ScriptHost,
 }
@@ -154,7 +155,7 @@ impl BackloggedLeader {
         self.host.raft.as_mut().expect("it runs")
     }
 
-    /// Writes are durable at once, and nothing is applied.
+    /// Handles `input`. Writes become durable immediately, and nothing is applied.
     fn handle(&mut self, input: Input) {
         let now = self.host.now;
         self.raft().handle(now, input);
@@ -170,7 +171,7 @@ impl BackloggedLeader {
         self.handle(Input::Message(Message { from: member(from), to: member(1), term, body }));
     }
 
-    /// Lets a heartbeat interval pass, and returns the target of the transfer.
+    /// Advances time by one heartbeat interval, and returns the current leadership transfer target.
     fn tick_heartbeat(&mut self) -> Option<Member> {
         let last = self.raft().last_log_id().index;
         for from in [2, 3] {

@@ -1,6 +1,6 @@
-//! Clusters with random faults: messages are lost, duplicated and reordered, disks are slow, nodes
-//! crash and lose what wasn't durable, logs are compacted and replaced by snapshots. After each
-//! step everything is checked from outside.
+//! Runs clusters of Raft cores under random faults: messages are lost, duplicated and reordered,
+//! disks are slow, nodes crash and lose unsynced writes, and logs are compacted and replaced by
+//! snapshots. The invariants are checked after each step.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,10 +16,10 @@ use raft_sim::script::{
 
 use super::invariants::InvariantChecker;
 
-/// The length of a run, before its faults end.
+/// The number of steps in a run before the faults stop.
 const STEPS: usize = 3000;
 
-/// The random choices of a run.
+/// The seeded random number generator of a run.
 pub(super) struct TestRng(SplitMix64);
 
 impl TestRng {
@@ -51,7 +51,7 @@ struct FaultRates {
     snapshot_one_in: u64,
     /// How often the log is compacted beyond what a member still needs.
     forced_compaction_one_in: u64,
-    /// Whether one node is down for long, so that the others continue without it.
+    /// Whether one node has a long outage, during which the other nodes continue without it.
     has_long_outage: bool,
 }
 
@@ -83,7 +83,7 @@ struct FuzzCluster {
     rng: TestRng,
     faults: FaultRates,
     hosts: Vec<ScriptHost>,
-    /// A node that is down for a while.
+    /// The index of the node that is in its long outage.
     offline_node: Option<usize>,
     network: Vec<Message>,
     cut_links: BTreeSet<(Member, Member)>,
@@ -281,8 +281,8 @@ impl FuzzCluster {
         if !self.hosts[node].config.lease_reads {
             return self.hosts[node].advance(elapsed);
         }
-        // Time passes for all nodes, up to a tenth faster for some than for others. Not every node
-        // gets a tick.
+        // With lease reads, time passes on all nodes, with clock rates up to 10% apart. Not every
+        // node gets a tick.
         for (node, slowdown_percent) in
             (0..self.hosts.len()).zip([0, 9, 5, 0, 3].into_iter().cycle())
         {
@@ -303,7 +303,8 @@ impl FuzzCluster {
             let allow_lease = self.rng.one_in(2);
             let served_before = self.checker.coverage.get("reads answered").copied();
             self.handle_input(node, Input::Read { token, allow_lease });
-            // No other node has done anything since, so there was no heartbeat round.
+            // No other node has run since the request, so a read that is already served needed no
+            // heartbeat round.
             let is_served = self.checker.coverage.get("reads answered").copied() > served_before;
             let has_lease = allow_lease && self.hosts[node].config.lease_reads;
             self.checker.record_coverage("reads answered by a lease", is_served && has_lease);
@@ -317,7 +318,7 @@ impl FuzzCluster {
         }
     }
 
-    /// A client reads at each node.
+    /// Requests a read on every node, and returns the tokens.
     fn read_on_all_nodes(&mut self) -> Vec<RequestToken> {
         let mut tokens = Vec::new();
         for node in 0..self.hosts.len() {
@@ -343,7 +344,8 @@ impl FuzzCluster {
         }
     }
 
-    /// Asks for a random set of members, or for the initial ones again.
+    /// Requests a membership change in which each node keeps its role, gets a random one, or is
+    /// removed.
     fn change_membership(&mut self, node: usize) {
         let (config_index, configuration) = self.hosts[node].raft().status().configuration;
         let mut members = Vec::new();
@@ -371,7 +373,7 @@ impl FuzzCluster {
         self.hosts[node].handle(Input::ChangeMembership { token, expected_index, members });
     }
 
-    /// A node that was removed returns with an empty disk, as another member.
+    /// If `node` was removed, restarts it with an empty disk as a new incarnation.
     fn recreate_if_removed(&mut self, node: usize) {
         let local_member = self.hosts[node].local_member();
         let is_removed = self.hosts.iter().filter_map(|host| host.raft.as_ref()).any(|raft| {
@@ -390,7 +392,7 @@ impl FuzzCluster {
         }
     }
 
-    /// One node is down from one tenth of the run to five tenths.
+    /// Keeps one node down from 10% to 50% of the run. `decile` is the run's progress in tenths.
     fn update_long_outage(&mut self, decile: usize) {
         let node = (self.seed % self.hosts.len() as u64) as usize;
         self.offline_node = (1..5).contains(&decile).then_some(node);
@@ -467,7 +469,8 @@ impl FuzzCluster {
         }
     }
 
-    /// Once all faults are over, the cluster must elect a leader, commit entries and answer reads.
+    /// Stops all faults, and checks that the cluster elects a leader, commits entries and serves
+    /// reads.
     fn heal_and_check_liveness(&mut self) {
         self.cut_links.clear();
         for node in 0..self.hosts.len() {
@@ -574,7 +577,7 @@ fn clusters_stay_safe_under_random_faults_and_recover() {
     if env_seed.is_some() {
         return;
     }
-    // The runs only prove something if they reach the states that matter.
+    // The runs are only meaningful if they reach the interesting states.
     let total =
         |count: &dyn Fn(&InvariantChecker) -> usize| checkers.iter().map(count).sum::<usize>();
     assert!(total(&|checker| checker.committed.len()) > 1000);

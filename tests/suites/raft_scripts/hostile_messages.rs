@@ -1,4 +1,5 @@
-//! Messages from outside can have any content that can be decoded. None may end the process.
+//! Feeds the Raft core arbitrary messages. A peer can send anything that decodes, and no such
+//! message may cause a panic.
 
 use std::time::Duration;
 
@@ -16,13 +17,15 @@ use raft_sim::script::{
 
 use super::fuzz::TestRng;
 
+/// Generates random messages for `host`, biased towards values that are meaningful in its current
+/// state.
 struct MessageGenerator<'a> {
     rng: &'a mut TestRng,
     host: &'a ScriptHost,
 }
 
 impl MessageGenerator<'_> {
-    /// A number at either end of the range, or close to `target`, which means something to the node.
+    /// Returns a number close to `target`, or at either end of the `u64` range.
     fn number_near(&mut self, target: u64) -> u64 {
         let near = target.saturating_add(self.rng.below(4)).saturating_sub(2);
         self.rng.pick(&[0, 1, near, near, near, target, target, u64::MAX - 1, u64::MAX])
@@ -35,7 +38,7 @@ impl MessageGenerator<'_> {
         Index(self.number_near(target.0))
     }
 
-    /// Mostly the node's own term, so that its role in that term matters.
+    /// Usually returns the node's current term, so that its role in that term matters.
     fn term(&mut self) -> Term {
         let current = self.host.raft().status().term.0;
         match self.rng.below(80) {
@@ -104,8 +107,8 @@ impl MessageGenerator<'_> {
         Configuration::new(members)
     }
 
-    /// Mostly a snapshot that the node knows, so that several messages are about the same one.
-    /// Otherwise one of a few others.
+    /// Usually returns a snapshot that the node knows, so that several messages refer to the same
+    /// one. Otherwise makes one up.
     fn snapshot(&mut self) -> SnapshotId {
         let status = self.host.raft().status();
         let peers = status.peers.iter().filter_map(|peer| peer.snapshot);
@@ -277,7 +280,7 @@ fn disk_with_snapshot() -> ScriptDisk {
     disk
 }
 
-/// A leader whose log begins after a snapshot.
+/// Returns a leader whose log starts after a snapshot.
 fn leader_with_snapshot(seed: u64) -> ScriptHost {
     let mut host = ScriptHost::new(
         Config { max_inflight_bytes: 160, ..test_config(member(1)) },

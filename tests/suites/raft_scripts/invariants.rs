@@ -1,5 +1,6 @@
-//! Checks of a cluster from outside: the properties of the paper (figure 3), that nothing is sent
-//! before it is durable, and that snapshots hold what was committed.
+//! Checks a cluster's invariants by observing its nodes' outputs: the safety properties of the Raft
+//! paper (figure 3), that nothing is sent before it is durable, and that snapshots contain what was
+//! committed.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +11,7 @@ use raft_model::{
 };
 use raft_sim::script::{ScriptDisk, ScriptHost, find_durability_violation};
 
-/// What the checks have seen so far.
+/// Checks each new observation against everything observed so far.
 #[derive(Default)]
 pub(super) struct InvariantChecker {
     pub(super) leaders: BTreeMap<Term, Member>,
@@ -18,18 +19,18 @@ pub(super) struct InvariantChecker {
     pub(super) votes: BTreeMap<(Member, Term), Member>,
     /// The latest heartbeat round of each leader.
     pub(super) rounds: BTreeMap<(Member, Term), Round>,
-    /// The entries in the log of each term's leader, as far as its messages show them.
+    /// The entries of each term's leader, as far as its messages reveal them.
     pub(super) leader_entries: BTreeMap<(Term, Index), LogId>,
     /// The entries that any node has applied, in order, from the first one after the base.
     pub(super) committed: Vec<(LogId, Vec<u8>)>,
     pub(super) base: LogId,
-    /// The highest commit index that any node has known.
+    /// The highest commit index seen on any node.
     pub(super) highest_commit: Index,
-    /// For each read, the highest commit index when the client asked.
+    /// For each pending read, the value of `highest_commit` when it was requested.
     pub(super) pending_reads: BTreeMap<RequestToken, Index>,
-    /// The id of the snapshot after each entry.
+    /// The id of each snapshot, keyed by its last included entry.
     pub(super) snapshots: BTreeMap<LogId, SnapshotId>,
-    /// How often each state that matters was reached.
+    /// How often each interesting state was reached.
     pub(super) coverage: BTreeMap<&'static str, usize>,
 }
 
@@ -38,7 +39,7 @@ impl InvariantChecker {
         *self.coverage.entry(state).or_default() += usize::from(is_reached);
     }
 
-    /// Checks an output at the moment when the node carries it out.
+    /// Checks an output at the moment when `host` processes it.
     pub(super) fn check_output(
         &mut self,
         host: &ScriptHost,
@@ -130,8 +131,8 @@ impl InvariantChecker {
         }
     }
 
-    /// An installed state must equal the committed entries up to that point, and must be newer than
-    /// the node's own.
+    /// Checks that an installed snapshot matches the committed entries, and that the log is reset
+    /// exactly if it lacks the snapshot's last entry.
     fn check_install(&mut self, host: &ScriptHost, resets_log: bool) {
         let snapshot = host.file_work.loaded.as_ref().expect("it was loaded");
         let applied = &snapshot.state_machine.applied;
@@ -142,7 +143,7 @@ impl InvariantChecker {
         self.record_coverage("snapshots installed", true);
     }
 
-    /// Snapshots after the same entry must be the same file.
+    /// Checks that snapshots with the same last entry are identical.
     pub(super) fn check_snapshot(&mut self, snapshot: SnapshotId) {
         let previous = self.snapshots.entry(snapshot.last).or_insert(snapshot);
         assert_eq!(*previous, snapshot, "two snapshots of one entry");

@@ -1,10 +1,10 @@
 //! Tests of the consensus core in whole clusters: scripted scenarios with golden results, and
 //! clusters with random faults.
 //!
-//! The scenarios are in `tests/data/scripts`. Those in `planted` there are the shortest ways to show the
-//! planted bugs of the core, with what it does without them. With `UPDATE_GOLDEN=1` in the
-//! environment, the test writes the present results into the files. Read the differences before you
-//! keep them.
+//! The scenarios are in `tests/data/scripts`. Its `planted` subdirectory has the shortest scenario
+//! that exposes each mutant of the core, with the output of the correct code. With
+//! `UPDATE_GOLDEN=1` in the environment, the test rewrites the files with the current output.
+//! Review the diff before committing it.
 
 mod backlog;
 mod fuzz;

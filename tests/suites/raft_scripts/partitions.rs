@@ -1,5 +1,6 @@
-//! Three nodes with every pattern of broken one-way links. If two nodes reach each other in both
-//! directions, the cluster must commit entries, and terms must not rise forever.
+//! Runs three nodes with every combination of broken one-way links. If two nodes reach each other
+//! in both directions, the cluster must commit entries. In any case, terms must not grow without
+//! bound.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -27,7 +28,7 @@ impl TestCluster {
         TestCluster { hosts, cut_links: BTreeSet::new(), next_token: 0 }
     }
 
-    /// Time passes. In each step, a leader gets a proposal.
+    /// Runs the cluster for `duration`, proposing an entry to each leader in every step.
     fn run_for(&mut self, duration: Duration) {
         for _ in 0..duration.as_millis() / STEP.as_millis() {
             let mut sent = Vec::new();

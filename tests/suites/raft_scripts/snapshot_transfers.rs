@@ -1,7 +1,9 @@
-//! Snapshot transfers that are interrupted again and again.
+//! Tests of snapshot transfers that are interrupted repeatedly.
 
 use raft_sim::script;
 
+/// Script commands that leave node 3 behind the leader's compacted log and start a snapshot
+/// transfer to it.
 const SETUP: &[&str] = &[
     "cluster 3 inflight=160",
     "quietly campaign 1",
@@ -37,7 +39,8 @@ const INTERRUPTION: &[&str] = &[
     "deliver 1",
 ];
 
-/// Runs the beginning, then these commands ten times, and then lets the transfer finish.
+/// Runs `SETUP`, repeats `commands` ten times, and lets the transfer finish. Returns the script's
+/// output.
 fn run_with_ten_interruptions(commands: &[&str]) -> String {
     script::run(&[SETUP, &commands.repeat(10), &["stabilize", "status 3"]].concat().join("\n\n"))
 }

@@ -1,4 +1,5 @@
-//! Calls that look small and are much work: they are refused, or do a part.
+//! Tests of the work and memory budgets of a call (a command, transaction or script). A short call
+//! that would cause too much work is rejected, or returns a partial result.
 
 use raft_commands::redis::{
     Batch, BatchRequest, Call, CallOutcome, Database, LocalExecutor, MEMORY_FULL, Reply,
@@ -12,7 +13,7 @@ use crate::keys::{error_text, run_command};
 
 const TOO_MANY_CHANGES: &str = "ERR the command makes too many changes; nothing was done";
 
-/// Runs a transaction that repeats these commands.
+/// Runs a transaction that repeats `commands` the given number of `times`.
 fn run_transaction(store: &mut LocalExecutor, commands: &[&str], times: usize) -> Reply {
     let to_args = |command: &&str| command.split(' ').map(|arg| arg.to_owned().into()).collect();
     let commands = commands.iter().cycle().take(commands.len() * times).map(to_args).collect();
@@ -74,7 +75,8 @@ fn sort_by_nosort_reads_only_the_returned_elements() {
     assert_eq!(reply, Reply::Array(vec![Reply::bulk("b"), Reply::bulk("a")]));
 }
 
-/// How many of 640 executions of a command log a long value whole.
+/// Executes `line` on a long string with 640 different seeds. Returns how many of the resulting log
+/// entries contain the full value instead of a patch.
 fn count_full_value_entries(store: &mut LocalExecutor, line: &'static str) -> usize {
     store.call(&["SET", "k", &"v".repeat(2000)]);
     let calls = vec![Call::single(Database::default(), line.split(' ').map(Into::into).collect())];
@@ -99,7 +101,7 @@ fn small_string_update_is_usually_logged_as_patch_since_level_8() {
 #[test]
 fn small_dense_hyperloglog_update_is_usually_logged_as_patches() {
     let mut store = new_store();
-    // It is empty, and has a cached count, so its header changes too.
+    // An empty dense HyperLogLog with a cached count, so `PFADD` changes its header too.
     store.call(&["SET", "k", &format!("HYLL{}", "\0".repeat(12_300))]);
     let calls =
         vec![Call::single(Database::default(), ["PFADD", "k", "a", "b"].map(Into::into).to_vec())];
@@ -134,7 +136,7 @@ fn transaction_can_update_long_string_many_times() {
     assert_eq!(lengths[699], Reply::Integer(1_000_700));
 }
 
-/// What [`CONSUMER_COMMANDS`] work on.
+/// Creates the keys that [`CONSUMER_COMMANDS`] operate on.
 const QUEUE_SETUP: [&str; 7] = [
     "XADD stream 1-1 job a",
     "XADD stream 1-2 job b",
@@ -145,7 +147,7 @@ const QUEUE_SETUP: [&str; 7] = [
     "SET other a",
 ];
 
-/// Commands that need memory, and that Redis allows without any.
+/// Commands that allocate memory, but that Redis allows even when it is out of memory.
 const CONSUMER_COMMANDS: [&str; 9] = [
     "XREADGROUP GROUP group first COUNT 2 STREAMS stream >",
     "XCLAIM stream group second 0 1-1",
@@ -158,7 +160,8 @@ const CONSUMER_COMMANDS: [&str; 9] = [
     "MOVE other 1",
 ];
 
-/// Leaves a store no memory but so much for consumers.
+/// Sets the memory limits so that the store is full, except for `consumer_reserve` bytes that only
+/// queue consumers may use.
 pub(crate) fn exhaust_memory(store: &mut LocalExecutor, consumer_reserve: u64) {
     let Reply::Array(totals) = run_command(store, "RAFT.KEYSPACE") else { panic!() };
     let Reply::Integer(size) = totals[0] else { panic!() };
@@ -256,7 +259,8 @@ fn long_pattern_can_be_matched_against_many_long_keys() {
     assert_eq!(reply, Reply::Array(vec![Reply::bulk(header)]));
 }
 
-/// A store with a sorted set `z` of so many members. Their names are their scores, with 40 digits.
+/// Returns a store whose sorted set `z` has `count` members, and their names. Each name is the
+/// member's score, padded to 40 digits.
 fn store_with_sorted_set(count: usize) -> (LocalExecutor, Vec<String>) {
     let mut store = new_store();
     let members: Vec<String> = (0..count).map(|score| format!("{score:040}")).collect();
@@ -267,7 +271,8 @@ fn store_with_sorted_set(count: usize) -> (LocalExecutor, Vec<String>) {
     (store, members)
 }
 
-// `LocalExecutor` checks that the entry with the merged removals gives the state that the call has left.
+// `LocalExecutor` itself checks that applying the entry with the merged removals produces the same
+// state as executing the call.
 #[test]
 fn removals_exceeding_entry_size_are_merged_where_safe() {
     let (mut store, members) = store_with_sorted_set(80_000);

@@ -1,4 +1,5 @@
-//! Listing and deleting very many keys, with the memory that a full node of 64 MiB has for that.
+//! Tests that very many keys can be listed and deleted within the working memory that a full 64 MiB
+//! node has left.
 
 use raft_commands::redis::{LocalExecutor, Reply};
 
@@ -45,7 +46,8 @@ fn a_script_lists_deletes_and_returns_all_keys() {
     assert_eq!(store.machine.key_count(), 0);
 }
 
-/// The names fit into an entry once, but not with their notifications.
+/// Returns a store whose key names fit into one log entry, but not together with their keyspace
+/// notifications.
 fn store_with_notifications() -> (LocalExecutor, Vec<String>) {
     let names: Vec<String> = (0..2000).map(|i| format!("{i:04000}")).collect();
     let mut store = store_with_keys(&names);

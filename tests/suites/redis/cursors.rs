@@ -1,4 +1,5 @@
-//! The cursors of the four scans: in scripts, at a node that hasn't handed them out, and while keys are added.
+//! Tests of the cursors of `SCAN`, `HSCAN`, `SSCAN` and `ZSCAN`: in scripts, on a node that didn't
+//! issue them, and while keys are being added.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,7 +12,8 @@ use crate::scripts::{eval, store_with_lua};
 
 const ELEMENT_COUNT: i64 = 300;
 
-/// A store in which a command has added each element, which it knows as `name`.
+/// Returns a store populated by one `redis.call(call_args)` per element. The Lua variable `name`
+/// holds the element's name.
 fn populated_store(call_args: &str) -> LocalExecutor {
     let mut store = store_with_lua();
     let script = format!(
@@ -24,13 +26,13 @@ fn populated_store(call_args: &str) -> LocalExecutor {
     store
 }
 
-/// The short cursor after the first `count` keys.
+/// Returns the short cursor that a script gets after scanning the first `count` keys.
 fn cursor_after(store: &mut LocalExecutor, count: usize) -> String {
     bulk_strings(&eval(store, &format!("return redis.call('scan', 0, 'count', {count})[1]")))
         .remove(0)
 }
 
-/// The first key from a cursor on, for a script.
+/// Returns the first key that a script finds when it scans from `cursor`.
 fn first_key(store: &mut LocalExecutor, cursor: &str, pattern: &str) -> String {
     let script = format!("return redis.call('scan', '{cursor}', 'match', '{pattern}')[2][1]");
     bulk_strings(&eval(store, &script)).remove(0)
@@ -96,7 +98,8 @@ fn a_cursor_does_not_reveal_a_key_that_the_user_may_not_read() {
     assert_eq!(first_key(&mut store, &cursor, "wp:options:1*"), "wp:options:100");
 }
 
-/// Scans to the end, which must come within `max_pages`. `after_page` gets the names of each page.
+/// Runs a scan to completion, and panics if it takes more than `max_pages`. Calls `after_page` with
+/// the names of each page.
 fn scan_with_page_limit(
     store: &mut LocalExecutor,
     command: &str,
@@ -148,7 +151,7 @@ fn scans_terminate_while_ascending_names_replace_the_oldest() {
 
 #[test]
 fn scan_terminates_while_each_key_is_renamed_ahead_of_it() {
-    // The larger number is more than an ordinary page can have.
+    // The larger key count exceeds the size limit of an ordinary page.
     for (key_count, max_pages) in [(200, 21), (9000, 904)] {
         let names: BTreeSet<String> = (0..key_count).map(|i| format!("user:{i}")).collect();
         let mut store = store_with_lua();

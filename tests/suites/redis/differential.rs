@@ -1,4 +1,5 @@
-//! Sends the same commands to the executor and to a real Redis, and compares replies and keyspace notifications.
+//! A harness for differential tests: it sends the same commands to our store and to a real Redis
+//! server, and compares the replies and keyspace notifications.
 
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::net::UnixStream;
@@ -11,12 +12,12 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tempfile::TempDir;
 
-/// A reply as it was sent.
+/// A RESP reply as it appears on the wire.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum RespValue {
-    /// The first byte, and the text or the escaped bytes.
+    /// The type byte, and the text or the escaped bytes.
     Scalar(char, String),
-    /// The first byte, and the items. A map has two for each pair.
+    /// The type byte, and the items. A map has two items per pair.
     Aggregate(char, Vec<RespValue>),
 }
 
@@ -40,7 +41,7 @@ impl RespValue {
         }
     }
 
-    /// The same list in sorted order, in which `width` items stay together.
+    /// Sorts the items of an aggregate, keeping each run of `width` items together.
     pub(crate) fn sorted(self, width: usize) -> RespValue {
         let RespValue::Aggregate(kind, items) = self else { return self };
         let mut groups: Vec<&[RespValue]> = items.chunks(width).collect();
@@ -49,6 +50,7 @@ impl RespValue {
     }
 }
 
+/// Generates random commands from templates.
 pub(crate) struct CommandGenerator(pub(crate) StdRng);
 
 impl CommandGenerator {
@@ -56,8 +58,12 @@ impl CommandGenerator {
         choices[self.0.random_range(0..choices.len())]
     }
 
-    /// Makes a command from a template. Of `a|b|` it takes one, which may be nothing. `$name` stands for
-    /// the template of that name in `placeholders`, and a comma for a space. A word `""` is empty.
+    /// Expands a template into the arguments of a random command.
+    ///
+    /// - `a|b|` picks one alternative, which may be empty.
+    /// - `$name` expands the template of that name in `placeholders`.
+    /// - A comma separates arguments within an alternative.
+    /// - `""` is an empty argument.
     pub(crate) fn expand(&mut self, template: &str, placeholders: &[(&str, &str)]) -> Vec<String> {
         let mut args = Vec::new();
         for choices in template.split(' ') {
@@ -73,19 +79,20 @@ impl CommandGenerator {
     }
 }
 
+/// The store under test, and the `redis-server` process that serves as its reference.
 pub(crate) struct RedisHarness {
     pub(crate) store: LocalExecutor,
     pub(crate) version: RespVersion,
     redis: BufReader<UnixStream>,
-    /// Another connection to Redis, which subscribes to all channels.
+    /// A second connection to Redis, subscribed to all keyspace notifications.
     subscriber: BufReader<UnixStream>,
-    /// The commands of this round, for the report of a difference.
+    /// The commands of the current round, for failure messages.
     history: Vec<String>,
     child: Child,
     _directory: TempDir,
 }
 
-/// A store without scripts.
+/// Returns an empty store without a Lua interpreter.
 pub(crate) fn new_store() -> LocalExecutor {
     LocalExecutor::new(Box::new(()))
 }
@@ -124,8 +131,8 @@ impl RedisHarness {
         }
     }
 
-    /// Takes `steps` steps in each round. Rounds begin without keys, and alternate between the versions.
-    /// Every third one has no notifications.
+    /// Calls `step` `steps` times in each of `rounds` rounds. Each round starts with no keys.
+    /// Rounds alternate between RESP2 and RESP3, and every third round has notifications disabled.
     pub(crate) fn run_rounds(
         &mut self,
         rounds: u64,
@@ -159,18 +166,19 @@ impl RedisHarness {
         RespValue::read(&mut &out[..])
     }
 
-    /// Both give the same reply.
+    /// Runs a command on both sides, and asserts that the replies and notifications are equal.
     pub(crate) fn assert_same<W: AsRef<str>>(&mut self, args: &[W]) {
         self.assert_same_by(args, |reply| reply);
     }
 
-    /// Both give the same reply, but for what `normalize` takes out, such as an order that Redis doesn't promise.
+    /// Like `assert_same`, but first applies `normalize` to both replies, for example to remove an
+    /// order that Redis doesn't guarantee.
     pub(crate) fn assert_same_by<W: AsRef<str>>(
         &mut self,
         args: &[W],
         normalize: impl Fn(RespValue) -> RespValue,
     ) {
-        // These are left from commands that only one of the two has got.
+        // Discard the events of commands that were sent to only one side.
         self.take_redis_events();
         self.take_store_events();
         let (actual, expected) =
@@ -208,7 +216,8 @@ impl RedisHarness {
         {
             events.push(format!("{channel} {text}"));
         }
-        // Here no command publishes these: the leader derives them from its record of changes.
+        // In our store, no command publishes `expired` events: the leader derives them from its
+        // change journal.
         events.retain(|event| !event.contains("expired"));
         events
     }
@@ -216,11 +225,11 @@ impl RedisHarness {
 
 fn events_may_differ<W: AsRef<str>>(args: &[W]) -> bool {
     match args[0].as_ref() {
-        // Ours notifies exactly if the value has changed. Redis goes by the single operations.
+        // Our store notifies only if the value has changed. Redis decides per operation.
         "BITFIELD" => true,
         // Redis 7.0 creates the consumer only if it claims something, and 7.2 always.
         "XAUTOCLAIM" => true,
-        // After a date in the past, Redis sets the key and lets it expire. Ours deletes it.
+        // With an expiry in the past, Redis sets the key and lets it expire. Our store deletes it.
         "SET" => args.iter().any(|arg| ["EXAT", "PXAT"].contains(&arg.as_ref())),
         _ => false,
     }
@@ -228,7 +237,7 @@ fn events_may_differ<W: AsRef<str>>(args: &[W]) -> bool {
 
 impl Drop for RedisHarness {
     fn drop(&mut self) {
-        // It may have ended already.
+        // The process may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

@@ -1,4 +1,5 @@
-//! The bytes that tests/data/state-vectors.md shows and docs/state-machine.md describes.
+//! Pins the binary encodings that docs/state-machine.md describes, using the vectors in
+//! tests/data/state-vectors.md.
 
 use std::time::Duration;
 
@@ -129,7 +130,7 @@ fn typed_scan_encoding_is_stable_and_only_unchanged_keys_resume() {
             (TypedScan { scan: Scan::ALL, detail: ScanDetail::Full, resume }, BytesMut::new());
         let query = scan.encode();
         assert_eq!(scan.put_page(&store.machine, 1000, &mut page), None);
-        // The estimate of the memory may change.
+        // Mask the memory estimate, which may change.
         page[32..40].fill(0);
         (query, page)
     };

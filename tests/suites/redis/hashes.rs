@@ -1,4 +1,4 @@
-//! The commands for hashes.
+//! Tests of the hash commands.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! The commands for HyperLogLogs.
+//! Tests of the HyperLogLog commands.
 
 use raft_commands::redis::{LocalExecutor, Reply};
 use rand::RngExt;
@@ -14,13 +14,13 @@ const PLACEHOLDERS: &[(&str, &str)] = &[
 const NOT_HLL_ERROR: &str = "WRONGTYPE Key is not a valid HyperLogLog string value.";
 const CORRUPT_HLL_ERROR: &str = "INVALIDOBJ Corrupted HLL object detected";
 
-/// A `PFADD` of so many random elements.
+/// Returns a `PFADD` command with `count` random elements.
 fn random_pfadd(key: &str, count: usize, generator: &mut CommandGenerator) -> Vec<String> {
     let elements = (0..count).map(|_| generator.0.random::<u32>().to_string());
     ["PFADD", key].map(String::from).into_iter().chain(elements).collect()
 }
 
-/// Compares the count of a copy, since Redis writes the count into the value.
+/// Compares `PFCOUNT` on a copy of `key`, because Redis modifies the value to cache the count.
 fn assert_same_count(harness: &mut RedisHarness, key: &str) {
     harness.assert_same(&["COPY", key, "copy"]);
     harness.assert_same(&["PFCOUNT", "copy"]);
@@ -62,7 +62,8 @@ fn a_value_becomes_dense_at_the_same_element_as_in_redis() {
     });
 }
 
-/// `RedisHarness` exchanges only text, so these scripts move a value as one decimal number for each byte.
+/// `RedisHarness` exchanges only text, so these scripts transfer a value as one decimal number per
+/// byte.
 const GET_BYTES: &str = "return (redis.call('GET', KEYS[1]):gsub('.', \
     function(byte) return byte:byte() .. ' ' end))";
 const SET_BYTES: &str = "return redis.call('SET', KEYS[1], (ARGV[1]:gsub('(%d+) ', string.char)))";

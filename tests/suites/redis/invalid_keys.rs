@@ -1,11 +1,12 @@
-//! Names that no key can have: they are absent, and only creating them fails.
+//! Tests of invalid key names: empty, too long, or with a reserved prefix. Commands treat such a
+//! key as absent, and fail only if they would create it.
 
 use raft_commands::redis::{CallOutcome, LocalExecutor, Reply};
 
 use crate::keys::{error_text, run_command};
 use crate::scripts::{eval, store_with_lua};
 
-/// These create no key `@`.
+/// Commands that don't create the key under test, which is written as `@`.
 const NON_CREATING_COMMANDS: &str = "get @; mget text @; exists @ text; touch @; del @ text; \
                                      unlink @; type @; ttl @; pexpiretime @; expire @ 5; persist \
                                      @; getdel @; getex @ ex 5; delex @ ifeq a; set @ v xx; \
@@ -25,6 +26,7 @@ const NON_CREATING_COMMANDS: &str = "get @; mget text @; exists @ text; touch @;
                                      0; xdel @ 1; xack @ g 1; xtrim @ maxlen 0; xadd @ nomkstream \
                                      * f v; xinfo stream @";
 
+/// Commands that would create the key `@`.
 const CREATING_COMMANDS: &str = "set @ v; mset text b @ v; msetnx new v @ v; incr @; append @ a; \
                                  setbit @ 9999 1; rename text @; rename set @; copy list @; hset \
                                  @ f v; rpush @ a; rpoplpush list @; sadd @ a; smove set @ a; \
@@ -49,7 +51,7 @@ fn args_with_key<'a>(command: &'a str, key: &'a [u8]) -> Vec<&'a [u8]> {
 fn invalid_key_behaves_like_absent_key() {
     for command in NON_CREATING_COMMANDS.split("; ") {
         let expected = populated_store().call(&args_with_key(command, b"absent"));
-        // The last one is how the store names a key of database 1.
+        // The last name is the store's internal name for a key of database 1.
         for name in [&b""[..], &[b'k'; 70_000], b"\xff1/text"] {
             assert_eq!(
                 populated_store().call(&args_with_key(command, name)),

@@ -1,4 +1,5 @@
-//! The commands for keys of any type, and for whole databases.
+//! Tests of the commands for keys of any type and for whole databases, and helpers that the other
+//! modules share.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +10,7 @@ use raft_state::kv::{AccessRight, Role};
 
 use crate::differential::{RedisHarness, RespValue, new_store};
 
-/// Runs a command whose words are separated by spaces.
+/// Runs a command whose arguments are separated by spaces.
 pub(crate) fn run_command(store: &mut LocalExecutor, command: &str) -> Reply {
     store.call(&command.split(' ').collect::<Vec<_>>())
 }
@@ -18,7 +19,7 @@ pub(crate) fn error_text(reply: &Reply) -> &str {
     if let Reply::Error(text) = reply { text } else { panic!("{reply:?} is no error") }
 }
 
-/// The strings of an array or set.
+/// Flattens a reply into its bulk strings.
 pub(crate) fn bulk_strings(reply: &Reply) -> Vec<String> {
     match reply {
         Reply::Bulk(bytes) => vec![String::from_utf8_lossy(bytes).into_owned()],
@@ -27,7 +28,8 @@ pub(crate) fn bulk_strings(reply: &Reply) -> Vec<String> {
     }
 }
 
-/// What a scan finds, and on how many pages. `after_page` runs after each one.
+/// Runs a scan to completion, calling `after_page` after each page. Returns the names found and the
+/// number of pages.
 pub(crate) fn scan_all(
     store: &mut LocalExecutor,
     command: &str,
@@ -103,7 +105,8 @@ fn random_commands_match_redis() {
 #[test]
 #[ignore = "needs redis-server"]
 fn sort_matches_redis() {
-    // Redis leaves the order open where weights are the same text, and for sets without an order.
+    // Redis leaves the order unspecified for textually equal weights, and for sets with
+    // `BY nosort`.
     let placeholders = [
         ("key", "list|list|zset|set|absent|w1"),
         ("element", "1|2|3|10|-4|2.5|1|2|3|10|x"),

@@ -1,4 +1,4 @@
-//! The commands for lists.
+//! Tests of the list commands.
 
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ const TEMPLATES: &[&str] = &[
     "LPOP|RPOP $key ||$n|$n|1,1",
     "LLEN|EXISTS|TYPE $key",
     "LINDEX $key $n",
-    // Redis 7.2 cuts this index to 32 bits.
+    // Redis 7.2 truncates this index to 32 bits.
     "LSET $key 0|1|3|-1|-4|99|x $it",
     "LREM $key $n $it",
     "LRANGE|LRANGE|LTRIM $key $n $n",
@@ -35,7 +35,7 @@ const TEMPLATES: &[&str] = &[
     "LMOVE $key $key $end $end",
     "RPOPLPUSH $key $key",
     "LMPOP $keys $end |COUNT,$n|COUNT,2|COUNT|COUNT,1,COUNT,1",
-    // The last key exists, so none of these waits.
+    // The last key exists, so none of these commands blocks.
     "BLPOP|BRPOP $key| $key full 0|0.5|-1|x",
     "BLMPOP 0|1|-1|x 2,$key,full|0,full $end |COUNT,$n",
     "BLMOVE full|string $key $end $end 0|1|-1|x",
@@ -46,10 +46,10 @@ pub(crate) fn run_command(store: &mut LocalExecutor, line: &str) -> Reply {
     store.call(&line.split(' ').collect::<Vec<_>>())
 }
 
-/// A field that is set to a value, or the first of a range that is removed.
+/// A field with its new value, or the first field of a removed range with `None`.
 pub(crate) type FieldChange = (Vec<u8>, Option<Vec<u8>>);
 
-/// Runs a command, and returns the changes that its entry has.
+/// Runs a command, and returns the field changes in its log entry.
 pub(crate) fn logged_changes(store: &mut LocalExecutor, line: &str) -> Vec<FieldChange> {
     let args = line.split(' ').map(|arg| arg.to_owned().into()).collect();
     let calls = vec![Call::single(Database::default(), args)];
@@ -145,7 +145,7 @@ fn repeated_insertion_at_same_spot_keeps_positions_short() {
             &format!("LINSERT a {side} {} {number}", number - 1),
         ));
         if number == 33 {
-            // The next renumbering takes in the whole list.
+            // Shrink the list, so that the next renumbering covers all of it.
             run_command(&mut store, "LTRIM a 16 17");
         }
     }

@@ -1,4 +1,5 @@
-//! The commands of Redis on a store without a cluster, held against a real Redis.
+//! Tests of the Redis commands on a standalone store, without a cluster. Many of them compare the
+//! replies with those of a real Redis server.
 
 mod budgets;
 mod bulk_deletion;

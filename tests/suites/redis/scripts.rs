@@ -1,4 +1,5 @@
-//! Scripts: their commands, Lua and its libraries. tests/suites/processes has what needs a process to kill.
+//! Tests of Lua scripting: the script commands, the sandbox and its libraries. Tests that must kill
+//! a process are in tests/suites/processes.
 
 mod cases;
 mod limits;
@@ -17,7 +18,8 @@ pub(crate) fn store_with_lua() -> LocalExecutor {
     LocalExecutor::new(Box::new(ThreadRunner::new()))
 }
 
-/// A batch with one call. The word after each `EVALSHA` and its kin is a text, and becomes its digest.
+/// Builds a batch with one call. The first argument of `EVALSHA`, `EVALSHA_RO` and `RAFT.COMPILE`
+/// is given as Lua source, and is replaced with its digest.
 fn build_batch(commands: &[&[&str]]) -> Batch {
     let (mut scripts, mut call) = (Vec::new(), Call::default());
     for args in commands {
@@ -78,7 +80,7 @@ fn script_replies_match_redis() {
             if actual != expected {
                 differences.push(format!("{script}\n  ours   {actual:?}\n  theirs {expected:?}"));
             }
-            // What it has written is the same too.
+            // The script's writes must match too.
             harness.assert_same(&["MGET", "text", "k", "n", "f"]);
         }
     }
@@ -99,7 +101,7 @@ fn digest_refers_to_source_sent_in_same_batch() {
     for _ in 0..2 {
         assert_error(&eval_under_same_digest("return 3 +"), "Error compiling script");
     }
-    // After it, Lua begins anew and has no script.
+    // After this script, the Lua state is recreated with an empty script cache.
     let large = "local s = ('x'):rep(4e6) return #(s .. s .. s .. s .. s)";
     for _ in 0..2 {
         assert_eq!(eval_under_same_digest(large), Reply::Integer(20_000_000));
@@ -130,11 +132,11 @@ fn scripts_behave_the_same_batched_and_alone() {
         "return ARGV[1]",
         "redis.call('incr', 'n') return redis.call('get', 'n')",
         "redis.call('incr', 'n') error(ARGV[1])",
-        // It is halted.
+        // This script is aborted.
         "redis.call('incr', 'n') redis.call('set', 'long', ('x'):rep(2e6))",
-        // It ends the batch.
+        // This script ends the batch early.
         "return redis.call('incr', 'n') .. ('x'):rep(1.1e6)",
-        // After it, Lua begins anew and has no script.
+        // After this script, the Lua state is recreated with an empty script cache.
         "redis.call('incr', 'n') local s = ('x'):rep(4e6) return #(s .. s .. s .. s .. s)",
     ];
     let (mut batched_store, mut unbatched_store, mut combined) =

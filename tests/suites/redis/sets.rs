@@ -1,4 +1,4 @@
-//! The commands for sets.
+//! Tests of the set commands.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! The commands for sorted sets.
+//! Tests of the sorted set commands.
 
 use std::collections::BTreeSet;
 
@@ -47,13 +47,13 @@ const TEMPLATES: &[&str] = &[
     "ZPOPMIN|ZPOPMAX $key ||$n|$n|1,1",
     "ZMPOP $keys $end |COUNT,$n|COUNT,2|COUNT",
     "ZRANDMEMBER string|absent |$n|1,WITHSCORES|1,x",
-    // The last key exists, so none of these waits.
+    // The last key exists, so none of these commands blocks.
     "BZPOPMIN|BZPOPMAX $key| full 0|0.5|-1|x",
     "BZMPOP 0|1|-1|x 2,$key,full|0,full $end |COUNT,$n",
 ];
 
-/// Brings numbers into one form. Redis 7.0 writes more digits than later versions, and whether Redis
-/// answers -0 or 0 depends on its version and on the size of the set.
+/// Normalizes the formatting of numbers. Redis 7.0 prints more digits than later versions, and
+/// whether Redis returns -0 or 0 depends on its version and on the size of the set.
 fn normalize_scores(reply: RespValue) -> RespValue {
     match reply {
         RespValue::Aggregate(kind, items) => {

@@ -1,4 +1,4 @@
-//! The commands for streams.
+//! Tests of the stream commands.
 
 use std::time::Duration;
 
@@ -27,7 +27,8 @@ const PLACEHOLDERS: &[(&str, &str)] = &[
     ("option", "|||FORCE|JUSTID|IDLE,5000000|IDLE,-5|TIME,1000|TIME,x|RETRYCOUNT,$number"),
 ];
 
-/// What Redis 7.0 and 7.2 answer alike, as long as consumers exist before they are used.
+/// Commands that behave the same in Redis 7.0 and 7.2, as long as consumers exist before they are
+/// used.
 const COMMON_TEMPLATES: &[&str] = &[
     "XADD s|t|string |NOMKSTREAM |||||$trim $id|5-*|0-* a,1|a,1,b,\"\"|a,1|a",
     "XADD s|t $plain f v",
@@ -51,7 +52,7 @@ const COMMON_TEMPLATES: &[&str] = &[
     "XAUTOCLAIM $key $group $consumer $idle $start $count |JUSTID $junk",
 ];
 
-/// What has changed between them.
+/// Commands whose replies changed between Redis 7.0 and 7.2.
 const REDIS_7_2_TEMPLATES: &[&str] = &[
     "XSETID $key $id |ENTRIESADDED,$number |MAXDELETEDID,$id $junk",
     "XREAD|XREADGROUP,GROUP,g,c STREAMS s t 0",
@@ -60,7 +61,7 @@ const REDIS_7_2_TEMPLATES: &[&str] = &[
     "XINFO CONSUMERS $key $group",
 ];
 
-/// Takes out what depends on the clock or on Redis' memory.
+/// Masks the parts of a reply that depend on the clock or on Redis's memory layout.
 fn mask_volatile_fields(reply: RespValue) -> RespValue {
     let is_masked = |name: &RespValue| matches!(name, RespValue::Scalar('$', name) if name.starts_with("radix-tree") || name.ends_with("idle"));
     match reply {
@@ -75,7 +76,7 @@ fn mask_volatile_fields(reply: RespValue) -> RespValue {
                     items[i] = RespValue::Scalar(':', "masked".to_owned());
                 }
             }
-            // A pending entry, with its idle time to the nearest 1,000 s.
+            // Round the idle time of a pending entry down to units of 1,000 s.
             if let [
                 RespValue::Scalar('$', _),
                 RespValue::Scalar('$', _),
@@ -96,7 +97,7 @@ fn split_args(line: &str) -> Vec<&str> {
     line.split(' ').collect()
 }
 
-/// A reply on one line.
+/// Formats a reply on one line.
 fn format_reply(reply: &Reply) -> String {
     let list = |items: Vec<String>| format!("[{}]", items.join(" "));
     match reply {
@@ -177,7 +178,8 @@ fn long_streams_are_trimmed_and_claimed_as_in_redis() {
             harness.assert_same(&split_args(&format!("XADD s MAXLEN ~ 2400 {id} f {id}")))
         });
         harness.assert_same(&split_args("XGROUP CREATE s g 0"));
-        // Before Redis 7.2, a claim of nothing doesn't create its consumer, so that event would come later.
+        // Before Redis 7.2, an empty claim doesn't create its consumer, so the creation event would
+        // come later.
         harness.assert_same(&split_args("XGROUP CREATECONSUMER s g c"));
         harness.assert_same(&split_args("XGROUP CREATECONSUMER s g d"));
         for _ in 0..80 {
@@ -264,7 +266,7 @@ fn an_entry_is_claimed_once_it_has_been_idle_long_enough() {
         run_and_format(&mut store, "XINFO CONSUMERS s g"),
         "[[name:c pending:0 idle:1007 inactive:1007] [name:d pending:1 idle:7 inactive:7]]"
     );
-    // A gate whose clock is behind.
+    // Simulate a gate whose clock is behind.
     store.wall_clock_ms -= 500;
     assert_eq!(run_and_format(&mut store, "XPENDING s g - + 9"), "[[1-0 d 0 2]]");
 }

@@ -1,4 +1,4 @@
-//! The commands for strings and their bits.
+//! Tests of the string and bitmap commands.
 
 use raft_commands::redis::Reply;
 
@@ -61,7 +61,8 @@ fn bit_commands_match_redis() {
     ]);
 }
 
-/// Sums that `long double` holds exactly are the same on every processor.
+/// Uses only sums that `long double` represents exactly, for which Redis behaves the same on every
+/// CPU.
 #[test]
 #[ignore = "needs redis-server"]
 fn incrbyfloat_matches_redis() {

@@ -1,14 +1,16 @@
-//! Clients choose their commands by the version that the gate announces.
+//! Checks the Redis version that the gate announces, since clients use it to decide which commands
+//! to send.
 
 use raft_commands::redis::table::{REDIS_VERSION, REDIS_VERSION_NUMBER, find_command};
 
 use crate::differential::{RedisHarness, RespValue};
 
-/// The categories of the commands for the types that the cluster has.
+/// The ACL categories of the data types that the store supports.
 const TYPE_CATEGORIES: [&str; 7] =
     ["string", "bitmap", "hash", "list", "set", "sortedset", "stream"];
 
-/// The commands for these types that are newer than the Redis 7.0 of the tests, by the version that has added them.
+/// The commands for these types that are newer than Redis 7.0, which the tests use, grouped by the
+/// version that added them.
 const COMMANDS_BY_VERSION: [([u8; 2], &str); 5] = [
     ([7, 2], ""),
     ([7, 4], "hexpire hexpireat hexpiretime hpersist hpexpire hpexpireat hpexpiretime hpttl httl"),
@@ -32,7 +34,7 @@ fn all_data_type_commands_of_announced_version_are_implemented() {
         lists.flat_map(|(_, names)| names.split_whitespace()).map(str::to_owned).collect()
     };
     let mut required = commands_where(PartialOrd::le);
-    // The installed Redis may be a later one.
+    // The installed Redis may be newer than the announced version.
     let newer_commands = commands_where(PartialOrd::gt);
     let mut harness = RedisHarness::start();
     for category in TYPE_CATEGORIES {

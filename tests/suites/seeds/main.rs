@@ -1,5 +1,5 @@
-//! Worlds that are run for every change: some fixed ones, and those that once had a finding.
-//! `tools/checks/soak` runs fresh ones.
+//! The simulator runs that are part of the regular tests: a fixed range of seeds, and seeds that
+//! once exposed a violation. `tools/checks/soak` runs fresh seeds.
 
 mod pinned;
 
@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use raft_sim::simulation::{Fault, RunReport, Scenario, ScenarioOverrides, marker_names, run};
 
-/// The worlds in tests are short.
+/// Returns the options for a run that is short enough for the regular tests.
 fn short_run_options() -> ScenarioOverrides {
     ScenarioOverrides { duration: Some(Duration::from_secs(4)), ..ScenarioOverrides::default() }
 }
@@ -60,7 +60,7 @@ fn fault_free_runs_serve_clients_and_commit_entries() {
 
 #[test]
 fn archive_reported_as_healthy_can_be_restored() {
-    /// Their targets are full for longer than the kept time.
+    /// Seeds in which the backup target is full for longer than the retention period.
     const FULL_TARGET_SEEDS: [u64; 3] = [243, 289, 350];
     let options =
         ScenarioOverrides { faults: Some(vec![Fault::Archives]), ..ScenarioOverrides::default() };

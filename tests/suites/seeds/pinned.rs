@@ -1,4 +1,5 @@
-//! The pinned seeds of cases.txt.
+//! Runs the pinned simulator seeds in cases.txt. Each seed must pass and must reach its markers:
+//! named coverage points which show that the run still exercises the intended situation.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -8,10 +9,10 @@ use raft_sim::simulation::{Fault, Scenario, ScenarioOverrides, marker_names, run
 
 const CASES_PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/suites/seeds/cases.txt");
 
-/// How many seeds are tried in place of one that misses a marker.
+/// How many replacement seeds are tried when a pinned seed misses a marker.
 const MAX_CANDIDATES: usize = 300;
 
-/// They are those with the most faults among so many.
+/// The candidates are the seeds with the most faults in `0..SEED_POOL_SIZE`.
 const SEED_POOL_SIZE: u64 = 10_000;
 
 struct PinnedCase<'a> {
@@ -37,7 +38,7 @@ impl<'a> PinnedCase<'a> {
         Some(PinnedCase { line, seed: seed.parse().ok()?, options, markers })
     }
 
-    /// Runs the world of a seed, which must have no finding.
+    /// Simulates `seed` and returns whether the run reaches all markers. Panics on a violation.
     fn is_reached_by(&self, seed: u64) -> bool {
         let report = run(&Scenario::generate(seed, &self.options), false);
         assert_eq!(report.violation, None, "{}", self.line_with_seed(seed));
@@ -48,7 +49,8 @@ impl<'a> PinnedCase<'a> {
         format!("{seed}{}", self.line.trim_start_matches(char::is_numeric))
     }
 
-    /// Writes a seed that reaches the case into the file. Returns whether it has found one.
+    /// Searches for a seed that reaches the markers, and writes it to cases.txt. Returns whether
+    /// one was found.
     fn repin(&self) -> bool {
         let mut seeds = Vec::from_iter(0..SEED_POOL_SIZE);
         seeds.sort_by_cached_key(|seed| {

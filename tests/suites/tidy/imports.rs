@@ -1,22 +1,25 @@
-//! Finds the paths that a source file names, however they are written.
+//! Finds the item paths that a source file refers to, whether in `use` declarations or inline.
 //!
-//! It reads tokens, not a syntax tree, so it also sees the paths in the arguments of macros.
+//! The scan works on tokens, not on a syntax tree, so it also finds paths in macro arguments.
 
 use proc_macro2::{Delimiter, Spacing, TokenStream, TokenTree};
 
 /// A path into one of this project's crates.
 pub(crate) struct Import {
     pub(crate) line: usize,
-    /// It begins with the name of the crate. That of a glob ends with the module before the `*`.
+    /// The path segments, starting with the crate name. For a glob, the last segment is the module
+    /// before the `*`.
     pub(crate) path: Vec<String>,
 }
 
-/// What the names of this project's crates begin with.
+/// The common prefix of this project's crate names.
 const CRATE_PREFIX: &str = "raft_";
 
-/// The paths in the text of a file, whose name is relative to the root of the repository.
+/// Returns the imports in `text`, the contents of `file`. `file` is relative to the repository
+/// root.
 ///
-/// A path that begins with another name is left out: it continues an import, which is listed itself.
+/// Paths that don't start with `crate`, `self`, `super` or a project crate are skipped. If such a
+/// path leads into the project, it extends an import that is already listed.
 pub(crate) fn find_imports(file: &str, text: &str) -> Vec<Import> {
     let tokens = text.parse().unwrap_or_else(|error| panic!("{file} isn't Rust: {error}"));
     let mut collector = ImportCollector { module: file_module_path(file), imports: Vec::new() };
@@ -24,7 +27,7 @@ pub(crate) fn find_imports(file: &str, text: &str) -> Vec<Import> {
     collector.imports
 }
 
-/// The path of the module that a file or a folder is, with the name of its crate.
+/// Returns the module path of a file or directory, starting with its crate name.
 pub(crate) fn file_module_path(file: &str) -> Vec<String> {
     let parts: Vec<&str> = file.trim_end_matches(".rs").split_terminator('/').collect();
     let (package, modules) = match &parts[..] {
@@ -44,7 +47,7 @@ pub(crate) fn file_module_path(file: &str) -> Vec<String> {
 }
 
 struct ImportCollector {
-    /// The module of the code that is being read.
+    /// The path of the module being scanned.
     module: Vec<String>,
     imports: Vec<Import>,
 }
@@ -63,7 +66,7 @@ impl ImportCollector {
                     self.module.pop();
                     tail
                 }
-                // `pub(in crate::driver)` uses nothing of that module.
+                // A visibility such as `pub(in crate::driver)` isn't an import.
                 [Ident(keyword), Group(scope), tail @ ..]
                     if keyword == "pub" && scope.stream().to_string().starts_with("in ") =>
                 {
@@ -80,7 +83,7 @@ impl ImportCollector {
         }
     }
 
-    /// Reads the rest of a path that begins with `prefix`, and returns the tokens after it.
+    /// Scans the rest of a path that starts with `prefix`, and returns the tokens after it.
     fn scan_path<'a>(&mut self, tokens: &'a [TokenTree], prefix: &[String]) -> &'a [TokenTree] {
         match tokens {
             [] => tokens,
@@ -125,7 +128,7 @@ impl ImportCollector {
     }
 }
 
-/// The tokens after `::`, if they begin with that.
+/// Strips a leading `::` from `tokens`, or returns `None` if there is none.
 fn strip_colons(tokens: &[TokenTree]) -> Option<&[TokenTree]> {
     let [TokenTree::Punct(first), TokenTree::Punct(second), tail @ ..] = tokens else {
         return None;

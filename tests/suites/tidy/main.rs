@@ -1,5 +1,5 @@
-//! Checks what the compiler can't: the layers inside a crate, the length of files and functions, and what may be used
-//! only in certain places.
+//! Source checks that the compiler can't do: the layering of modules inside a crate, the length of
+//! files and functions, and APIs that are allowed only in certain places.
 
 mod imports;
 mod test_conventions;
@@ -10,7 +10,8 @@ use std::path::{Path, PathBuf};
 
 use imports::{Import, file_module_path, find_imports};
 
-/// The larger folders, and their parts. Each part may use only those before it.
+/// The larger directories, each with its modules from the lowest layer to the highest. A module may
+/// use only the modules listed before it.
 const LAYERS: &[(&str, &str)] = &[
     (
         "src/server/",
@@ -30,11 +31,12 @@ const LAYERS: &[(&str, &str)] = &[
     ),
 ];
 
-/// The files directly in this folder reach the whole driver, and together are its top layer.
+/// The files directly in this directory have access to the whole driver, and together form its top
+/// layer.
 const DRIVER_DIR: &str = "src/server/driver/";
 const MAX_TOP_LEVEL_DRIVER_FILES: usize = 12;
 
-/// The most lines of a file before its tests, and of a function.
+/// The maximum length of a file, excluding its tests, and of a function.
 const MAX_FILE_LINES: usize = 600;
 const MAX_FUNCTION_LINES: usize = 80;
 
@@ -76,7 +78,7 @@ impl SourceFile {
         SourceFile { path: path.to_owned(), crate_dir: module.to_owned(), text: text.to_owned() }
     }
 
-    /// What it names outside of its tests.
+    /// Returns the file's imports, excluding those in test code.
     fn imports(&self) -> Vec<Import> {
         let lines: BTreeSet<usize> =
             non_test_lines(&self.text).map(|(line_number, _)| line_number).collect();
@@ -152,7 +154,7 @@ fn assert_no_violations(violations: &[String]) {
     assert!(violations.is_empty(), "\n{}", violations.join("\n"));
 }
 
-/// Where a source breaks [`LAYERS`].
+/// Returns a message for each import in `source` that violates [`LAYERS`].
 fn upward_imports(source: &SourceFile) -> Vec<String> {
     let file = &source.path;
     let mut violations = Vec::new();
@@ -169,7 +171,8 @@ fn upward_imports(source: &SourceFile) -> Vec<String> {
         for Import { line, path } in source.imports() {
             let Some(path) = path.strip_prefix(&file_module_path(dir)[..]) else { continue };
             let imported = path.first().map_or("*", String::as_str);
-            // What isn't a part is an item of the folder's top file, which may pass on any part.
+            // A name that isn't a layer is an item of the root module, which may re-export from any
+            // layer.
             if !is_root && !layers[..=layer_index].contains(&imported) {
                 violations.push(format!("{file}:{line}: {layer} may not use {imported}"));
             }
@@ -178,7 +181,8 @@ fn upward_imports(source: &SourceFile) -> Vec<String> {
     violations
 }
 
-/// The server depends on the store's crate for the state machine traits, so the compiler would allow more.
+/// The server depends on the store's crate for the state machine traits, so the compiler can't
+/// enforce this rule.
 #[test]
 fn server_does_not_import_the_key_value_store() {
     for source in load_sources().iter().filter(|source| source.crate_dir == "server") {
@@ -367,7 +371,7 @@ fn sources_are_ascii_and_have_no_todo_markers() {
     assert_no_violations(&violations);
 }
 
-/// The names in the first column of the table below this heading of docs/monitoring.md.
+/// Returns the event names in the table under `heading` in docs/monitoring.md.
 fn documented_events(heading: &str) -> Vec<String> {
     let root = repo_root();
     let page = fs::read_to_string(root.join("docs/monitoring.md")).expect("the page is there");

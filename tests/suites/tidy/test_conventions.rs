@@ -1,11 +1,12 @@
-//! The rules for tests: each one runs, says what it needs, and waits for conditions.
+//! Checks the conventions for tests: every test is run, declares its prerequisites in
+//! `#[ignore = "needs ..."]`, and waits for conditions instead of sleeping.
 
 use std::collections::BTreeSet;
 use std::fs;
 
 use crate::{assert_no_violations, collect_rust_files, repo_root};
 
-/// What a test that calls this can't do without.
+/// Code fragments, each with the prerequisite that a test containing it must declare.
 const PREREQUISITES: &[(&str, &str)] = &[
     ("Earlier::", "the git history"),
     ("Earlier::built(", "--full"),
@@ -30,7 +31,7 @@ fn read_file(name: &str) -> String {
     fs::read_to_string(repo_root().join(name)).expect("the file is there")
 }
 
-/// The name and the text of each Rust file in these folders, except this one.
+/// Returns the path and contents of each Rust file in `dirs`, except for this file.
 fn rust_files(dirs: &[&str]) -> Vec<(String, String)> {
     let mut paths = Vec::new();
     for dir in dirs {
@@ -41,7 +42,7 @@ fn rust_files(dirs: &[&str]) -> Vec<(String, String)> {
     names.map(|name| (name.clone(), read_file(&name))).collect()
 }
 
-/// What a line with `#[ignore]` names.
+/// Returns the prerequisites listed in an `#[ignore]` line.
 fn parse_prerequisites(line: &str) -> Vec<&str> {
     let list = line.strip_prefix(IGNORE_PREFIX).and_then(|rest| rest.strip_suffix("\"]"));
     list.iter().flat_map(|list| list.split(", ")).flat_map(|part| part.split(" and ")).collect()

@@ -1,4 +1,5 @@
-//! A checkout with the real scripts, and mocks of what they call.
+//! A temporary checkout that contains the project's real scripts and mocks of the programs that
+//! they run.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -24,12 +25,12 @@ impl MockCheckout {
         self.0.path().join(name)
     }
 
-    /// Writes a file that may be executed.
+    /// Writes an executable file.
     pub(crate) fn write(&self, name: &str, text: &str) {
         let path = self.path(name);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
-        // Another test may start a process meanwhile. If that inherited the open file, nobody could
-        // execute it ("text file busy"), so only a child opens it.
+        // Another test may spawn a process concurrently. If that process inherited the open file,
+        // executing the file would fail with "text file busy". So only a child process opens it.
         let mut write = Command::new("sh");
         write.args(["-c", "printf %s \"$0\" >\"$1\"", text]).arg(&path);
         assert!(write.status().unwrap().success());
@@ -44,7 +45,8 @@ impl MockCheckout {
         );
     }
 
-    /// The words of this line as a command, which finds the mocks in `bin` first.
+    /// Builds a command from the space-separated `line`, with the mocks in `bin` first on its
+    /// `PATH`.
     pub(crate) fn command(&self, line: &str) -> Command {
         let mut command = Command::new("env");
         let path = format!("{}:{}", self.path("bin").display(), env::var("PATH").unwrap());
@@ -53,7 +55,8 @@ impl MockCheckout {
         command
     }
 
-    /// Runs a command that must end with this code, and returns all that it has printed.
+    /// Runs a command, asserts that it exits with `code`, and returns its stdout followed by its
+    /// stderr.
     #[track_caller]
     pub(crate) fn run_expecting(&self, line: &str, code: i32) -> String {
         let output = self.command(line).output().unwrap();

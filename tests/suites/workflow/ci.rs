@@ -1,11 +1,11 @@
-//! `.ci/steps`.
+//! Tests of `.ci/steps`, which times the steps of a CI run.
 
 use crate::checkout::{MockCheckout, assert_contains};
 
 #[test]
 fn ci_summary_lists_step_times_and_marks_failed_step() {
     let checkout = MockCheckout::with_scripts(&[".ci/steps"]);
-    // Once it is unset, this variable of bash is no clock any more.
+    // After `unset`, bash's `SECONDS` is an ordinary variable, so the script controls the clock.
     let script = "#!/usr/bin/env bash\nset -euo pipefail\nunset SECONDS\nSECONDS=0\nsource .ci/steps\n\
                  step lints\nSECONDS=75\nstep tests\nSECONDS=3680\n(exit $1)\n";
     checkout.write("run", script);

@@ -1,4 +1,5 @@
-//! How the dependencies are built: once for all tests, once for all programs, and optimized where it matters.
+//! Checks how dependencies are built: with one feature set for all tests, with one for all
+//! programs, and with optimization where it matters.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -6,7 +7,7 @@ use std::process::Command;
 
 use raft_test_cluster::harness::repo_path;
 
-/// Each crate that `cargo tree` lists with these options, and its features.
+/// Returns each crate that `cargo tree` lists with `options`, together with its features.
 fn cargo_tree(options: &[&str]) -> BTreeSet<String> {
     let mut cargo = Command::new(env!("CARGO"));
     cargo.args(["tree", "--prefix=none", "--format={p} [{f}]"]).args(options);

@@ -1,21 +1,24 @@
-//! `tools/compare/instructions.py`, and how `tools/packaging/release` asks for it.
+//! Tests of `tools/compare/instructions.py`, which compares instruction counts with the last
+//! release, and of the check in `tools/packaging/release` that requires it to pass.
 
 use crate::checkout::{MockCheckout, assert_contains};
 
 const COMPARE_SCRIPT: &str = "tools/compare/instructions.py";
 const RELEASE_SCRIPT: &str = "tools/packaging/release";
 
-/// The exit code of the mock that builds the packages' programs.
+/// The exit code of the mock package build. It shows that the release script passed its checks.
 const BUILD_STARTED: i32 = 42;
 
-/// Its "program" is the file `cost` of the sources. It prints the profile that is imposed on it.
+/// A mock `cargo` that "builds" `raft` by copying the file `cost`, and prints the profile override
+/// that it is given.
 const MOCK_CARGO: &str = r#"#!/bin/sh
 mkdir -p target/release
 cp cost target/release/raft
 for word; do case $word in *.toml) cat "$word" >&2 ;; esac; done
 "#;
 
-/// Only `HSET` depends on the build. One round of the checkout is disturbed.
+/// Mock instruction counts. Only `HSET` depends on the build, and one round of the current commit
+/// is an outlier.
 const MOCK_COUNTS: &str = r#"
 def find_emulator(): pass
 def cost(load, build): return int((build / "raft").read_text()) if load == "hset" else 500
@@ -25,7 +28,8 @@ def count(load, new, old): return {"programs": [9999, cost(load, new)], "baselin
 const PROFILE: &str =
     "[profile.release]\nopt-level = 2\n[profile.release.package]\nlog.opt-level = 3\n";
 
-/// A commit with this cost, after two releases. The last one costs 1,000.
+/// Returns a checkout whose head commit has `cost`. It follows two releases, of which the later one
+/// costs 1,000.
 fn checkout_with_cost(cost: &str) -> MockCheckout {
     let modules = ["tools/compare/pairs.py", "tools/compare/systems.py"];
     let checkout = MockCheckout::with_scripts(

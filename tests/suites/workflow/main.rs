@@ -1,4 +1,5 @@
-//! The scripts that test and release the project, in a checkout where cargo and the simulator are mocks.
+//! Tests of the project's test and release scripts. The scripts run in a temporary checkout in
+//! which cargo and the simulator are mocks.
 
 #![allow(clippy::unwrap_used, reason = "a test that can't go on fails")]
 

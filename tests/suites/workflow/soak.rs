@@ -1,4 +1,8 @@
-//! `tools/checks/soak`, and how `tools/packaging/release` asks for it.
+//! Tests of `tools/checks/soak`, the long pre-release test run, and of the check in
+//! `tools/packaging/release` that requires it to pass.
+//!
+//! A soak consists of independent jobs ("pieces" in the script), whose results are recorded per
+//! commit.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -7,7 +11,8 @@ use std::process::{Child, Command, Stdio};
 
 use crate::checkout::{MockCheckout, assert_contains};
 
-/// Stands for cargo, tools/test and raft-sim. It notes each call, and finds nothing unless `target/instead` acts first.
+/// A mock of cargo, tools/test and raft-sim. It records each call and reports success, unless
+/// `target/instead` overrides it.
 const MOCK_SCRIPT: &str = r#"#!/bin/sh
 echo "$*" >>target/calls
 . target/instead
@@ -46,12 +51,12 @@ fn soak_checkout() -> MockCheckout {
     checkout
 }
 
-/// Has the mock do something else for calls that match a pattern of the shell.
+/// Makes the mock run `action` for calls that match the shell `pattern`.
 fn override_mock(checkout: &MockCheckout, pattern: &str, action: &str) {
     checkout.write("target/instead", &format!("case \"$*\" in {pattern}) {action} ;; esac"));
 }
 
-/// The calls since the last time that begin with this word.
+/// Returns the recorded calls that start with `prefix`, and clears the record.
 fn take_calls(checkout: &MockCheckout, prefix: &str) -> Vec<String> {
     let path = checkout.path("target/calls");
     let calls = fs::read_to_string(&path).unwrap();
@@ -59,7 +64,7 @@ fn take_calls(checkout: &MockCheckout, prefix: &str) -> Vec<String> {
     calls.lines().filter(|call| call.starts_with(prefix)).map(str::to_owned).collect()
 }
 
-/// The seeds of some calls of `sweep`.
+/// Returns the seeds covered by the given `sweep` calls.
 fn swept_seeds(sweeps: &[String]) -> Vec<u64> {
     let range = |sweep: &String| {
         let (first, end) = sweep.split(' ').nth(2).unwrap().split_once("..").unwrap();
@@ -105,7 +110,7 @@ fn interrupted_soak_kills_its_job_and_resumes_from_it() {
     checkout.run_expecting("mkfifo target/pipe", 0);
     override_mock(&checkout, "sweep*", "exec cat target/pipe");
     let soak = checkout.command(command).stdout(Stdio::null()).spawn().unwrap();
-    // This returns once the piece is running.
+    // Opening the FIFO blocks until the job is running.
     let mut pipe = fs::File::options().write(true).open(checkout.path("target/pipe")).unwrap();
     assert_contains(&checkout.run_expecting(command, INCOMPLETE), "another soak is running");
 
@@ -229,7 +234,7 @@ fn nothing_is_recorded_for_sources_that_differ_from_the_commit() {
 #[test]
 #[ignore = "needs python3 and git"]
 fn release_requires_complete_soak_of_its_commit() {
-    /// The exit code of the mock that builds the programs.
+    /// The exit code of the mock package build. It shows that the release script passed its checks.
     const BUILD_STARTED: i32 = 42;
     let checkout = soak_checkout();
     let assert_blocked =

@@ -1,4 +1,4 @@
-//! `tools/test`, and the scripts that install what it needs.
+//! Tests of `tools/test` and of the scripts that install the tests' prerequisites.
 
 use std::os::unix::fs::symlink;
 use std::{env, fs};
@@ -10,7 +10,7 @@ const FAILED: i32 = 1;
 const INCOMPLETE: i32 = 2;
 const USAGE: i32 = 64;
 
-/// The tests in the checkout, and what they need.
+/// The ignored tests in the mock checkout, with their prerequisites.
 const IGNORED_TESTS: [(&str, &str); 4] = [
     ("mounts", "root"),
     ("parses", "jq"),
@@ -18,7 +18,8 @@ const IGNORED_TESTS: [(&str, &str); 4] = [
     ("traces", "jq, strace and kube-apiserver"),
 ];
 
-/// A checkout whose folder `bin` has a mock of each program, except these. The user is root.
+/// Returns a checkout whose `bin` directory has a mock of every required program except those in
+/// `missing`. The user appears to be root.
 fn checkout_without(missing: &[&str]) -> MockCheckout {
     let scripts = [
         "tools/test",
@@ -61,7 +62,8 @@ fn write_mock(checkout: &MockCheckout, name: &str, script: &str) {
     checkout.write(name, &format!("#!/bin/sh\n{script}\n"));
 }
 
-/// Runs a script of `tools`, which finds only the mocks.
+/// Runs a script in `tools` with only the mocks on its `PATH`, and asserts that it exits with
+/// `code`.
 #[track_caller]
 fn run_tool(checkout: &MockCheckout, line: &str, code: i32) -> String {
     checkout.run_expecting(&format!("PATH=bin tools/{line}"), code)

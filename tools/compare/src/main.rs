@@ -1,7 +1,8 @@
-//! Puts load on a server of etcd's API, over gRPC, and prints the figures that `raft-ctl bench` does.
+//! A gRPC load generator for servers of the etcd API. It prints the same statistics as
+//! `raft-ctl bench`.
 //!
-//! Closed loop: each client keeps so many requests under way. Clients share HTTP/2 connections, as
-//! etcd's own do.
+//! The load is a closed loop: each client keeps `--depth` requests in flight. Clients share HTTP/2
+//! connections, as etcd's own clients do.
 
 mod watch;
 
@@ -23,7 +24,7 @@ const PUT: &str = "/etcdserverpb.KV/Put";
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
 
-/// What a put says, of etcd's rpc.proto.
+/// The fields of etcd's `PutRequest` (rpc.proto) that are used here.
 #[derive(Clone, PartialEq, Message)]
 struct PutRequest {
     #[prost(bytes = "bytes", tag = "1")]
@@ -32,14 +33,14 @@ struct PutRequest {
     value: Bytes,
 }
 
-/// What a linearizable read of one key says.
+/// A linearizable read of one key.
 #[derive(Clone, PartialEq, Message)]
 struct RangeRequest {
     #[prost(bytes = "bytes", tag = "1")]
     key: Bytes,
 }
 
-/// Of the answers only whether a key was found is looked at.
+/// The response to either request. Only the number of keys found is decoded.
 #[derive(Clone, PartialEq, Message)]
 struct Response {
     #[prost(int64, tag = "4")]
@@ -48,9 +49,9 @@ struct Response {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 enum Operation {
-    /// Write keys that are drawn at random
+    /// Write random keys
     Put,
-    /// Read keys that are drawn at random, linearizably
+    /// Read random keys, linearizably
     Get,
     /// Write each key once, in random order, however long that takes
     Fill,
@@ -63,12 +64,12 @@ enum Operation {
 struct Args {
     #[arg(value_enum)]
     operation: Operation,
-    /// host:port of the gate or member that gets all requests: etcd's leader spares them a way
+    /// host:port of the gate or member that gets all requests; etcd's leader saves a forwarding hop
     #[arg(long)]
     endpoint: String,
     #[arg(long, default_value_t = 64)]
     clients: usize,
-    /// Requests under way of each client, or watches on its stream
+    /// Requests in flight per client, or watches per stream
     #[arg(long, default_value_t = 1)]
     depth: usize,
     /// HTTP/2 connections that the clients share
@@ -80,25 +81,25 @@ struct Args {
     value_size: usize,
     #[arg(long, default_value_t = 10.0)]
     seconds: f64,
-    /// Seconds before that, unmeasured
+    /// Seconds of warm-up before the measurement
     #[arg(long, default_value_t = 1.0)]
     warm_up: f64,
 }
 
-/// What one request after the other has come to.
+/// The results of a sequence of requests.
 #[derive(Default)]
 struct RunStats {
-    /// In microseconds, of what was done while it was measured.
+    /// The latencies, in microseconds, of the requests that completed in the measurement window.
     latencies: Vec<u32>,
     errors: u64,
 }
 
-/// What all requests have in common.
+/// The state shared by all workers.
 struct LoadPlan {
     args: Args,
     measured_from: Instant,
     end: Instant,
-    /// The keys of a fill, and how many of them have been taken.
+    /// The shuffled keys of a fill, and the index of the next one to write.
     order: Vec<u64>,
     next: AtomicUsize,
 }
@@ -113,7 +114,7 @@ impl LoadPlan {
         LoadPlan { args, measured_from, end, order, next: AtomicUsize::new(0) }
     }
 
-    /// The next key, or `None` at the end.
+    /// Returns the next key, or `None` when the run is over.
     fn next_key(&self, rng_state: &mut u64) -> Option<u64> {
         if self.args.operation == Operation::Fill {
             return self.order.get(self.next.fetch_add(1, Ordering::Relaxed)).copied();
@@ -125,13 +126,13 @@ impl LoadPlan {
         (Instant::now() < self.end).then(|| *rng_state % self.args.keys)
     }
 
-    /// Whether what is done now is measured.
+    /// Whether a request that completes at `now` is included in the results.
     fn is_measured(&self, now: Instant) -> bool {
         self.args.operation == Operation::Fill || (self.measured_from..self.end).contains(&now)
     }
 }
 
-/// Sends one request and waits for its answer.
+/// Sends one request and waits for its response.
 async fn call<T: Message + 'static>(
     channel: &mut Grpc<Channel>,
     method: &'static str,
@@ -143,7 +144,7 @@ async fn call<T: Message + 'static>(
     Ok(channel.unary(Request::new(message), path, codec).await?.into_inner())
 }
 
-/// One request after the other.
+/// Sends requests one at a time until the run is over.
 async fn run_worker(channel: Channel, plan: Arc<LoadPlan>, worker_id: u64) -> RunStats {
     let mut channel = Grpc::new(channel);
     let mut stats = RunStats::default();
@@ -174,7 +175,7 @@ async fn run_worker(channel: Channel, plan: Arc<LoadPlan>, worker_id: u64) -> Ru
     stats
 }
 
-/// The requests of all clients.
+/// Runs the workers of all clients, and merges their results.
 async fn run_workers(connections: &[Channel], plan: &Arc<LoadPlan>) -> Result<RunStats, Error> {
     let tasks: Vec<_> = (0..plan.args.clients * plan.args.depth)
         .map(|worker_id| {
@@ -217,7 +218,7 @@ async fn main() -> Result<(), Error> {
     Ok(())
 }
 
-/// With the names of `raft-ctl bench --json`.
+/// Builds the report, with the same keys as `raft-ctl bench --json`.
 fn build_report(
     args: &Args,
     stats: &mut RunStats,

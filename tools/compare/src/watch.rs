@@ -1,7 +1,8 @@
 //! Measures how long a put takes until all watches of its key have reported it.
 //!
-//! All watches are on one key, and only one put is under way at a time. So each watch gets one event for each
-//! put, and a put has reached all of them whenever the total of events is a multiple of their number.
+//! All watches are on one key, and only one put is in flight at a time. Each watch gets one event
+//! per put, so a put has reached all watches whenever the total event count is a multiple of the
+//! number of watches.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -29,7 +30,8 @@ const EVENT_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Clone, PartialEq, Message)]
 struct WatchRequest {
-    /// A `WatchCreateRequest` has its key in the same field as a `RangeRequest`, so that type serves.
+    /// A `WatchCreateRequest` has its key in the same field as a `RangeRequest`, so that type is
+    /// reused.
     #[prost(message, optional, tag = "1")]
     create_request: Option<RangeRequest>,
 }
@@ -38,14 +40,14 @@ struct WatchRequest {
 struct WatchResponse {
     #[prost(bool, tag = "4")]
     canceled: bool,
-    /// They are only counted, so they stay encoded.
+    /// The events are only counted, so they aren't decoded.
     #[prost(bytes = "bytes", repeated, tag = "11")]
     events: Vec<Bytes>,
 }
 
-/// Open watches of one key.
+/// A set of open watches on one key.
 pub struct Watchers {
-    /// Yields for each put the time at which the last watch got it.
+    /// Yields, for each put, the time at which the last watch received it.
     reached: UnboundedReceiver<Instant>,
 }
 
@@ -68,7 +70,7 @@ pub async fn open(
     let counter = Arc::new(counter);
     for connection in connections.iter().cycle().take(clients) {
         let create = WatchRequest { create_request: Some(RangeRequest { key: KEY }) };
-        // The stream of requests stays open after the last one, as that of a real client does.
+        // Keep the request stream open after the last request, as a real client does.
         let requests = tokio_stream::iter(vec![create; depth]).chain(tokio_stream::pending());
         let mut client = Grpc::new(connection.clone());
         client.ready().await?;
@@ -84,7 +86,7 @@ pub async fn open(
     Ok(Watchers { reached })
 }
 
-/// Adds the events of one stream to the tally, until the stream or the measurement ends.
+/// Adds the events of one stream to `counter`, until the stream or the measurement ends.
 async fn count_events(mut stream: Streaming<WatchResponse>, counter: Arc<EventCounter>) {
     while let Ok(Some(message)) = stream.message().await {
         for _ in message.events {
@@ -98,7 +100,8 @@ async fn count_events(mut stream: Streaming<WatchResponse>, counter: Arc<EventCo
 }
 
 impl Watchers {
-    /// Puts until the plan ends, each time after the last put has reached all watches. Returns the latencies.
+    /// Sends puts until the run is over, each after the previous one has reached all watches.
+    /// Returns the latencies.
     pub async fn run_puts(
         mut self,
         connection: Channel,

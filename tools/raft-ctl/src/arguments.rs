@@ -1,4 +1,5 @@
-//! Parses the command line. The environment supplies options that the command line leaves open.
+//! Parses the command line. Environment variables supply the options that the command line doesn't
+//! determine.
 
 use std::collections::BTreeSet;
 use std::env;
@@ -18,7 +19,7 @@ const PAIRED_OPTIONS: [&str; 2] = ["client_id", "seq"];
 /// Parses the arguments, the first of which is the program's name.
 pub(crate) fn parse(mut args: Vec<OsString>) -> Result<Cli, clap::Error> {
     match parse_with_env(&args) {
-        // `help` in place of a command means `--help` there.
+        // Treat a `help` subcommand as `--help`.
         Err(error) if is_help_subcommand(&error) => {
             if let Some(index) = args.iter().position(|arg| arg == "help") {
                 args.remove(index);
@@ -30,8 +31,8 @@ pub(crate) fn parse(mut args: Vec<OsString>) -> Result<Cli, clap::Error> {
     }
 }
 
-/// The options that hold for all commands as variables of the environment. Those that the command
-/// line excludes have no value.
+/// Converts the global options on the command line into environment variables. An option that
+/// conflicts with the command line has the value `None`.
 pub(crate) fn to_env_vars(args: &[OsString]) -> Vec<(OsString, Option<OsString>)> {
     let mut cli_only = command().mut_args(without_env);
     let cli_matches = cli_only.try_get_matches_from_mut(args).expect("the program was started so");
@@ -55,9 +56,9 @@ fn is_help_subcommand(error: &clap::Error) -> bool {
             Some(ContextValue::String(name)) if name == "help")
 }
 
-/// clap treats an environment variable like an option that was given, so it would refuse one that
-/// excludes an option of the command line. Therefore the command line is parsed alone first, and
-/// then again with those variables that don't conflict with it.
+/// clap treats an environment variable like an explicit option, so it would reject a variable that
+/// conflicts with the command line. Therefore the command line is first parsed on its own, and then
+/// again with only the non-conflicting variables.
 fn parse_with_env(args: &[OsString]) -> Result<Cli, clap::Error> {
     let mut cli_only = command().mut_args(without_env);
     let cli_matches = cli_only.try_get_matches_from_mut(args)?;
@@ -82,7 +83,8 @@ fn parse_with_env(args: &[OsString]) -> Result<Cli, clap::Error> {
         if PAIRED_OPTIONS.iter().any(|id| env_option_ids.contains(*id))
             && with_env.get_arguments().any(is_empty)
         {
-            // A script has lost its number: without it a repeated change would take effect twice.
+            // A script has lost its client id or sequence number. Without it, a retried write would
+            // take effect twice.
             let message = "of RAFT_CLIENT_ID and RAFT_SEQ, one is empty: set both, or unset it";
             return Err(with_env.error(ErrorKind::MissingRequiredArgument, message));
         }
@@ -100,7 +102,8 @@ fn parse_with_env(args: &[OsString]) -> Result<Cli, clap::Error> {
     Ok(cli)
 }
 
-/// The command line alone is valid, so a variable must be wrong. Adds its name to the error.
+/// Adds the name of the offending environment variable to `error`. The command line is valid on its
+/// own, so a variable must be the cause.
 fn add_env_var_hint(mut error: clap::Error) -> clap::Error {
     if let Some(ContextValue::String(option)) = error.get(ContextKind::InvalidArg)
         && let Some(name) = option.split(' ').next()
@@ -116,8 +119,9 @@ fn without_env(option: Arg) -> Arg {
     option.env(Resettable::<clap::builder::OsStr>::Reset)
 }
 
-/// The options that the command line settles: those that it gives, those that these exclude, and so
-/// on. For example, --raw excludes --json, and --json excludes --output.
+/// Returns the options whose environment variables the command line overrides: the options that it
+/// sets and, transitively, all options that conflict with them. For example, --raw conflicts with
+/// --json, and --json with --output.
 fn overridden_options(mut command: &Command, mut cli_matches: &ArgMatches) -> BTreeSet<String> {
     while let Some((name, sub_matches)) = cli_matches.subcommand() {
         command = command.find_subcommand(name).expect("clap has matched it");

@@ -1,6 +1,7 @@
-//! Keys and prefixes that are given as they are printed, with `--escaped`.
+//! Implements `--escaped`, which accepts keys and prefixes in the escaped form in which they are
+//! printed.
 //!
-//! That needs an option, because scripts pass keys with backslashes that stand for themselves.
+//! Decoding is opt-in, because scripts pass keys that contain literal backslashes.
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStringExt;
@@ -11,7 +12,8 @@ use raft_ctl_args::{
 };
 use raft_ctl_core::output;
 
-/// Replaces the escapes in the keys of a command, or warns of escapes that will be taken literally.
+/// Decodes the escape sequences in a command's keys. Without `--escaped`, only warns about escapes
+/// that will be taken literally.
 pub(super) fn unescape_keys(cli: &mut Cli) -> Result<(), String> {
     let keys = key_args_mut(&mut cli.command);
     if !cli.global.escaped {
@@ -37,13 +39,14 @@ fn unescape_key(key: &OsStr) -> Result<OsString, String> {
             return Err(format!("{key} has a \\ that begins no escape: {}", output::ESCAPES_HINT));
         };
         bytes.extend(unescaped);
-        // Bytes that aren't UTF-8 stand for themselves.
+        // Bytes that aren't valid UTF-8 are taken literally.
         bytes.extend(chunk.invalid());
     }
     Ok(OsString::from_vec(bytes))
 }
 
-/// Whether this is how a key with unprintable bytes is printed. `C:\new` and `a\x2db` aren't.
+/// Whether `key` looks like the printed form of a key with unprintable bytes. `C:\users` and
+/// `a\x2db` don't.
 fn looks_escaped(key: &OsStr) -> bool {
     let Some(text) = key.to_str() else { return false };
     let Some(bytes) = output::unescape_bytes(text) else { return false };
@@ -52,7 +55,8 @@ fn looks_escaped(key: &OsStr) -> bool {
     has_numeric_escape && !output::is_terminal_safe(&bytes) && output::escape_bytes(&bytes) == text
 }
 
-/// The arguments that are keys, or the beginning of keys. A transaction has quotation marks of its own.
+/// The arguments that are keys or key prefixes. Transactions are excluded, since they have their
+/// own quoting.
 fn key_args_mut(command: &mut Command) -> Vec<&mut OsString> {
     match command {
         Command::Get(args) => args.keys.iter_mut().collect(),

@@ -1,7 +1,8 @@
-//! `raft-ctl`: requests, inspection and benchmark.
+//! `raft-ctl`, the command-line tool for sending requests to a cluster, inspecting it and
+//! benchmarking it.
 //!
-//! This library exists so that a fuzz target runs the code of the program. It is no API: any version may
-//! change it.
+//! This library exists so that a fuzz target can run the program's code. It isn't a stable API, and
+//! may change in any version.
 #![doc(hidden)]
 
 mod arguments;
@@ -23,10 +24,10 @@ pub use raft_ctl_core::import::redis::rdb::fuzzing;
 use raft_ctl_core::output::Output;
 use raft_ctl_core::{logger, output};
 
-/// The values of a variable that clap takes for true.
+/// The environment variable values that clap treats as true.
 const TRUTHY_VALUES: &[&str] = &["1", "y", "yes", "t", "true", "on"];
 
-/// Carries out the command line.
+/// Parses the command line and runs the command.
 pub fn run() -> ExitCode {
     // The program also starts itself as a helper process, which has no ordinary command line.
     if let Some(exit) = commands::run_as_watchdog() {
@@ -45,7 +46,7 @@ pub fn run() -> ExitCode {
     match result {
         Ok(exit) => exit.into(),
         Err(error) => {
-            // What was printed before the failure is valid.
+            // The output produced before the failure is still valid.
             let _ = out.flush();
             error.report(format == OutputFormat::Json);
             error.exit_code().into()
@@ -53,10 +54,10 @@ pub fn run() -> ExitCode {
     }
 }
 
-/// Prints help, the version, or what is wrong with the command line.
+/// Prints the help, the version, or a usage error.
 fn report_parse_error(error: &clap::Error, args: &[OsString]) -> Exit {
     if error.use_stderr() && args.iter().any(|arg| arg == "report") {
-        // clap takes a private key for an unknown option, and quotes it.
+        // clap mistakes a private key for an unknown option, and quotes it in the error.
         let unredacted = CliError::from_clap(error);
         let redacted = commands::report::redacted_error(unredacted.clone());
         if redacted != unredacted {
@@ -64,9 +65,9 @@ fn report_parse_error(error: &clap::Error, args: &[OsString]) -> Exit {
             return Exit::Usage;
         }
     }
-    // clap quotes arguments and variables as they are, between its own styles. So its styled output
-    // is used only if none of them could control the terminal. Otherwise the text is printed with
-    // escapes. A failure to print is ignored throughout, since nothing else could be done about it.
+    // clap embeds arguments and environment variables verbatim in its styled output. So that output
+    // is used only if none of them could control the terminal; otherwise the text is escaped. Print
+    // errors are ignored throughout, since nothing could be done about them.
     let env_vars = std::env::vars_os().filter(|(name, _)| name.as_bytes().starts_with(b"RAFT_"));
     let mut inputs = args.iter().cloned().chain(env_vars.map(|(_, value)| value));
     if inputs.all(|text| output::is_terminal_safe(text.to_string_lossy().as_bytes())) {
@@ -87,7 +88,7 @@ fn report_parse_error(error: &clap::Error, args: &[OsString]) -> Exit {
     }
 }
 
-/// Whether the command line asks for JSON, even if it can't be parsed as a whole.
+/// Whether the command line requests JSON output, even if it can't be fully parsed.
 fn wants_json(args: &[OsString]) -> bool {
     let args: Vec<String> = args.iter().map(|arg| arg.to_string_lossy().into_owned()).collect();
     if args.iter().any(|arg| arg == "--json") {
@@ -105,7 +106,7 @@ fn wants_json(args: &[OsString]) -> bool {
     }
 }
 
-/// Whether a variable of the environment has one of these values, in upper or lower case.
+/// Whether an environment variable has one of `values`, ignoring case.
 fn env_var_matches(name: &str, values: &[&str]) -> bool {
     std::env::var(name).is_ok_and(|value| values.contains(&value.to_lowercase().as_str()))
 }

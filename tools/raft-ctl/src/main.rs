@@ -1,4 +1,4 @@
-//! `raft-ctl`: requests, inspection and benchmark.
+//! The entry point of `raft-ctl`, the command-line client and administration tool.
 
 use std::process::ExitCode;
 

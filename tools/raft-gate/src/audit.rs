@@ -1,8 +1,9 @@
 //! Audit events for denied requests and failed logins. The gate logs them and reports them to a node,
 //! because the nodes see only the gate's address, and never see a failed login.
 //!
-//! [`record_denial`] logs an event, an *incident*, at once. During a flood the throttle only counts further ones.
-//! The thread that probes the cluster regularly calls [`log_summary_if_due`] for these counts, and [`report_to_node`].
+//! [`record_denial`] logs an audit record immediately. During a flood, the throttle only counts
+//! further records. The prober thread periodically calls [`log_summary_if_due`] to log these
+//! counts, and [`report_to_node`].
 
 use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
@@ -15,20 +16,20 @@ use raft_wire::{AdminRequest, MAX_AUDIT_RECORDS};
 
 use crate::metrics::Metric;
 
-/// Why a login fails.
+/// The reasons for a failed login.
 pub(crate) const UNKNOWN_TOKEN: &str = "no user has this token";
 const TOKEN_USER_MISMATCH: &str = "the token belongs to another user";
 
-/// All threads that serve clients share it, as they share the log.
+/// Shared by all threads that serve clients, like the log itself.
 static AUDIT_LOG: LazyLock<Mutex<AuditLog>> = LazyLock::new(Mutex::default);
-/// The origin of the times that the throttle gets.
+/// The origin of the timestamps that are passed to the throttle.
 static START_TIME: LazyLock<Instant> = LazyLock::new(Instant::now);
 
 #[derive(Default)]
 struct AuditLog {
     throttle: AuditThrottle,
-    /// The incidents that were logged, but not yet reported to a node. Those beyond [`MAX_AUDIT_RECORDS`] are only
-    /// logged.
+    /// The records that were logged but not yet reported to a node. Records beyond
+    /// [`MAX_AUDIT_RECORDS`] are only logged.
     unreported: Vec<AuditRecord>,
     /// The numbers of denied requests and of failed logins, indexed by [`AuditKind`].
     totals: [u64; 2],
@@ -56,8 +57,9 @@ fn now() -> Time {
     Time::ZERO + START_TIME.elapsed()
 }
 
-/// Counts a refusal, and logs it unless it is throttled. `user` is empty for a client that hasn't logged in.
-/// `reason` must not quote the client's request, which may hold secrets.
+/// Counts a denied request or a failed login, and logs it unless it is throttled. `user` is empty
+/// for a client that hasn't logged in. `reason` must not quote the client's request, which may
+/// contain secrets.
 pub(crate) fn record_denial(kind: AuditKind, user: &str, address: &str, reason: &str) {
     let actor =
         AuditActor { user: user.to_owned(), address: address.to_owned(), via: String::new() };
@@ -78,7 +80,7 @@ pub(crate) fn record_wrong_password(name: &[u8], address: &str, owner: Option<&s
     record_denial(AuditKind::Login, name, address, reason);
 }
 
-/// Logs a summary of the throttled refusals, if one is due.
+/// Logs a summary of the throttled records, if one is due.
 pub(crate) fn log_summary_if_due() {
     let mut audit = lock_audit_log();
     if audit.throttle.deadline().is_some_and(|deadline| deadline <= now()) {
@@ -86,13 +88,13 @@ pub(crate) fn log_summary_if_due() {
     }
 }
 
-/// Logs that summary at once, so that a shutdown doesn't lose it.
+/// Logs a summary of the throttled records immediately, so that a shutdown doesn't lose them.
 pub(crate) fn log_summary() {
     lock_audit_log().log_summary();
 }
 
-/// Tells a node what was logged since the last time. If that fails, only the gate's log has it: a second
-/// attempt might count it twice.
+/// Sends a node the records that were logged since the last call. If that fails, they remain only
+/// in the gate's log, because a retry might count them twice.
 pub(crate) fn report_to_node(client: &mut Client) {
     let records = std::mem::take(&mut lock_audit_log().unreported);
     if !records.is_empty() {

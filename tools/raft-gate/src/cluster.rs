@@ -1,10 +1,10 @@
-//! What the gate knows of the cluster as a whole. All threads share one [`ClusterInfo`].
+//! The gate's view of the cluster as a whole. All threads share one [`ClusterInfo`].
 //!
-//! - [`prober`] keeps that knowledge and the [`health`] up to date. It also warns of lost data ([`data_loss`]),
-//!   and of clients that are admins without a login ([`anonymous_admin`]).
-//! - [`compatibility`] advises clients of a cluster that is too old for this gate.
-//! - [`announcer`] registers the gate with the leader, for Sentinel.
-//! - [`sessions`] closes the gate's sessions when it shuts down.
+//! - [`prober`] keeps this view and the [`health`] up to date. It also warns about data loss
+//!   ([`data_loss`]) and about anonymous clients with admin permissions ([`anonymous_admin`]).
+//! - [`compatibility`] gives clients an upgrade hint if the cluster is too old for this gate.
+//! - [`announcer`] registers the gate with the leader, for Redis Sentinel.
+//! - [`sessions`] closes the gate's sessions at shutdown.
 
 mod announcer;
 mod anonymous_admin;
@@ -30,10 +30,10 @@ pub(crate) use self::sessions::close_sessions;
 /// How long the leader of a new cluster may take to propose the first feature level.
 const INITIAL_LEVEL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Stands for the cluster's id until a node has reported it.
+/// The placeholder for the cluster id until a node has reported it.
 const UNKNOWN_ID: u64 = 0;
 
-/// The cluster's health, feature level, id and majority, as nodes have last reported them.
+/// The cluster's health, feature level, id and quorum size, as last reported by the nodes.
 #[derive(Debug, Default)]
 pub(crate) struct ClusterInfo {
     pub(crate) health: Arc<ClusterHealth>,
@@ -45,7 +45,7 @@ pub(crate) struct ClusterInfo {
     is_level_known: AtomicBool,
     /// The first 63 bits of the cluster's id, or [`UNKNOWN_ID`].
     id: AtomicU64,
-    /// How many voters are a majority; 0 until a leader has reported its members.
+    /// The number of voters in a majority, or 0 until a leader has reported the membership.
     quorum_size: AtomicUsize,
 }
 
@@ -54,7 +54,7 @@ impl ClusterInfo {
         ClusterInfo { required_level, ..ClusterInfo::default() }
     }
 
-    /// A cluster whose feature level the gate needn't ask for.
+    /// Creates the view of a cluster whose feature level is already known.
     pub(crate) fn with_known_level(required_level: u32, level: u32) -> ClusterInfo {
         ClusterInfo {
             level: level.into(),
@@ -63,7 +63,7 @@ impl ClusterInfo {
         }
     }
 
-    /// A number that identifies the cluster. It has 63 bits, and is 0 until a node has reported it.
+    /// The first 63 bits of the cluster id, or 0 until a node has reported it.
     pub(crate) fn id(&self) -> u64 {
         self.id.load(Ordering::Relaxed)
     }
@@ -81,10 +81,11 @@ impl ClusterInfo {
         self.is_level_known.load(Ordering::Acquire)
     }
 
-    /// Takes the id and the feature level from the status of a node that has just answered a read as the leader.
+    /// Updates the cluster id and the feature level from the status of a node that has just served
+    /// a read as the leader.
     pub(crate) fn update_level(&self, status: &StatusReply) {
         self.id.store(truncated_cluster_id(status), Ordering::Relaxed);
-        // The level never falls, but a node reports a lower one until it has applied its log.
+        // The level never decreases, but a node reports a lower one until it has applied its log.
         self.level.fetch_max(status.feature_level, Ordering::Relaxed);
         if status.feature_level > 0 || is_stuck_at_level_zero(status) {
             self.is_level_known.store(true, Ordering::Release);
@@ -100,14 +101,15 @@ impl ClusterInfo {
         self.quorum_size.store(min_quorum_size(configuration), Ordering::Relaxed);
     }
 
-    /// Takes the id from a node's status, unless it is known.
+    /// Sets the cluster id from a node's status, unless the id is already known.
     pub(crate) fn set_id_if_unknown(&self, status: &StatusReply) {
         let id = truncated_cluster_id(status);
         let _ = self.id.compare_exchange(UNKNOWN_ID, id, Ordering::Relaxed, Ordering::Relaxed);
     }
 }
 
-/// While the members change, this is the smaller one of the old and the new majority.
+/// Returns the size of a majority. During a membership change, this is the smaller of the old and
+/// the new majority.
 fn min_quorum_size(configuration: &Configuration) -> usize {
     let count_voters = |is_voter: fn(MemberRole) -> bool| {
         configuration.members().iter().filter(|member| is_voter(member.standing)).count()
@@ -117,7 +119,8 @@ fn min_quorum_size(configuration: &Configuration) -> usize {
     voters / 2 + 1
 }
 
-/// Whether a cluster at level 0 isn't just new. Before version 0.5, an absent member keeps it there.
+/// Whether a cluster at level 0 is stuck there rather than just new. Before version 0.5, an absent
+/// member keeps the cluster at level 0.
 fn is_stuck_at_level_zero(status: &StatusReply) -> bool {
     let has_timed_out =
         status.role == StatusRole::Leader && status.role_for >= INITIAL_LEVEL_TIMEOUT;

@@ -1,5 +1,6 @@
-//! The gate's certificates and token. A thread warns before a certificate expires. On SIGHUP it reads their
-//! files again, and also `NodeNames` of raft.ini, the names by which the gate recognises nodes' certificates.
+//! The gate's certificates and token. A background thread warns before a certificate expires. On
+//! SIGHUP it reloads their files, as well as `NodeNames` from raft.ini, which maps certificate
+//! names to nodes.
 
 use std::env;
 use std::io::{self, Read};
@@ -18,17 +19,18 @@ use signal_hook::consts::SIGHUP;
 use crate::exit::ExitReason;
 use crate::metrics::Metric;
 
-/// How often the certificates are compared with the clock.
+/// How often the certificates are checked for expiry.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The files of this process. They are global, because the metrics of Redis and of etcd both report them.
+/// The credentials of this process. They are global because both the Redis and the etcd metrics
+/// report their expiry.
 static CREDENTIALS: OnceLock<GateCredentials> = OnceLock::new();
 
 /// The credentials that the gate has loaded from files. Each reloads itself when its files change.
 pub(crate) struct GateCredentials {
     /// The certificate and token with which the gate connects to the nodes.
     pub(crate) auth: ClientAuth,
-    /// The certificate that the gate shows to its clients, if they use TLS.
+    /// The certificate that the gate presents to its clients, if they use TLS.
     pub(crate) certificate: Option<ServerCertificate>,
 }
 
@@ -36,7 +38,7 @@ pub(crate) struct GateCredentials {
 pub(crate) struct SighupReceiver(UnixStream);
 
 impl SighupReceiver {
-    /// Installs the handler for SIGHUP, which would otherwise end the process.
+    /// Installs the handler for SIGHUP, which would otherwise terminate the process.
     pub(crate) fn install() -> io::Result<SighupReceiver> {
         let (receiver, sender) = UnixStream::pair()?;
         receiver.set_read_timeout(Some(CHECK_INTERVAL))?;
@@ -54,8 +56,8 @@ pub(crate) struct ConfigFile {
 }
 
 impl ConfigFile {
-    /// Reads raft.ini again, and gives `auth` its `NodeNames`. Returns whether other settings have changed,
-    /// which needs a restart.
+    /// Reloads raft.ini and applies its `NodeNames` to `auth`. Returns whether any other setting
+    /// has changed, which requires a restart.
     fn reload_node_names(&self, auth: &ClientAuth) -> Result<bool, String> {
         let loaded = config::load(&self.path, &Overrides::default(), env::vars_os());
         let new = loaded.map_err(|errors| errors.format_list())?;
@@ -73,7 +75,7 @@ impl ConfigFile {
 }
 
 impl GateCredentials {
-    /// Starts the thread that warns and reloads.
+    /// Spawns the thread that warns about expiring certificates and reloads the files on SIGHUP.
     pub(crate) fn spawn_watcher(
         self,
         mut sighup: SighupReceiver,
@@ -100,7 +102,8 @@ impl GateCredentials {
         spawned.map(drop).map_err(|error| ExitReason::System { action: "a thread", error })
     }
 
-    /// The validity periods of the certificates that the gate shows to nodes and to clients, in this order.
+    /// The validity periods of the certificates that the gate presents to nodes and to clients, in
+    /// that order.
     fn validity_periods(&self) -> [Option<Validity>; 2] {
         [self.auth.validity(), self.certificate.as_ref().map(ServerCertificate::validity)]
     }
@@ -110,7 +113,8 @@ impl GateCredentials {
         validities.filter_map(|validity| validity.warning(SystemTime::now())).collect()
     }
 
-    /// Reads all files again, and logs the result. An error in one file doesn't keep the others from loading.
+    /// Reloads all files and logs the result. An error in one file doesn't prevent the others from
+    /// loading.
     fn reload(&self, config: Option<&ConfigFile>) {
         let needs_restart = config.map_or(Ok(false), |config| config.reload_node_names(&self.auth));
         let access_error = self.auth.reload().err().map(|error| error.to_string());
@@ -134,7 +138,7 @@ impl GateCredentials {
     }
 }
 
-/// When the gate's certificates end. Without TLS there are no such metrics.
+/// Returns metrics about the expiry of the gate's certificates. There are none without TLS.
 pub(crate) fn certificate_metrics() -> Vec<Metric> {
     let Some(credentials) = CREDENTIALS.get() else { return Vec::new() };
     let names = [

@@ -1,4 +1,4 @@
-//! Why the gate stops, and with which exit code.
+//! The reasons for which the gate exits, and their exit codes.
 
 use std::io;
 use std::net::SocketAddr;
@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use raft_ops::daemon::exit::{CLEAN, CONFIGURATION, UNAVAILABLE, from_signal};
 
-/// Why the gate has stopped. The text is for its operator.
+/// Why the gate exits. The `Display` text is meant for the operator.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ExitReason {
     #[error("shut down cleanly")]
@@ -49,7 +49,7 @@ impl ExitReason {
     }
 }
 
-/// What the operator can do about an address that can't be bound.
+/// Returns a hint for the operator about an address that can't be bound.
 fn listen_hint(error: &io::Error, option: &str) -> String {
     match error.kind() {
         io::ErrorKind::AddrInUse => format!(

@@ -1,37 +1,37 @@
-//! What the fuzz targets call: the parsers of the gate, without their connections.
+//! Entry points for the fuzz targets: the gate's parsers, without any connection handling.
 
 use bytes::Bytes;
 
 pub use crate::etcd::fuzzing::{EtcdMessage, EtcdProtocol, parse_etcd_stream};
 use crate::redis::resp::{MAX_ARGS, MAX_REQUEST_BYTES, Request, RequestReader};
 
-/// The most words of a request of a Redis client.
+/// The maximum number of arguments in a Redis request.
 pub const MAX_REDIS_ARGS: usize = MAX_ARGS;
 
-/// The most bytes of a request of a Redis client.
+/// The maximum size of a Redis request.
 pub const MAX_REDIS_REQUEST_BYTES: usize = MAX_REQUEST_BYTES;
 
-/// What a Redis client has sent.
+/// A parsed request from a Redis client.
 #[derive(PartialEq, Eq, Debug)]
 pub enum RedisRequest {
     /// A command and its arguments.
     Command(Vec<Bytes>),
-    /// A request beyond the limits.
+    /// A request that exceeds the limits.
     TooLarge,
-    /// Why the connection ends.
+    /// A protocol error, which closes the connection.
     Malformed(String),
 }
 
-/// What the gate has made of the stream of a Redis client.
+/// The result of parsing a Redis client's byte stream.
 #[derive(Default, Debug)]
 pub struct ParsedRedisStream {
     /// The requests up to the first malformed one.
     pub requests: Vec<RedisRequest>,
-    /// The most memory that the connection has kept between two reads.
+    /// The peak memory that the connection retained between two reads.
     pub peak_memory_bytes: usize,
 }
 
-/// Reads the stream of a Redis client, which arrives in pieces of this length.
+/// Parses a Redis client's byte stream, feeding it to the parser in chunks of `chunk_len` bytes.
 pub fn parse_redis_stream(stream: &[u8], chunk_len: usize) -> ParsedRedisStream {
     let mut reader = RequestReader::default();
     let mut parsed = ParsedRedisStream::default();

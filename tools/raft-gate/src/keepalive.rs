@@ -1,6 +1,6 @@
-//! How the gate notices clients whose host has gone.
+//! The TCP keepalive setting, with which the gate detects clients whose host has disappeared.
 
 use std::time::Duration;
 
-/// After this silence the system asks a client's host whether the connection still exists, as with Redis.
+/// The idle time after which the kernel starts to send keepalive probes, as in Redis.
 pub(crate) const TCP_KEEPALIVE_TIME: Duration = Duration::from_secs(300);

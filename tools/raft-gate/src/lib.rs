@@ -1,7 +1,7 @@
-//! `raft-gate`: serves clients of Redis and of etcd from a cluster.
+//! `raft-gate` (the *gate*): a proxy that serves Redis and etcd clients from a Raft cluster.
 //!
-//! This library exists so that the simulator and the fuzz targets run the code of the program. It is no API:
-//! any version may change it.
+//! This library exists so that the simulator and the fuzz targets can run the program's code. It is
+//! not a stable API: any version may change it.
 #![doc(hidden)]
 
 mod audit;
@@ -19,13 +19,13 @@ mod server;
 
 pub use cli::run;
 
-/// What the simulator runs of the gate.
+/// The parts of the gate that the simulator runs.
 pub mod simulation {
     pub use crate::etcd::watch;
     pub use crate::redis::simulated::{DialRequest, GateOutput, RedisGate};
 }
 
-/// For a property test with the same cases in every run.
+/// Returns a proptest configuration that generates the same cases in every run.
 #[cfg(test)]
 fn seeded_proptest_config(cases: u32) -> proptest::test_runner::Config {
     use proptest::test_runner::{Config, RngSeed};

@@ -1,4 +1,4 @@
-//! `raft-gate`: serves clients of Redis and of etcd from a cluster.
+//! `raft-gate`: a proxy that serves Redis and etcd clients from a Raft cluster.
 
 use std::process::ExitCode;
 

@@ -1,9 +1,9 @@
-//! Metrics, as both sides of the gate report them.
+//! The metric type and formatting that the gate's Redis and etcd front ends share.
 
-/// Name, explanation and value of a metric. The names of counters end in `_total`.
+/// The name, help text and value of a metric. Counter names end in `_total`.
 pub(crate) type Metric = (&'static str, &'static str, u64);
 
-/// Writes metrics in the text format of Prometheus.
+/// Formats metrics in the Prometheus text format.
 pub(crate) fn format_prometheus(metrics: &[Metric]) -> String {
     let format_metric = |(name, help, value): &Metric| {
         let kind = if name.ends_with("_total") { "counter" } else { "gauge" };

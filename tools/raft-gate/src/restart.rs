@@ -1,5 +1,6 @@
-//! A restart that refuses no connection. On SIGUSR2 the gate shuts down, but keeps its listening sockets, and
-//! then executes its command line again. Meanwhile the kernel queues new connections.
+//! Graceful restart without refusing any connection. On SIGUSR2 the gate shuts down but keeps its
+//! listening sockets open, and then re-executes its command line. Meanwhile the kernel queues new
+//! connections.
 //!
 //! The process keeps its id, so this works under any supervisor, and as the first process of a container. The
 //! sockets are passed as in sd_listen_fds(3), with the first descriptor in `LISTEN_FDS_FIRST_FD`. Other versions
@@ -17,21 +18,22 @@ use rustix::io::{FdFlags, fcntl_dupfd_cloexec, fcntl_setfd};
 use signal_hook::consts::{SIGINT, SIGTERM, SIGUSR2};
 use signal_hook::iterator::Signals;
 
-/// How long the next program may take to check the configuration, and how often the gate looks for its end.
+/// How long the new binary may take to check the configuration, and how often the gate polls for
+/// its exit.
 const CONFIG_CHECK_TIMEOUT: Duration = Duration::from_secs(30);
 const CONFIG_CHECK_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// What a restart needs. Dropping it closes its copies of the sockets.
+/// The state needed for a restart. Dropping it closes its duplicates of the sockets.
 pub(crate) struct RestartHandle {
-    /// Copies of the listening sockets, with consecutive descriptors.
+    /// Duplicates of the listening sockets, with consecutive file descriptors.
     sockets: Vec<OwnedFd>,
     is_requested: Arc<AtomicBool>,
-    /// Whether a signal has said to stop. It may come after the event loop has ended.
+    /// Whether a shutdown signal was received. It may arrive after the event loop has exited.
     is_cancelled: Arc<AtomicBool>,
 }
 
 impl RestartHandle {
-    /// Starts the thread that handles SIGUSR2, which would otherwise end the process.
+    /// Spawns the thread that handles SIGUSR2, which would otherwise terminate the process.
     pub(crate) fn install() -> io::Result<RestartHandle> {
         let mut signals = Signals::new([SIGUSR2])?;
         let restart = RestartHandle {
@@ -58,7 +60,7 @@ impl RestartHandle {
         Ok(restart)
     }
 
-    /// Copies the sockets that the next program gets.
+    /// Duplicates the sockets that the new binary will inherit.
     pub(crate) fn retain_sockets(&mut self, sockets: &[BorrowedFd<'_>]) -> io::Result<()> {
         let mut next_fd = 0;
         while let Some(socket) = sockets.get(self.sockets.len()) {
@@ -67,7 +69,7 @@ impl RestartHandle {
                 self.sockets.push(copy);
                 next_fd += 1;
             } else {
-                // That descriptor is in use, so the series begins again at the next free one.
+                // That descriptor is in use, so the sequence starts over at the next free one.
                 self.sockets.clear();
                 next_fd = copy.as_raw_fd();
             }
@@ -75,12 +77,12 @@ impl RestartHandle {
         Ok(())
     }
 
-    /// Whether a restart was asked for, and the next program accepts the configuration.
+    /// Whether a restart was requested and the new binary accepts the configuration.
     pub(crate) fn is_requested(&self) -> bool {
         self.is_requested.load(Ordering::Relaxed)
     }
 
-    /// Replaces this program. It returns only if that fails, or was cancelled.
+    /// Replaces the process image. Returns only if that fails or the restart was cancelled.
     pub(crate) fn exec(self) -> io::Result<()> {
         for socket in &self.sockets {
             fcntl_setfd(socket, FdFlags::empty())?;
@@ -94,7 +96,8 @@ impl RestartHandle {
     }
 }
 
-/// The command line of this process. Unlike `/proc/self/exe`, its first word leads to an upgraded program.
+/// The command line of this process. Unlike `/proc/self/exe`, `argv[0]` resolves to the new binary
+/// after an upgrade.
 fn current_command() -> Command {
     let mut args = env::args_os();
     let mut command = Command::new(args.next().unwrap_or_default());
@@ -102,7 +105,8 @@ fn current_command() -> Command {
     command
 }
 
-/// Succeeds if the next program runs and accepts the configuration. It prints its errors into the gate's log.
+/// Succeeds if the new binary runs and accepts the configuration. The child process prints its
+/// errors to the gate's log.
 fn run_config_check() -> io::Result<()> {
     let mut child = current_command().arg("--check-config").stdin(Stdio::null()).spawn()?;
     let started_at = Instant::now();

@@ -1,4 +1,8 @@
-//! The event loop: sockets of clients, connections to the cluster, signals and the clock.
+//! The gate's main event loop. It drives the sockets of Redis clients, the connections to the
+//! cluster, signals and timers.
+//!
+//! An *upstream* connection carries batches of commands to the cluster. A *link* registers blocked
+//! and subscribed clients with the leader. A client's *slot* is its index in the client table.
 
 mod drain;
 mod listener;
@@ -40,18 +44,18 @@ use crate::restart::RestartHandle;
 const SIGNALS: Token = Token(0);
 const WAKER: Token = Token(1);
 const LISTENER: Token = Token(2);
-/// The tokens of the upstream connections follow each other from here on, and then those of the clients.
+/// The upstream connections have consecutive tokens starting here, followed by the tokens of the
+/// clients.
 const FIRST_UPSTREAM_TOKEN: usize = 8;
 const FIRST_CLIENT_TOKEN: usize = FIRST_UPSTREAM_TOKEN + UPSTREAM_COUNT;
 
-/// How much is read from a client in one turn.
+/// The maximum number of bytes read from one client per iteration.
 const MAX_READ_BYTES: usize = 64 << 10;
 
-/// How long clients are served in one turn. Those that are left come first in the next turn.
-/// The last one can take longer.
+/// How long clients are served per iteration. The remaining clients go first in the next iteration.
+/// The last client served can overrun the budget.
 const CLIENT_TIME_BUDGET: Duration = Duration::from_millis(5);
 
-/// How many connections are accepted in one turn.
 const MAX_ACCEPTS_PER_ITERATION: usize = 64;
 
 /// How often all clients are checked.
@@ -60,16 +64,18 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A client that reads no reply for `timeout * STUCK_TIMEOUT_FACTOR` is disconnected.
 const STUCK_TIMEOUT_FACTOR: u32 = 10;
 
-/// If neither a client nor the gate reads from the other for this long, the gate assumes a deadlock. It
-/// must end that before the client times out and retries, which takes 3 s or more.
+/// If neither a client nor the gate reads from the other for this long, the gate assumes a
+/// deadlock. It must break the deadlock before the client times out and retries, which takes 3 s or
+/// more.
 const DEADLOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The same failure to accept connections is logged once in this time.
+/// Accept errors and handshake errors are each logged at most once per interval.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 const MEMORY_LIMIT_REASON: &str =
     "all clients together take too much memory, and this one the most";
 
+/// The state of the event loop.
 pub(crate) struct Server {
     poller: Poller,
     signals: Signals,
@@ -80,36 +86,36 @@ pub(crate) struct Server {
     /// Whether there may be connections to accept.
     has_pending_accepts: bool,
     max_clients: usize,
-    /// When it was last logged that a connection can't be accepted, and that a TLS handshake failed.
+    /// When an accept error and a TLS handshake error were last logged.
     accept_error_logged_at: Option<Time>,
     handshake_error_logged_at: Option<Time>,
     options: Options,
     cluster: Arc<ClusterInfo>,
-    /// The gates that are present. `None` without a Sentinel port, and during shutdown.
+    /// Receives the list of live gates. `None` without a Sentinel port, and during shutdown.
     roster_rx: Option<Receiver<RosterUpdate>>,
     dialer: Dialer,
     upstreams: UpstreamPool,
     links: LinkManager,
-    /// The sockets, at the places of their clients.
+    /// The client sockets, indexed by slot.
     sockets: Vec<Option<RedisSocket>>,
-    /// The places of clients that have something to read or to write.
+    /// The slots of the clients that have something to read or write.
     ready_slots: VecDeque<usize>,
-    /// The places of the clients that were served in this turn.
+    /// The slots of the clients that were served in this iteration.
     served_slots: Vec<usize>,
     gate: Gate,
     /// The buffer for reading from sockets, shared by all clients.
     scratch: Vec<u8>,
-    /// The side for etcd clients, if there is one.
+    /// The server for etcd clients, if it is enabled.
     etcd: Option<EtcdServer>,
-    /// `None` once a signal has said to stop.
+    /// `None` once a shutdown signal was received.
     restart: Option<RestartHandle>,
-    /// When that signal came.
+    /// When the shutdown signal was received.
     signalled_at: Option<Time>,
-    /// Since when new connections are left to the next program.
+    /// When the gate stopped accepting connections, to leave them to the restarted process.
     restarting_since: Option<Time>,
-    /// Since when the gate ends its connections, for a shutdown or a restart.
+    /// When the gate started closing its connections for a shutdown or a restart.
     stopping_since: Option<Time>,
-    /// The connections that have ended during shutdown. [`drain`] closes them.
+    /// The connections that were half-closed during shutdown. [`drain`] closes them.
     draining_sockets: Vec<socket2::Socket>,
 }
 
@@ -166,13 +172,14 @@ impl Server {
         })
     }
 
-    /// Serves clients until a signal says to stop or to restart, and then answers what they have sent.
+    /// Serves clients until a signal requests a shutdown or a restart, and then finishes the
+    /// requests that they have already sent.
     pub(crate) fn run(mut self) -> Result<Option<RestartHandle>, ExitReason> {
         let mut events = [Events::with_capacity(1024), Events::with_capacity(1024)];
         self.service_manager.notify_ready();
         while !self.has_stopped() {
             self.service_manager.feed_watchdog();
-            // The loop must wake up in time to feed the watchdog of systemd.
+            // The loop must wake up in time to feed the systemd watchdog.
             let timeout = self
                 .service_manager
                 .max_wait()
@@ -256,7 +263,8 @@ impl Server {
         Ok(())
     }
 
-    /// Calls `action` on an upstream connection. If that ends the connection's work, gives the gate the result.
+    /// Calls `action` on an upstream connection. If that completes the connection's work, passes
+    /// the result to the gate.
     fn with_upstream(
         &mut self,
         index: usize,
@@ -267,7 +275,8 @@ impl Server {
         let io =
             IoContext { registry, dialer: &self.dialer, cluster: &self.cluster, now: now.time };
         let upstream = self.upstreams.get_mut(index);
-        // `action` may send the batch again, and nothing must be popped for a client that has left meanwhile.
+        // `action` may resend the batch, which must not pop an element for a blocked client that
+        // has disconnected in the meantime.
         upstream.revise_batch(|batch| self.gate.withdraw_abandoned_attempts(batch));
         let completed = action(upstream, &io);
         let response_bytes = match &completed {
@@ -280,7 +289,7 @@ impl Server {
             )) => response.len(),
             _ => 0,
         };
-        // The answer counts twice, because the replies are copied from it.
+        // The response counts twice, because the replies are copied from it.
         let bytes = 2 * response_bytes + self.upstreams.partial_bytes();
         while let Some(victim) = self.gate.client_to_evict(bytes) {
             self.evict_client(victim, MEMORY_LIMIT_REASON);
@@ -292,15 +301,14 @@ impl Server {
             result.map_err(|error| self.cluster.add_upgrade_hint(error)),
             now,
         );
-        // Another answer may follow in this turn.
+        // Another response may follow in this iteration.
         self.schedule_woken_clients();
     }
 
-    /// Schedules the clients that the gate has woken.
     fn schedule_woken_clients(&mut self) {
         while let Some(client) = self.gate.woken.pop() {
             self.schedule_client(client.slot);
-            // Its new replies take memory now, while its turn may come much later.
+            // The client's new replies use memory now, but it may be served much later.
             self.enforce_memory_limits(client.slot);
         }
     }
@@ -340,7 +348,7 @@ impl Server {
                 Ok(accepted) => self.admit_client(accepted, is_sentinel),
                 Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
-                // The next check tries again.
+                // The next periodic check retries.
                 Err(error) => return self.log_accept_error(&error),
             }
         }
@@ -360,7 +368,7 @@ impl Server {
             self.gate.counters.rejected_connections += 1;
             // After an error, Predis wouldn't try the next sentinel.
             if accepted.tls.is_none() && !is_sentinel {
-                // If it can't be told, it still sees that the connection ends.
+                // If this write fails, the client still sees the connection close.
                 let _ = accepted.stream.write(b"-ERR max number of clients reached\r\n");
             }
             return;
@@ -384,11 +392,12 @@ impl Server {
             Some(RedisSocket::new(accepted.stream, accepted.tls, now().time));
     }
 
-    /// Reads once from each client that has sent something, and begins what it asks for.
+    /// Reads once from each client that has sent something, and starts its requests.
     fn read_clients(&mut self, now: ClockReading) {
         self.schedule_woken_clients();
         let has_timed_out = |since| now.time.since(since) >= self.gate.timeout();
-        // See `stops_by`: a gate that shuts down reads requests for one more timeout.
+        // See `stop_deadline`: during shutdown, the gate keeps reading requests for one more
+        // timeout.
         let has_stopped_reading = self.stopping_since.is_some_and(has_timed_out);
         let started_at = Instant::now();
         while started_at.elapsed() < CLIENT_TIME_BUDGET
@@ -403,7 +412,8 @@ impl Server {
             if has_stopped_reading {
                 let client = &mut self.gate.clients[slot];
                 client.is_closing = true;
-                // No time is left for a long pipeline, and each command that is begun needs its reply.
+                // There is no time left for a long pipeline, and every command that is started
+                // needs its reply.
                 if client.input.buffered() > MAX_READ_BYTES {
                     client.input = RequestReader::default();
                 }
@@ -433,10 +443,10 @@ impl Server {
         }
         match read_result {
             Ok(ReadStatus::MaybeMore) => {}
-            // No further event follows the end of a socket, so it must be read until it reports that end.
+            // No further event follows a hangup, so the socket must be read until it reports EOF.
             Ok(ReadStatus::WouldBlock) => socket.is_readable = socket.is_read_closed,
             Err(error) if socket.is_in_handshake() => return Err(error),
-            // What has arrived before is still carried out.
+            // Requests that arrived earlier are still executed.
             Ok(ReadStatus::Closed) | Err(_) => {
                 self.gate.clients[slot].is_closing = true;
                 self.gate.on_hangup(slot);
@@ -445,7 +455,8 @@ impl Server {
         Ok(())
     }
 
-    /// Takes note of the memory that a client takes. If all take too much, the heaviest is disconnected.
+    /// Updates a client's memory usage. If all clients together exceed the limit, disconnects the
+    /// one that uses the most.
     fn enforce_memory_limits(&mut self, slot: usize) {
         while self.gate.clients.contains(slot)
             && let Some(victim) = self.gate.update_memory_usage(slot)
@@ -457,7 +468,7 @@ impl Server {
         }
     }
 
-    /// Disconnects a client that would harm the others.
+    /// Disconnects a client that would harm other clients.
     fn evict_client(&mut self, slot: usize, reason: &str) {
         let address = self.gate.clients[slot].address.as_str();
         log::warn!(client = address, reason; "client_expelled");
@@ -468,7 +479,8 @@ impl Server {
         self.gate.update_cluster_info(&self.cluster);
         self.gate.handle_timeouts(now);
         if self.next_check <= now.time {
-            // No event tells that a client is silent, or that the threads for etcd clients are done.
+            // No event signals that a client is silent or that the etcd threads have finished, so
+            // both are polled.
             self.next_check =
                 now.time + self.stopping_since.map_or(CHECK_INTERVAL, |_| SHUTDOWN_CHECK_INTERVAL);
             self.has_pending_accepts = true;
@@ -500,14 +512,15 @@ impl Server {
                 || socket.is_readable
                 || self.stopping_since.is_some()
             {
-                // It may have waited for memory that is free now, or have been silent for long enough.
+                // The client may have been waiting for memory that is now free, or may have been
+                // silent for long enough.
                 self.schedule_client(slot);
             }
         }
     }
 
-    /// Whether a client can't send because the gate doesn't read, and the gate can't go on because the
-    /// client doesn't read.
+    /// Whether a client can't send because the gate doesn't read, and the gate can't continue
+    /// because the client doesn't read.
     fn is_deadlocked(&self, slot: usize, now: Time) -> bool {
         self.sockets[slot].as_ref().is_some_and(|socket| {
             let is_blocked =
@@ -516,20 +529,21 @@ impl Server {
         })
     }
 
-    /// Gives idle upstream connections the next pieces of work.
+    /// Assigns pending work to idle upstream connections.
     fn dispatch_work(&mut self, now: ClockReading) {
         while let Some((index, work)) = self.upstreams.next_work(&mut self.gate) {
             self.with_upstream(index, now, |upstream, io| upstream.start_work(work, io));
         }
     }
 
-    /// Sends the replies, and closes the connections that have ended.
+    /// Writes the replies, and closes the connections that are finished.
     fn write_clients(&mut self, now: ClockReading) {
         let mut served = std::mem::take(&mut self.served_slots);
         for slot in served.drain(..) {
             let Some(Some(socket)) = self.sockets.get_mut(slot) else { continue };
-            // A client repeats a pipeline that the shutdown cuts off. So its replies are held back: without
-            // them it begins no other pipeline, and its silence shows where this one ends.
+            // A client retries a pipeline that the shutdown cuts off. So its replies are held back:
+            // without them it starts no other pipeline, and its silence shows where the current one
+            // ends.
             let is_output_held =
                 self.stopping_since.is_some() && self.gate.may_be_in_pipeline(slot, now.time);
             let client = &mut self.gate.clients[slot];
@@ -566,7 +580,7 @@ impl Server {
         self.served_slots = served;
     }
 
-    /// Ends the connection of a client. `error` is why it can't go on, if it can't.
+    /// Closes a client's connection. `error` is the I/O error that caused this, if any.
     fn close_client(&mut self, slot: usize, error: Option<&io::Error>) {
         if let Some(socket) = self.sockets[slot].take() {
             let handshake_error = error.and_then(|error| socket.handshake_error(error));
@@ -589,8 +603,8 @@ impl Server {
     }
 }
 
-/// Reads the clocks. The one for deadlines also counts the time in which the machine was suspended,
-/// as the cluster does.
+/// Reads the clocks. As on the nodes, the clock for deadlines keeps running while the host is
+/// suspended.
 fn now() -> ClockReading {
     let boot = clock_gettime(ClockId::Boottime);
     let time = Time::ZERO + Duration::new(boot.tv_sec as u64, boot.tv_nsec as u32);

@@ -1,9 +1,12 @@
-//! Simulates whole clusters in one thread. The product's own code runs between a network, disks and
-//! clocks that fail like real ones, and a single seed decides everything.
+//! A deterministic simulator that runs whole clusters in one thread. The production code runs
+//! against a simulated network, disks and clocks that fail like real ones, and a single seed
+//! determines the entire run.
 //!
-//! To test a state machine of your own, call [`simulate_with`] or [`simulate`]. They need no default features.
+//! To test a custom state machine, call [`simulate_with`] or [`simulate`]. Neither needs the
+//! default features.
 
-// Some parts serve only the worlds of the store. The default build finds what nobody uses.
+// Some code is used only to simulate the key-value store. The default build still detects dead
+// code.
 #![cfg_attr(not(feature = "store"), allow(dead_code, unused_imports))]
 
 #[doc(hidden)]

@@ -1,4 +1,4 @@
-//! The program as its users see it: its refusals, its output, and its exit codes.
+//! Tests the `raft-sim` command line: usage errors, output and exit codes.
 
 #![allow(clippy::unwrap_used, reason = "a test that can't go on fails")]
 
@@ -10,7 +10,7 @@ use std::thread;
 use raft_test_support::cargo;
 use raft_test_support::deadline;
 
-/// A world that ends soon.
+/// Arguments that keep a simulation run short.
 const SHORT_RUN_ARGS: [&str; 6] = ["--time", "200ms", "--clients", "1", "--faults", "none"];
 
 fn sim_command(args: &[&str]) -> Command {
@@ -64,7 +64,7 @@ fn invalid_scope_is_rejected() {
     ]);
 }
 
-/// Checks that these arguments are refused with these explanations.
+/// Asserts that each argument list is rejected with exit code 2 and the expected message.
 fn assert_usage_errors(cases: &[(&[&str], &str)]) {
     for &(args, expected) in cases {
         let output = run(args);
@@ -119,7 +119,7 @@ fn sweep_reports_seed_count_and_undecided_checks() {
 #[test]
 fn sweep_reports_killed_worker_and_continues() {
     let args = ["sweep", "--seeds", "0..2", "--jobs", "1", "--all", "--time", "86400s", "--json"];
-    // Workers inherit the limit of one second of processor time.
+    // Worker processes inherit the limit of one second of CPU time.
     let mut command = Command::new("sh");
     command.args(["-c", "ulimit -t 1 && exec \"$@\"", "sh", env!("CARGO_BIN_EXE_raft-sim")]);
     deadline::start();
@@ -150,7 +150,6 @@ fn seed_produces_same_trace_in_optimized_build() {
     }
 }
 
-/// Whether a process handles interruptions.
 fn has_sigint_handler(pid: u32) -> bool {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
     let caught_mask = status.lines().find_map(|line| line.strip_prefix("SigCgt:")).unwrap();

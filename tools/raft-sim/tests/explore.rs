@@ -1,4 +1,5 @@
-//! Explores small scopes, and checks that a finding comes with the shortest way there.
+//! Tests the model checker on small scopes (bounded state spaces), and checks that it reports the
+//! shortest counterexample for a violation.
 
 #![allow(clippy::unwrap_used, reason = "a test that can't go on fails")]
 
@@ -15,7 +16,7 @@ fn two_elections_and_one_entry_are_safe_in_every_interleaving() {
     let scope = Scope { entries: 1, ..Scope::two_elections() };
     let report = explore(&scope, &UNLIMITED).unwrap();
     assert!(report.is_complete());
-    // Fewer states would mean that something isn't tried any more.
+    // Fewer states would mean that some transitions are no longer explored.
     assert!(report.states > 100_000, "{report:?}");
 }
 
@@ -30,8 +31,8 @@ fn first_states_of_every_scope_have_no_violation() {
     }
 }
 
-/// Node 2 has acknowledged an entry and then lost its disk, which no cluster of three survives
-/// while node 3 lacks the entry too.
+/// Node 2 acknowledges an entry and then loses its disk. A three-node cluster can't tolerate that
+/// while node 3 also lacks the entry.
 const LOST_DISK_SCRIPT: &[&str] = &[
     "cluster 3 election=40ms pre-vote=off",
     "quietly campaign 1",

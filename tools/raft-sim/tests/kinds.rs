@@ -1,13 +1,14 @@
-//! Runs worlds with only one kind of fault, and checks that it happens and has its expected
-//! effects.
+//! Runs the simulator with selected kinds of fault, and checks that each fault occurs and has the
+//! expected effects. The effects are observed through coverage markers, which a run records when it
+//! reaches a notable state.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use raft_sim::simulation::{Fault, Scenario, ScenarioOverrides, run};
 
-/// Runs short worlds with these faults, and with none of the others except `optional_faults`, until each of
-/// these markers was reached.
+/// Runs short simulations until every `expected` marker has been reached. Each run has all of
+/// `faults`, may have some of `optional_faults`, and has no other fault.
 fn assert_reaches_markers(faults: &[Fault], optional_faults: &[Fault], expected: &[&str]) {
     let allowed_faults = faults.iter().chain(optional_faults).copied().collect();
     let duration = Some(Duration::from_secs(8));
@@ -17,7 +18,7 @@ fn assert_reaches_markers(faults: &[Fault], optional_faults: &[Fault], expected:
         ..ScenarioOverrides::default()
     };
     let mut reached: BTreeMap<&str, u64> = BTreeMap::new();
-    // With three kinds of fault, only one seed in ten draws them all.
+    // With three required faults, only one seed in ten enables them all.
     for seed in 0..3000 {
         let scenario = Scenario::generate(seed, &overrides);
         if !faults.iter().all(|fault| scenario.has_fault(*fault)) {

@@ -1,4 +1,5 @@
-//! Simulates the ledger of the example, as the author of a state machine would.
+//! Tests `simulate` on the example ledger, the way the author of a custom state machine would use
+//! it.
 
 #[path = "../../../examples/ledger/machine.rs"]
 mod machine;
@@ -42,14 +43,15 @@ const PANICS: u8 = 3;
 const REPLY_USES_VOLATILE_STATE: u8 = 4;
 const QUERY_USES_VOLATILE_STATE: u8 = 5;
 
-/// The ledger with a planted bug.
+/// The ledger with an injected bug, which `BUG` selects.
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct BuggyLedger<const BUG: u8> {
     ledger: Ledger,
     #[serde(skip)]
     fees: u64,
     receipt: u64,
-    /// No snapshot has it, and no state hash shows that.
+    /// The number of applied commands. It is missing from snapshots, and the state hash doesn't
+    /// reveal that.
     #[serde(skip)]
     commands: u64,
 }
@@ -73,7 +75,8 @@ impl<const BUG: u8> SerdeMachine for BuggyLedger<BUG> {
                 SNAPSHOT_LOSES_FEES => (*balance, self.fees) = (*balance - 1, self.fees + 1),
                 NONDETERMINISTIC => self.receipt = NEXT_RECEIPT.fetch_add(1, Ordering::Relaxed),
                 PANICS => panic!("one account"),
-                // A shorter reply would be in its session, and so in the state hash.
+                // A shorter reply would be cached in the session, and so be covered by the state
+                // hash.
                 REPLY_USES_VOLATILE_STATE => return Err(format!("{:8000}", self.commands)),
                 _ => {}
             }
@@ -86,7 +89,7 @@ impl<const BUG: u8> SerdeMachine for BuggyLedger<BUG> {
     }
 }
 
-/// What the simulator says about a planted bug.
+/// Returns the violation that the simulator reports for `BUG`.
 fn violation_message<const BUG: u8>() -> String {
     let invariant = |machine: &BuggyLedger<BUG>| {
         let mut ledger = machine.ledger.clone();

@@ -1,4 +1,5 @@
-//! The planted bugs: each still fits the tree, describes itself, and is judged correctly.
+//! Tests the mutants and their harness. A mutant is a patch that injects a bug which the simulator
+//! should detect. Each patch must still apply, describe its bug, and be evaluated correctly.
 
 #![allow(clippy::unwrap_used, reason = "a test that can't go on fails")]
 
@@ -21,12 +22,12 @@ fn workspace_root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").canonicalize().unwrap()
 }
 
-/// The letter of each subject, and its number of rows: consensus, `AutoJoin`, identity, storage, the dispatcher, the gate
-/// for Redis, its watches for etcd, and the archive.
+/// The id prefix and the number of catalogue entries for each category: consensus, `AutoJoin`,
+/// identity, storage, the dispatcher, the Redis gate, etcd watches, and the archive.
 const CATEGORIES: &[(char, u32)] =
     &[('C', 73), ('J', 6), ('I', 9), ('S', 33), ('D', 4), ('G', 8), ('W', 5), ('A', 5)];
 
-/// The folders with the code of the product that the simulator runs.
+/// The directories with the production code that the simulator runs.
 const PRODUCT_DIRS: [&str; 2] = ["src/", "tools/raft-gate/src/"];
 
 fn catalogue_ids() -> BTreeSet<String> {
@@ -35,7 +36,7 @@ fn catalogue_ids() -> BTreeSet<String> {
     CATEGORIES.iter().flat_map(category_ids).collect()
 }
 
-/// The rows in the first column of a list.
+/// Returns the catalogue ids in the first column of the Markdown table in `file_name`.
 fn listed_ids(file_name: &str) -> Vec<String> {
     let text = fs::read_to_string(workspace_root().join(PATCH_DIRECTORY).join(file_name)).unwrap();
     let ids = text.lines().filter_map(|line| line.strip_prefix("| ")?.split(' ').next());
@@ -116,7 +117,8 @@ fn every_catalogue_entry_has_mutant_or_exemption() {
     }
 }
 
-/// The only source file of a [`TestRepo`]. Without a bug, it has a finding in seed 5 and in the scope `broken`.
+/// The only source file of a [`TestRepo`]. Even without a mutant, it reports a violation for seed 5
+/// and for the scope `broken`.
 const FAKE_SIMULATOR: &str = r##"
 const ALWAYS_FAILS: u64 = 5;
 const DIES: u64 = 19;
@@ -180,7 +182,7 @@ impl TestRepo {
         self.git(&["add", name]);
     }
 
-    /// Adds a patch that replaces a text of the simulator.
+    /// Adds a mutant that replaces `old` with `new` in the fake simulator.
     fn add_mutant(&self, name: &str, old: &str, new: &str) -> Mutant {
         self.write("src/model/lib.rs", &FAKE_SIMULATOR.replace(old, new));
         let diff = self.git(&["diff-files", "--patch"]);
@@ -377,7 +379,7 @@ fn changed_patch_is_never_evaluated_with_stale_build() {
     );
 }
 
-/// A diff for a file with the text [`VOTE_SOURCE`].
+/// Returns a diff that replaces the `sync()` call in a file that contains [`VOTE_SOURCE`].
 fn skip_sync_diff(file: &str) -> String {
     format!(
         "diff --git a/{file} b/{file}\n--- a/{file}\n+++ b/{file}\n@@ -1,5 +1,5 @@\n // Old words.\n \
@@ -398,7 +400,8 @@ fn refresh_follows_code_moved_within_gate() {
     assert!(patch.contains("+++ b/tools/raft-gate/src/b.rs\n"), "{patch}");
 }
 
-/// A tree with one product file and a patch for it. Returns the patch after a refresh.
+/// Refreshes a patch for `src/a.rs` in a repository where that file contains `source`. Returns the
+/// result and the text of the patch afterwards.
 fn refresh_patch(source: &str, extra_files: &[(&str, &str)]) -> (RefreshResult, String) {
     let repo = TestRepo::new();
     let root = repo.path();

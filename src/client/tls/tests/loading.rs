@@ -1,4 +1,4 @@
-//! Files that can't be used.
+//! Tests of loading TLS files, mainly of the errors for unusable ones.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use super::*;
 use crate::tls::files::{read_certificates, read_revocation_lists};
 
-/// Loads the files after `corrupt` has changed something, and returns the error.
+/// Loads the files after `corrupt` has modified them, and returns the error message.
 fn load_error(corrupt: impl FnOnce(&Path, &TestCa)) -> String {
     let (directory, authority) = (TempDir::new().unwrap(), TestCa::new("CA"));
     let files =

@@ -1,3 +1,5 @@
+//! Shared helpers for the TLS tests: credentials, and an in-memory connection between two sessions.
+
 mod loading;
 mod rejections;
 mod reloading;
@@ -18,13 +20,13 @@ use super::*;
 const NODE1_NAME: &str = "node-1.raft.raft.internal";
 const NODE2_NAME: &str = "node-2.raft.raft.internal";
 
-/// The credentials of a side that trusts `authority` and identifies itself with `cert`.
+/// Loads credentials that trust `authority` and present `cert`.
 fn load_credentials(authority: &TestCa, cert: Option<&CertifiedKeyPem>) -> Credentials {
     let directory = TempDir::new().unwrap();
     Credentials::load(&write_tls_files(directory.path(), authority, cert)).unwrap()
 }
 
-/// The credentials of nodes 1 and 2, whose certificates have these serial numbers, too.
+/// The credentials of nodes 1 and 2. Each certificate's serial number is its node id.
 fn two_node_credentials(authority: &TestCa) -> [Credentials; 2] {
     [(NODE1_NAME, 1), (NODE2_NAME, 2)]
         .map(|(name, id)| load_credentials(authority, Some(&authority.issue(name, id))))
@@ -51,7 +53,7 @@ fn expected_node(node: u16) -> ExpectedPeer {
     ExpectedPeer::new(Some("raft"), NodeId::new(node)).unwrap()
 }
 
-/// One direction of a connection. Each read and write moves at most `most` bytes.
+/// One direction of a connection. Each read and write moves at most `max_chunk` bytes.
 struct Pipe {
     bytes: VecDeque<u8>,
     max_chunk: usize,
@@ -65,7 +67,7 @@ impl Pipe {
         Pipe { bytes: VecDeque::new(), max_chunk, is_closed: false, is_full: false }
     }
 
-    /// A pipe that ends after these bytes.
+    /// Creates a pipe that yields `bytes` and then EOF.
     fn closed(max_chunk: usize, bytes: &[u8]) -> Pipe {
         Pipe { bytes: bytes.to_vec().into(), is_closed: true, ..Pipe::new(max_chunk) }
     }
@@ -96,7 +98,7 @@ impl Write for Pipe {
     }
 }
 
-/// One side of a connection: it sends `to_send`, and keeps what it reads.
+/// One end of a connection. It sends `to_send` and stores what it receives.
 struct TestPeer {
     session: TlsSession,
     to_send: Vec<u8>,
@@ -133,8 +135,8 @@ impl TestPeer {
     }
 }
 
-/// Runs both sides until neither has anything to do, or one fails. Returns the errors of the caller
-/// and of the called side.
+/// Runs both peers until they are idle or one fails. Returns the errors of the client and the
+/// server.
 fn run_connection(
     client: &mut TestPeer,
     server: &mut TestPeer,

@@ -1,4 +1,4 @@
-//! Certificates that aren't accepted, and what both sides say about that.
+//! Tests of rejected certificates, and of the errors that both peers report.
 
 use std::time::SystemTime;
 
@@ -8,7 +8,7 @@ use rustls::pki_types::pem::PemObject;
 use super::certificates::{DAY, self_signed};
 use super::*;
 
-/// Node 1 calls node 2. Returns what each side says about it.
+/// Connects node 1 to node 2, and returns the error of each side.
 fn connect(node1: &Credentials, node2: &Credentials) -> [Option<TlsError>; 2] {
     let mut client = TestPeer::new(node1.connect(&expected_node(2)), b"hello");
     let mut server = TestPeer::new(node2.accept(), b"");
@@ -17,7 +17,8 @@ fn connect(node1: &Credentials, node2: &Credentials) -> [Option<TlsError>; 2] {
     errors
 }
 
-/// Checks that the side that refuses says `local_text`, and the other one `peer_text`.
+/// Asserts that the rejecting side's error contains `local_text`, and that its peer's error
+/// contains `peer_text`.
 fn assert_rejected(
     local_error: &Option<TlsError>,
     local_text: &str,
@@ -33,7 +34,8 @@ fn assert_rejected(
     }
 }
 
-/// Loads credentials that no check of their own accepts: with the CA that has issued them.
+/// Loads a certificate from a foreign `issuer`. The issuer is added to the trusted CAs, because
+/// loading would fail otherwise.
 fn foreign_credentials(authority: &TestCa, issuer: &TestCa, cert: &CertifiedKeyPem) -> Credentials {
     let directory = TempDir::new().unwrap();
     let files = write_tls_files(directory.path(), issuer, Some(cert));
@@ -41,7 +43,7 @@ fn foreign_credentials(authority: &TestCa, issuer: &TestCa, cert: &CertifiedKeyP
     Credentials::load(&files).unwrap()
 }
 
-/// Loads credentials with a list that revokes the certificate with this serial number.
+/// Loads credentials with a CRL that revokes the certificate with serial number `serial`.
 fn credentials_with_crl(
     authority: &TestCa,
     cert: Option<&CertifiedKeyPem>,
@@ -163,7 +165,7 @@ fn self_signed_certificate_fails_to_load() {
 #[test]
 fn node_rejects_tls_1_2() {
     let [_, node] = two_node_credentials(&TestCa::new("CA"));
-    // The beginning of a handshake, from a client that has only TLS 1.2.
+    // A `ClientHello` that offers only TLS 1.2, which a gate would accept.
     let hello = [
         &[0x16, 3, 1, 0, 55, 1, 0, 0, 51][..], // the headers of the record and of the message
         &[3, 3],                               // TLS 1.2

@@ -1,4 +1,4 @@
-//! Values that follow their files.
+//! Tests of values that are reloaded when their files change.
 
 use std::fs;
 use std::os::fd::AsRawFd;

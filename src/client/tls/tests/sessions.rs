@@ -1,4 +1,4 @@
-//! Connections whose bytes arrive in pieces, are cut, or are something else.
+//! Tests of TLS sessions whose input is fragmented, truncated or not TLS at all.
 
 use std::net::{TcpListener, TcpStream};
 use std::thread;
@@ -84,14 +84,14 @@ fn resumed_session_keeps_the_peer_certificate() {
         assert_eq!(server.session.is_resumed(), is_resumed);
         assert!(server.session.peer().unwrap().is_for_node("raft", NodeId::new(1).unwrap()));
     }
-    // The ticket is only for the node from which it came.
+    // The ticket is only valid for the node that issued it.
     let mut client = TestPeer::new(node1.connect(&expected_node(3)), b"question");
     let [error, _] =
         run_connection(&mut client, &mut TestPeer::new(node2.accept(), b""), usize::MAX);
     assert!(matches!(error, Some(TlsError::Refused(_))), "{error:?}");
 }
 
-/// The bytes of a whole connection in both directions, for damage.
+/// Records the bytes of a valid `ClientHello`, for tests to corrupt.
 fn record_client_hello(node1: &Credentials, node2: &Credentials) -> Vec<u8> {
     let mut client = node1.connect(&expected_node(2));
     let mut server = node2.accept();
@@ -142,7 +142,7 @@ proptest! {
 fn endless_handshake_message_is_rejected() {
     let [_, node2] = two_node_credentials(&TestCa::new("CA"));
     let mut session = node2.accept();
-    // The longest message of a handshake, and then records that only go on with it.
+    // Announce a handshake message of the maximum length, then send only continuation records.
     let mut source = Pipe::new(usize::MAX);
     let mut record = vec![0x16, 3, 1, 0x40, 0];
     record.extend([0; 0x4000]);
@@ -186,7 +186,7 @@ fn stream_reads_while_writes_are_blocked() {
         stream
     });
     client.complete_handshake().unwrap();
-    // The other side reads nothing of this.
+    // The server never reads the following writes.
     let mut server = server.join().unwrap();
     client.socket().set_nonblocking(true).unwrap();
     while client.write(&[0; 100_000]).is_ok() {}

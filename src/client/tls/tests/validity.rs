@@ -1,4 +1,4 @@
-//! Which end is warned of, and from when on.
+//! Tests of expiry warnings: which certificate they report, and when they start.
 
 use std::time::{Duration, SystemTime};
 

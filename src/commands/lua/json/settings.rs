@@ -1,5 +1,5 @@
-//! The settings of `cjson`. Each has a Lua function, which sets the values that it is given, and returns
-//! the current ones.
+//! The settings of the `cjson` library. Each has a Lua function that stores its arguments, if any,
+//! and returns the current values.
 
 use std::cell::Cell;
 use std::ops::RangeInclusive;
@@ -10,14 +10,14 @@ use mlua::{Error, IntoLua, Lua, MultiValue, Result, Table, Value};
 use crate::lua::limits::MAX_JSON_DEPTH;
 use crate::redis::quote_arg;
 
-/// The most digits of a number. Lua writes as many.
+/// The maximum number of significant digits. Lua formats numbers with this precision.
 pub(super) const MAX_PRECISION: usize = 14;
 
 const MAX_INT: usize = i32::MAX as usize;
 
 #[derive(Clone, Copy, Debug)]
 pub(in crate::lua) struct JsonSettings {
-    /// Whether an array with too many holes becomes an object, and not an error.
+    /// Whether an array with too many holes is encoded as an object instead of causing an error.
     pub(super) sparse_convert: Switch,
     /// An array is too sparse if its highest index exceeds this ratio times its number of values. 0 turns the
     /// check off, as in `cjson`.
@@ -29,10 +29,10 @@ pub(in crate::lua) struct JsonSettings {
     pub(super) precision: usize,
     /// Scripts can set and read this for compatibility, but it has no effect.
     keep_buffer: Switch,
-    /// Whether numbers that JSON doesn't have, such as NaN, are written.
+    /// Whether numbers that JSON can't represent, such as NaN, are encoded.
     pub(super) encode_invalid_numbers: Switch,
     pub(super) decode_invalid_numbers: Switch,
-    /// Whether arrays get a metatable by which an empty one is encoded as `[]` again.
+    /// Whether decoded arrays get a metatable, so that an empty one is encoded as `[]` again.
     pub(super) mark_arrays: Switch,
 }
 
@@ -40,7 +40,7 @@ pub(in crate::lua) struct JsonSettings {
 pub(super) enum Switch {
     Off,
     On,
-    /// Only for `encode_invalid_numbers`: they are written as `null`.
+    /// Only for `encode_invalid_numbers`: such numbers are encoded as `null`.
     Null,
 }
 
@@ -61,14 +61,14 @@ impl Default for JsonSettings {
     }
 }
 
-/// What an argument of a function sets.
+/// An accessor for the setting that one function argument controls.
 enum SettingField {
     Switch(fn(&mut JsonSettings) -> &mut Switch),
     SwitchOrNull(fn(&mut JsonSettings) -> &mut Switch),
     Number(fn(&mut JsonSettings) -> &mut usize, RangeInclusive<usize>),
 }
 
-/// The name of each function, and what its arguments set.
+/// The name of each Lua function, and the settings that its arguments control.
 const FUNCTIONS: [(&str, &[SettingField]); 8] = [
     (
         "encode_sparse_array",

@@ -1,4 +1,4 @@
-//! Parsers for arguments that several commands have: options, counts, indexes, floats and timeouts.
+//! Argument parsers shared by several commands: options, counts, indexes, floats and timeouts.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -8,36 +8,39 @@ use bytes::Bytes;
 use crate::redis::error::{CommandError, Result};
 use crate::redis::{ArgError, Args, parse_integer};
 
-/// Redis keeps a timeout in an `i64` of milliseconds, so it must be below about 2^63.
+/// Redis stores a timeout as `i64` milliseconds, so it must be below about 2^63.
 const MAX_TIMEOUT_MS: f64 = 9e18;
 
-/// Consumes the next word if it is this option, and at least one word follows it.
+/// Consumes the next argument if it is the keyword `option` and a value follows it. The value is
+/// left for the caller to read. Returns whether the keyword was consumed.
 pub(super) fn consume_option_with_value(args: &mut Args<'_>, option: &str) -> bool {
     consume_option_with_values(args, option, 1)
 }
 
-/// Consumes the next word if it is this option, and at least `arity` words follow it.
+/// Consumes the next argument if it is the keyword `option` and at least `arity` values follow it.
+/// The values are left for the caller to read. Returns whether the keyword was consumed.
 pub(super) fn consume_option_with_values(args: &mut Args<'_>, option: &str, arity: usize) -> bool {
     args.len() > arity && args.consume_option(option)
 }
 
-/// Fails with a syntax error if any word is left.
+/// Fails with a syntax error if any arguments remain.
 pub(super) fn expect_end(args: &Args<'_>) -> Result<()> {
     if args.is_empty() { Ok(()) } else { Err(ArgError::Syntax.into()) }
 }
 
-/// Reads the next `count` words as keys.
+/// Reads the next `count` arguments as keys.
 pub(super) fn read_keys(args: &mut Args<'_>, count: usize) -> Result<Vec<Bytes>> {
     (0..count).map(|_| Ok(args.next_key()?)).collect()
 }
 
-/// Reads an integer. Any other word fails with the text `error_message`.
+/// Reads an integer. Fails with `error_message` if the next argument is not an integer.
 pub(super) fn read_integer_or(args: &mut Args<'_>, error_message: &'static str) -> Result<i64> {
     let arg = args.next()?;
     parse_integer(&arg).ok_or_else(|| ArgError::Other(error_message).into())
 }
 
-/// Reads an integer that is at least `min`. Any other word fails with the text `error_message`.
+/// Reads an integer that is at least `min`. Fails with `error_message` if the next argument is
+/// smaller or not an integer.
 pub(super) fn read_integer_at_least(
     args: &mut Args<'_>,
     min: usize,
@@ -50,7 +53,7 @@ pub(super) fn read_integer_at_least(
     }
 }
 
-/// Reads the optional count of `LPOP`, `SPOP`, `ZPOPMIN` and the like.
+/// Reads the optional count of `LPOP`, `SPOP`, `ZPOPMIN` and similar commands.
 pub(super) fn read_pop_count(args: &mut Args<'_>) -> Result<Option<usize>> {
     if args.is_empty() {
         return Ok(None);
@@ -58,8 +61,8 @@ pub(super) fn read_pop_count(args: &mut Args<'_>) -> Result<Option<usize>> {
     read_integer_at_least(args, 0, "value is out of range, must be positive").map(Some)
 }
 
-/// Reads an integer whose sign is a flag, such as the count of `SRANDMEMBER`. Its magnitude must
-/// fit an `i64`.
+/// Reads an integer whose sign selects a mode, such as the count of `SRANDMEMBER`. Its absolute
+/// value must fit in an `i64`.
 pub(super) fn read_signed_count(args: &mut Args<'_>) -> Result<i64> {
     let count = args.next_integer()?;
     if count == i64::MIN {
@@ -70,7 +73,7 @@ pub(super) fn read_signed_count(args: &mut Args<'_>) -> Result<i64> {
     Ok(count)
 }
 
-/// Reads the positive number after the `COUNT` of a scan.
+/// Reads the value of a scan's `COUNT` option, which must be positive.
 pub(super) fn read_scan_count(args: &mut Args<'_>) -> Result<usize> {
     match usize::try_from(args.next_integer()?) {
         Ok(count) if count > 0 => Ok(count),
@@ -78,7 +81,7 @@ pub(super) fn read_scan_count(args: &mut Args<'_>) -> Result<usize> {
     }
 }
 
-/// Converts a limit for which 0 means "no limit".
+/// Maps a limit of 0, which means "no limit", to `usize::MAX`.
 pub(super) const fn zero_as_unlimited(limit: usize) -> usize {
     if limit == 0 { usize::MAX } else { limit }
 }
@@ -105,7 +108,8 @@ pub(in crate::redis) fn parse_double(text: &[u8]) -> Option<f64> {
     if number.is_nan() || is_out_of_range { None } else { Some(number) }
 }
 
-/// Parses the timeout of a blocking command, in seconds. 0 means for ever, and gives `None`.
+/// Parses the timeout of a blocking command, in seconds. Returns `None` for 0, which means "block
+/// indefinitely".
 pub(super) fn parse_timeout(arg: &[u8]) -> Result<Option<Duration>> {
     let seconds =
         parse_double(arg).ok_or(ArgError::Other("timeout is not a float or out of range"))?;

@@ -33,14 +33,15 @@ pub(super) fn bitfield_ro(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> R
     execute_read_only(keyspace, &key, &operations)
 }
 
-/// Runs operations that are all `GET`.
+/// Executes `operations`, all of which must be `GET`.
 fn execute_read_only(keyspace: &Keyspace<'_>, key: &[u8], operations: &[BitFieldOp]) -> Result {
     let value = keyspace.get_string(key)?.unwrap_or_default();
     let replies = operations.iter().map(|operation| Reply::Integer(operation.field.get(value)));
     Ok(Reply::Array(replies.collect()))
 }
 
-/// The smallest range that contains all bits that the operations write; `None` if they only read.
+/// Returns the smallest bit range that covers every write in `operations`, or `None` if they only
+/// read.
 fn written_bit_range(operations: &[BitFieldOp]) -> Option<Range<usize>> {
     operations
         .iter()
@@ -74,12 +75,12 @@ fn parse_operations(args: &mut Args<'_>) -> Result<Vec<BitFieldOp>> {
     Ok(operations)
 }
 
-/// What happens to a number that doesn't fit its field.
+/// How to handle a number that doesn't fit in its field.
 #[derive(Clone, Copy)]
 enum OverflowPolicy {
     Wrap,
     Saturate,
-    /// The field stays as it is, and the operation's reply is null.
+    /// The field is left unchanged, and the operation's reply is null.
     Fail,
 }
 
@@ -114,7 +115,8 @@ impl BitFieldOp {
         !matches!(self.action, BitFieldAction::Get)
     }
 
-    /// `GET` and `SET` reply with the old number, `INCRBY` with the new one.
+    /// Applies the operation to `value`. `GET` and `SET` reply with the field's old number,
+    /// `INCRBY` with the new one.
     fn apply(&self, value: &mut [u8]) -> Reply {
         let field = &self.field;
         let old = field.get(value);
@@ -134,11 +136,11 @@ impl BitFieldOp {
     }
 }
 
-/// An integer within a string, with its most significant bit first. A signed one is in two's
+/// An integer field within a string, most significant bit first. Signed fields use two's
 /// complement.
 struct BitField {
     bits: Range<usize>,
-    /// The lowest number that it can hold: 0 if it is unsigned.
+    /// The minimum value of the field, which is 0 if the field is unsigned.
     min: i128,
 }
 
@@ -171,12 +173,12 @@ impl BitField {
         self.min < 0
     }
 
-    /// How many different numbers it can hold.
+    /// The number of distinct values that the field can hold: 2^width.
     fn modulus(&self) -> i128 {
         1 << self.bits.len()
     }
 
-    /// Brings a number into the field's range by modular arithmetic.
+    /// Wraps `number` into the field's range with modular arithmetic.
     fn wrap(&self, number: i128) -> i128 {
         (number - self.min).rem_euclid(self.modulus()) + self.min
     }
@@ -189,7 +191,8 @@ impl BitField {
         self.wrap(unsigned) as i64
     }
 
-    /// Stores a number, and returns what was stored; `None` if it was refused by [`OverflowPolicy::Fail`].
+    /// Stores `number` and returns the stored value, or `None` if [`OverflowPolicy::Fail`] rejected
+    /// it.
     fn set(&self, value: &mut [u8], number: i128, overflow: OverflowPolicy) -> Option<i64> {
         let max = self.min + self.modulus() - 1;
         let number = match overflow {

@@ -1,4 +1,5 @@
-//! The commands for the bits of a string. Bit 0 is the most significant bit of the first byte.
+//! The bitmap commands, which operate on the bits of a string. Bit 0 is the most significant bit of
+//! the first byte.
 
 use std::ops::Range;
 
@@ -13,16 +14,16 @@ use crate::redis::notifications::EventClass;
 use crate::redis::table::{CommandSpec, KeySpec, ONE_KEY, read, write};
 use crate::redis::{ArgError, Args, Reply, parse_integer};
 
-/// Counting or searching the bits of this many bytes is one step of the budget.
+/// Counting or searching the bits of this many bytes costs one step of the work budget.
 const BYTES_PER_STEP: usize = 64;
 
-/// `BITOP` works byte by byte, which takes this many times as long.
+/// `BITOP` works byte by byte, so it is this many times slower than counting or searching.
 const BITOP_COST_FACTOR: usize = 4;
 
 const BITS_PER_BYTE: usize = 8;
 
-/// A row has the name, the [arity](CommandSpec::arity), which words are keys, the handler, the usage and
-/// a summary.
+/// The command table. Each row lists the name, [arity](CommandSpec::arity), key positions, handler,
+/// usage and summary.
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[CommandSpec] = &[
     read("bitcount", -2, ONE_KEY, bitcount,
@@ -43,12 +44,12 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         ("key offset value", "Sets a bit and answers the old one.")),
 ];
 
-/// Selects the bit at this offset within its byte.
+/// Returns the mask that selects the bit at `offset` within its byte.
 const fn bit_mask(offset: usize) -> u8 {
     0b1000_0000 >> (offset % BITS_PER_BYTE)
 }
 
-/// Whether a bit is set. Those beyond the end of the value are 0.
+/// Returns whether the bit at `offset` is set. Bits beyond the end of `value` read as 0.
 pub(super) fn get_bit(value: &[u8], offset: usize) -> bool {
     value.get(offset / BITS_PER_BYTE).is_some_and(|byte| byte & bit_mask(offset) != 0)
 }
@@ -62,12 +63,12 @@ pub(super) fn set_bit(value: &mut [u8], offset: usize, is_set: bool) {
     }
 }
 
-/// The bytes that contain these bits.
+/// Returns the smallest byte range that contains `bits`.
 const fn to_byte_range(bits: &Range<usize>) -> Range<usize> {
     bits.start / BITS_PER_BYTE..bits.end.div_ceil(BITS_PER_BYTE)
 }
 
-/// All bits of these bytes.
+/// Returns the range of all bits in `bytes`.
 const fn to_bit_range(bytes: &Range<usize>) -> Range<usize> {
     bytes.start * BITS_PER_BYTE..bytes.end * BITS_PER_BYTE
 }
@@ -76,8 +77,8 @@ pub(super) fn parse_offset(arg: &[u8]) -> Result<usize> {
     parse_scaled_offset(arg, 1)
 }
 
-/// Parses an offset that counts units of `unit_bits` bits, and returns it in bits. That must fit 32
-/// bits.
+/// Parses an offset given in units of `unit_bits` bits and converts it to a bit offset, which must
+/// fit in a `u32`.
 pub(super) fn parse_scaled_offset(arg: &[u8], unit_bits: usize) -> Result<usize> {
     let bits = parse_integer(arg).and_then(|units| units.checked_mul(unit_bits as i64));
     match bits.map(u32::try_from) {
@@ -86,8 +87,8 @@ pub(super) fn parse_scaled_offset(arg: &[u8], unit_bits: usize) -> Result<usize>
     }
 }
 
-/// Lets `modify` change these bits of a string, which is first padded with zeros to contain them.
-/// The string is written only if it has changed.
+/// Calls `modify` to change the range `bits` of the string at `key`. The string is first
+/// zero-padded to cover that range, and is written back only if it changed.
 pub(super) fn modify_bits<T>(
     keyspace: &mut Keyspace<'_>,
     key: &[u8],
@@ -104,7 +105,8 @@ pub(super) fn modify_bits<T>(
         keyspace.patch(key, &new, changed_bytes)?;
         keyspace.notify(EventClass::String, "setbit", key)?;
     }
-    // The copy is freed here, and one `BITFIELD` may make many.
+    // Release the copy's reservation: the copy is freed here, and a single `BITFIELD` may make
+    // many.
     keyspace.memory.reserved.set(reserved_before);
     Ok(result)
 }
@@ -133,12 +135,12 @@ fn setbit(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
     })
 }
 
-/// The part of a value that `BITCOUNT` or `BITPOS` looks at. Negative indexes count from the end.
+/// The range argument of `BITCOUNT` or `BITPOS`. Negative indexes count from the end.
 struct BitmapRange {
     start: i64,
     /// Inclusive.
     end: Option<i64>,
-    /// What `start` and `end` count: 1 for bits, 8 for bytes.
+    /// The unit of `start` and `end`, in bits: 1 for `BIT`, 8 for `BYTE`.
     unit_bits: usize,
 }
 
@@ -156,7 +158,7 @@ impl BitmapRange {
         Ok(BitmapRange { start, end, unit_bits })
     }
 
-    /// The offsets of the bits that it covers in this value.
+    /// Returns the bit offsets that the range covers in `value`.
     fn bit_offsets(&self, value: &[u8]) -> Range<usize> {
         let unit_count = value.len() * BITS_PER_BYTE / self.unit_bits;
         let units = substring_range(self.start, self.end.unwrap_or(-1), unit_count);
@@ -169,7 +171,7 @@ fn bitcount(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
     let key = args.next_key()?;
     let range = BitmapRange::parse(args)?;
     let value = keyspace.get_string(&key)?.unwrap_or_default();
-    // Two negative indexes in the wrong order cover nothing, even if both would be clamped to the
+    // Two negative indexes in reverse order select nothing, even if both would be clamped to the
     // first byte.
     if range.start < 0 && range.end.is_some_and(|end| end < range.start) {
         return Ok(Reply::Integer(0));
@@ -178,8 +180,8 @@ fn bitcount(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
     let bytes = to_byte_range(&bits);
     keyspace.charge_steps(bytes.len() / BYTES_PER_STEP)?;
 
-    // Count whole bytes, then subtract the bits of the first and the last byte that are outside the
-    // span.
+    // Count whole bytes, then subtract the bits of the first and last bytes that are outside the
+    // range.
     let counted_bits = to_bit_range(&bytes);
     let ones: usize = value[bytes].iter().map(|byte| byte.count_ones() as usize).sum();
     let excess_bits = (counted_bits.start..bits.start).chain(bits.end..counted_bits.end);
@@ -198,7 +200,7 @@ fn bitpos(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
     };
     let range = BitmapRange::parse(args)?;
     let Some(value) = keyspace.get_string(&key)? else {
-        // An absent key counts as endless zeros.
+        // A missing key is treated as an infinite string of zeros.
         return Ok(if target_bit { NOT_FOUND } else { Reply::Integer(0) });
     };
     let bits = range.bit_offsets(value);
@@ -212,7 +214,7 @@ fn bitpos(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
         .find(|offset| bits.contains(offset) && get_bit(value, *offset) == target_bit);
     match first_match {
         Some(offset) => Ok(Reply::count(offset)),
-        // If the request has no end, the value counts as followed by zeros.
+        // Without an explicit end, the value is treated as zero-padded on the right.
         None if !target_bit && range.end.is_none() && !bits.is_empty() => {
             Ok(Reply::count(bits.end))
         }
@@ -222,7 +224,7 @@ fn bitpos(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
 
 /// How `BITOP` folds its sources into the result, byte by byte.
 struct BitOperation {
-    /// What each byte of the result is before the first source.
+    /// The value of each result byte before the first source is applied.
     initial: u8,
     combine: fn(result: u8, source: u8) -> u8,
 }
@@ -263,7 +265,7 @@ fn bitop(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
     for source in sources {
         keyspace.charge_steps(BITOP_COST_FACTOR * result.len() / BYTES_PER_STEP)?;
         for (index, byte) in result.iter_mut().enumerate() {
-            // A shorter source counts as padded with zeros.
+            // Shorter sources are treated as zero-padded.
             let source_byte = source.get(index).copied().unwrap_or(0);
             *byte = (operation.combine)(*byte, source_byte);
         }

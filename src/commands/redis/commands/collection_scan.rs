@@ -1,8 +1,9 @@
-//! What `HSCAN`, `SSCAN` and `ZSCAN` share: `key cursor [MATCH pattern] [COUNT count]`.
+//! The shared implementation of `HSCAN`, `SSCAN` and `ZSCAN`:
+//! `key cursor [MATCH pattern] [COUNT count]`.
 //!
-//! The fields of a collection are [ordered by the hash of their names](super::hashed_names). The
-//! cursor is the hash at which the next page begins, and 0 at the beginning and at the end of a
-//! scan.
+//! A *name* is a hash field or a set member as the client sees it. A collection's stored fields are
+//! [ordered by the hash of their names](super::hashed_names). The cursor is the hash at which the
+//! next page starts; it is 0 at the start and at the end of a scan.
 
 use bytes::Bytes;
 use raft_state::kv::{Map, MapKind};
@@ -13,7 +14,7 @@ use crate::redis::error::Result;
 use crate::redis::keyspace::Keyspace;
 use crate::redis::{ArgError, Args, Reply};
 
-/// How many names a page looks at without a `COUNT`.
+/// The number of names examined per page if `COUNT` is not given.
 pub(super) const DEFAULT_SCAN_COUNT: usize = 10;
 
 /// A request for one page of a collection.
@@ -27,7 +28,7 @@ pub(super) struct CollectionScan<'a> {
 }
 
 impl<'a> CollectionScan<'a> {
-    /// Parses the request, and looks its key up.
+    /// Parses the request and looks up its key.
     pub(super) fn parse(
         keyspace: &'a Keyspace<'_>,
         args: &mut Args<'_>,
@@ -43,7 +44,7 @@ impl<'a> CollectionScan<'a> {
             count: DEFAULT_SCAN_COUNT,
             names_only: false,
         };
-        // Redis doesn't look at the options if the key is absent.
+        // Redis ignores the options if the key doesn't exist.
         if !map.is_empty() {
             scan.parse_options(args)?;
         }
@@ -72,8 +73,8 @@ impl<'a> CollectionScan<'a> {
         Ok(())
     }
 
-    /// Replies with the next cursor and a page of the fields that have this prefix. `append` adds
-    /// the items for one name and its value to the page.
+    /// Replies with the next cursor and one page of the fields that start with `prefix`. `append`
+    /// adds the reply items for one name and its value to the page.
     pub(super) fn reply_with_page(
         &self,
         keyspace: &Keyspace<'_>,
@@ -112,8 +113,8 @@ impl<'a> CollectionScan<'a> {
         Ok(Reply::Array(vec![Reply::bulk(next_cursor.to_string()), Reply::Array(items)]))
     }
 
-    /// The rank of the first field whose hash is at least the cursor; `None` if the cursor is above
-    /// all hashes.
+    /// Returns the rank (position in the map) of the first field whose hash is at least the cursor,
+    /// or `None` if the cursor exceeds every possible hash.
     fn start_rank(&self, prefix: &[u8]) -> Option<usize> {
         let cursor = self.cursor.to_be_bytes();
         let (high_bytes, hash) = cursor.split_at(cursor.len() - HASH_BYTES);
@@ -133,7 +134,8 @@ fn parse_cursor(arg: &[u8]) -> Option<u64> {
     str::from_utf8(arg).ok()?.parse().ok()
 }
 
-/// The hash in a field. It is read as a big-endian number, so cursors have the order of the fields.
+/// Returns the name hash stored in `field`. It is read as a big-endian number, so that cursors sort
+/// in the same order as fields.
 fn extract_hash(prefix: &[u8], field: &[u8]) -> u64 {
     let bytes = &field[prefix.len()..][..HASH_BYTES];
     bytes.iter().fold(0, |number, byte| (number << 8) | u64::from(*byte))

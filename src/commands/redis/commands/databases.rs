@@ -1,7 +1,9 @@
-//! The commands that list, count or delete the keys of a database, and those that only gates send.
+//! The commands that list, count or delete the keys of a database, and the internal commands that
+//! only gates (`raft-gate` proxies) send.
 //!
-//! All databases share one ordered store. A *key* of the store is its database's prefix followed by the *name* that
-//! clients use, and a [`KeySpan`] is a range of such keys. A key is *living* unless it has expired.
+//! All databases share one ordered store. A store *key* is the database prefix followed by the
+//! *name* that clients use, and a [`KeySpan`] is a range of such keys. A key is *live* if it has
+//! not expired.
 
 use bytes::Bytes;
 use raft_state::kv::{AccessRight, TypedValue};
@@ -20,23 +22,24 @@ use crate::redis::scan_progress::{MAX_PAGE_KEYS, ScanProgress};
 use crate::redis::table::{CommandSpec, NO_KEYS, read, write};
 use crate::redis::{ArgError, Args, DATABASE_COUNT, Database, Reply};
 
-/// Matching a key compares at most (key length * pattern length) bytes. A page of `SCAN` ends when
-/// these products add up to more than this.
+/// Matching a key takes at most (key length * pattern length) byte comparisons. A `SCAN` page ends
+/// once the sum over its keys exceeds this limit.
 const MAX_PAGE_COMPARISONS: usize = 16 << 20;
 
-/// A page of `RAFT.FLUSH` ends when its keys have more than this many bytes.
+/// A `RAFT.FLUSH` page ends once the total size of its keys exceeds this limit.
 const MAX_FLUSH_PAGE_BYTES: usize = 1 << 20;
 
-/// This many bytes of a deleted string count as one byte of that page: they are hashed, but not logged.
+/// This many bytes of a deleted string count as one byte toward `MAX_FLUSH_PAGE_BYTES`, because
+/// deleted values are hashed but not logged.
 const VALUE_BYTES_PER_PAGE_BYTE: usize = 64;
 
-/// The cursor with which a scan or a flush ends.
+/// The cursor that marks the end of a scan or flush.
 const FINAL_CURSOR: &str = "0";
 
 const INVALID_CURSOR: ArgError = ArgError::Other("invalid cursor");
 
-/// A row has the name, the [arity](CommandSpec::arity), which words are keys, the handler, the usage and
-/// a summary.
+/// The command table. Each row lists the name, [arity](CommandSpec::arity), key positions, handler,
+/// usage and summary.
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[CommandSpec] = &[
     read("keys", 2, NO_KEYS, keys,
@@ -57,7 +60,7 @@ pub(super) const SERVER_COMMANDS: &[CommandSpec] = &[
         ("[ASYNC|SYNC]", "Deletes all keys of the database.")),
 ];
 
-/// Only gates send these.
+/// The commands that only gates send.
 #[rustfmt::skip]
 pub(super) const INTERNAL_COMMANDS: &[CommandSpec] = &[
     read("raft.admin", 1, NO_KEYS, raft_admin,
@@ -76,7 +79,7 @@ fn read_cursor(args: &mut Args<'_>) -> Result<ScanCursor> {
     ScanCursor::parse(&args.next()?).ok_or_else(|| INVALID_CURSOR.into())
 }
 
-/// Whether the command is part of a transaction or script. Exactly those commands may not block.
+/// Transactions and scripts are exactly the contexts in which a command is not allowed to block.
 const fn is_in_transaction_or_script(keyspace: &Keyspace<'_>) -> bool {
     !keyspace.may_block
 }
@@ -96,7 +99,7 @@ fn keys(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
 
 struct ScanOptions {
     pattern: Bytes,
-    /// How many keys the page should look at, whether they match or not.
+    /// The number of keys to examine per page, whether or not they match.
     count: usize,
     type_name: Option<Bytes>,
 }
@@ -156,7 +159,8 @@ fn scan(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
     Ok(Reply::Array(vec![next_cursor, names.into_array(keyspace)?]))
 }
 
-/// The cursor for the page of `SCAN` that begins with this name. [`cursors`] describes its two forms.
+/// Returns the cursor for the `SCAN` page that starts at `name`. [`cursors`] describes the two
+/// cursor forms.
 fn open_cursor(keyspace: &Keyspace<'_>, name: &[u8], progress: ScanProgress) -> Reply {
     // The node caches the name even if the gate shortens the cursor: the next page may come through
     // another gate.
@@ -180,8 +184,8 @@ fn randomkey(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
     let random_rank = ranks.start + keyspace.random_below(ranks.len());
     let random_key = keyspace.store().nth_key(random_rank).unwrap_or_default();
 
-    // That key may have expired. So take the first living key from there on, and wrap around at the
-    // end.
+    // The chosen key may have expired, so take the first live key at or after it, wrapping around
+    // at the end.
     let keys_from_random = span.live_keys_from(keyspace, span.key_to_name(random_key))?;
     let keys_from_start = span.live_keys_from(keyspace, FIRST_NAME)?;
     for key in keys_from_random.chain(keys_from_start) {
@@ -201,7 +205,7 @@ fn dbsize(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
 
 /// `RAFT.WATCH key [key ...]`
 ///
-/// For each key, the reply has the index of its last write and the time at which it expires.
+/// Replies with the log index of the last write and the expiry time of each key.
 fn raft_watch(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
     let mut items = Vec::new();
     while !args.is_empty() {
@@ -220,9 +224,10 @@ fn raft_admin(keyspace: &mut Keyspace<'_>, _: &mut Args<'_>) -> Result {
 
 /// `RAFT.NOTIFICATIONS [flags]`
 ///
-/// The reply is the value of `notify-keyspace-events`. An admin can set it.
+/// Replies with the value of `notify-keyspace-events`. An admin can also set it.
 fn raft_notifications(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
-    // After the next election, an older node would drop notifications. So this answers as that node would.
+    // An older node that wins the next election would drop notifications, so reply as that node
+    // would.
     if keyspace.feature_level < REPORTS_LEVEL {
         return Err(CommandError::generic("unknown command 'raft.notifications'"));
     }
@@ -243,10 +248,11 @@ fn raft_notifications(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Resul
 
 /// `RAFT.KEYSPACE`
 ///
-/// The reply has the size of the store, the number of keys with a time to live, and the number of
-/// keys in each database. A database that the user may not read counts as empty.
+/// Replies with the store size, the number of keys with a TTL, and the number of keys in each
+/// database. A database that the user is not allowed to read is reported as empty.
 ///
-/// `used_memory` and `maxmemory` follow in an array, since older gates take any further number for a database.
+/// `used_memory` and `maxmemory` follow in a nested array, because older gates would interpret any
+/// further integer as the key count of another database.
 fn raft_keyspace(keyspace: &mut Keyspace<'_>, _: &mut Args<'_>) -> Result {
     let store = keyspace.store();
     let expiring_keys = store.expiring_key_count() - keyspace.live_view().hidden_count() as u64;
@@ -278,13 +284,13 @@ fn flushdb(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
 }
 
 fn flush(keyspace: &mut Keyspace<'_>, args: &Args<'_>, span: &KeySpan) -> Result {
-    // Both modes delete the keys at once.
+    // Both modes delete the keys synchronously.
     match args.remaining() {
         [] => {}
         [mode] if mode.eq_ignore_ascii_case(b"ASYNC") || mode.eq_ignore_ascii_case(b"SYNC") => {}
         _ => return Err(ArgError::Syntax.into()),
     }
-    // Each page deletes its keys, so the next one begins at the first name again.
+    // The keys of earlier pages are gone, so every page starts at the first name.
     loop {
         let next_key = delete_page(keyspace, span, FIRST_NAME)?;
         if next_key.is_none() {
@@ -295,10 +301,11 @@ fn flush(keyspace: &mut Keyspace<'_>, args: &Args<'_>, span: &KeySpan) -> Result
 
 /// `RAFT.FLUSH ALL|DB cursor`
 ///
-/// A gate flushes a large database with a series of these, so that each page gets its own entry of
-/// the log.
+/// A gate flushes a large database by sending this command repeatedly, so that each page gets its
+/// own log entry.
 fn raft_flush(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
-    // The gate decides whether clients may flush, and it doesn't see what a script calls.
+    // The gate decides whether clients may flush, but it can't see the commands that a script
+    // calls.
     if is_in_transaction_or_script(keyspace) {
         return Err(CommandError::generic("unknown command 'raft.flush'"));
     }
@@ -318,8 +325,8 @@ fn raft_flush(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
     }
 }
 
-/// Deletes keys from the name `start` on, as many as fit an entry of the log. Returns the first key
-/// that is left.
+/// Deletes as many keys as fit in one log entry, starting at the name `start`. Returns the first
+/// remaining key, if any.
 fn delete_page(
     keyspace: &mut Keyspace<'_>,
     span: &KeySpan,
@@ -342,7 +349,8 @@ fn delete_page(
     for key in page.iter().filter(|key| *key != SETTING_KEY) {
         keyspace.delete(key)?;
     }
-    // Otherwise a user who may only read could empty all caches, by flushing a database without keys.
+    // Without this check, a read-only user could invalidate all client-side caches by flushing an
+    // empty database.
     if keyspace.check_range_permission(AccessRight::Write, &span.range).is_ok() {
         keyspace.notify_flush()?;
     }

@@ -1,8 +1,8 @@
 //! The arithmetic of `INCRBYFLOAT` and `HINCRBYFLOAT`.
 //!
-//! Redis adds in `long double` and prints 17 decimal places, so 0.1 and 0.2 make 0.3. Rust has no
+//! Redis adds in `long double` and prints 17 decimal places, so 0.1 + 0.2 gives 0.3. Rust has no
 //! such type, so this module adds in fixed point with 17 places, which gives the same result on
-//! every processor. Numbers beyond about 10^21 don't fit that form, and are added as `f64`.
+//! every CPU. Numbers beyond about 10^21 don't fit that representation and are added as `f64`.
 
 use super::arguments::parse_double;
 use crate::redis::ArgError;
@@ -12,7 +12,7 @@ const DECIMAL_PLACES: u32 = 17;
 /// The number 1 in fixed point.
 const FIXED_ONE: u128 = 10_u128.pow(DECIMAL_PLACES);
 
-/// Redis refuses a longer number.
+/// Redis rejects longer numbers.
 const MAX_TEXT_BYTES: usize = 5119;
 
 #[derive(Clone, Copy)]
@@ -37,7 +37,7 @@ impl Decimal {
         self.float.is_finite()
     }
 
-    /// The sum as text, without an exponent or trailing zeros.
+    /// Returns `self + other` as text, without an exponent or trailing zeros.
     pub(super) fn format_sum(self, other: Decimal) -> Result<String, ArgError> {
         if let (Some(left), Some(right)) = (self.fixed, other.fixed)
             && let Some(sum) = left.checked_add(right)
@@ -52,7 +52,7 @@ impl Decimal {
     }
 }
 
-/// Converts a valid float, such as `-1.25e3`, to fixed point; `None` if it doesn't fit.
+/// Converts a valid float, such as `-1.25e3`, to fixed point. Returns `None` if it doesn't fit.
 fn parse_fixed(text: &str) -> Option<i128> {
     let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
     let (integer_part, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));

@@ -1,4 +1,4 @@
-//! The commands that set or show a key's time to live.
+//! The commands that set or query a key's time to live (TTL).
 
 use std::time::Duration;
 
@@ -9,13 +9,13 @@ use crate::redis::expiry::{ExpiryArg, TimeBase, TimeUnit, Ttl};
 use crate::redis::keyspace::Keyspace;
 use crate::redis::{ArgError, Args, Reply, parse_integer, quote_arg};
 
-/// The replies of `TTL` and its variants if there is no time to show.
+/// The replies of `TTL` and its variants when there is no expiry to report.
 const NO_SUCH_KEY: Reply = Reply::Integer(-2);
 const NEVER_EXPIRES: Reply = Reply::Integer(-1);
 
 const NANOS_PER_MILLI: u128 = 1_000_000;
 
-/// How a request or reply writes a time.
+/// How a time is expressed in a request or reply.
 #[derive(Clone, Copy)]
 struct TimeFormat {
     unit: TimeUnit,
@@ -78,7 +78,7 @@ pub(super) fn persist(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Resul
     Ok(Reply::Integer(had_expiry.into()))
 }
 
-/// The options of `EXPIRE`. It changes the key only if all that are given hold.
+/// The options of `EXPIRE`. The key is changed only if all given conditions are met.
 #[derive(Default)]
 struct ExpireConditions {
     /// `NX`
@@ -121,10 +121,10 @@ impl ExpireConditions {
         Ok(conditions)
     }
 
-    /// Whether the time to live `new_ttl` may replace `old_ttl`.
+    /// Returns whether `new_ttl` may replace `old_ttl`.
     fn are_met(&self, old_ttl: Option<Duration>, new_ttl: Duration) -> bool {
         let Some(old_ttl) = old_ttl else {
-            // A permanent key counts as one that expires last, so no time is later.
+            // A persistent key is treated as having an infinite TTL, so no expiry is later.
             return !self.if_expiring && !self.if_later;
         };
         if self.if_later {
@@ -137,8 +137,8 @@ impl ExpireConditions {
     }
 }
 
-/// Parses `key time [NX|XX|GT|LT]`, and replies whether the key was changed. A time in the past
-/// deletes it.
+/// Parses `key time [NX|XX|GT|LT]`, sets the expiry, and replies whether the key was changed. A
+/// time in the past deletes the key.
 fn set_expiry(
     keyspace: &mut Keyspace<'_>,
     args: &mut Args<'_>,
@@ -155,7 +155,7 @@ fn set_expiry(
 
     keyspace.check_permission(AccessRight::Write, &key)?;
     if has_conditions {
-        // The reply reveals something about the key's time to live.
+        // The reply leaks information about the key's TTL.
         keyspace.check_permission(AccessRight::Read, &key)?;
     }
     let old_ttl = keyspace.remaining_ttl(&key);
@@ -168,7 +168,7 @@ fn set_expiry(
     Ok(Reply::Integer(should_update.into()))
 }
 
-/// Parses `key`, and replies how long it still lives, or when it expires.
+/// Parses `key` and replies with its remaining TTL or its expiry time, depending on `format`.
 fn get_expiry(keyspace: &Keyspace<'_>, args: &mut Args<'_>, format: TimeFormat) -> Result {
     let key = args.next_key()?;
     if keyspace.get(&key)?.is_none() {
@@ -178,7 +178,7 @@ fn get_expiry(keyspace: &Keyspace<'_>, args: &mut Args<'_>, format: TimeFormat) 
     let milliseconds = if format.base == TimeBase::UnixEpoch {
         keyspace.batch.wall_clock_ms + ttl.as_millis() as i64
     } else {
-        // Round up, so that `PTTL` never shows 0 for a key that still exists.
+        // Round up, so that `PTTL` never reports 0 for a key that still exists.
         ttl.as_nanos().div_ceil(NANOS_PER_MILLI) as i64
     };
     match format.unit {

@@ -1,6 +1,8 @@
-//! Translates the changes of a collection's stored fields back into Redis' terms, for readers of the log.
+//! Translates changes to a collection's stored fields back into Redis commands, for displaying log
+//! entries.
 //!
-//! The log has effects, not commands. So `HINCRBY` reads as the `HSET` that it amounts to.
+//! The log stores *effects* (elementary writes) rather than commands, so an `HINCRBY` appears as
+//! the equivalent `HSET`.
 
 use bytes::Bytes;
 use raft_state::kv::{Effect, MapKind};
@@ -14,14 +16,14 @@ use crate::redis::format_double;
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum FieldChange {
-    /// A verb, such as `HSET`, and the words that follow the key.
+    /// A command name, such as `HSET`, and the arguments that follow the key.
     Command(&'static str, Vec<Bytes>),
-    /// It only keeps an index or a counter in step with other changes.
+    /// A change that only keeps an index or a counter in sync with other changes.
     Bookkeeping,
 }
 
 impl FieldChange {
-    /// `None` if the effect isn't about fields, or these have no known form.
+    /// Returns `None` if the effect doesn't change fields, or if the fields have an unknown layout.
     #[must_use]
     pub fn from_effect(effect: Effect<'_>) -> Option<FieldChange> {
         match effect {
@@ -38,7 +40,7 @@ impl FieldChange {
         )
     }
 
-    /// A command about everything from `first` to `last`, which may be the same.
+    /// Builds a command that covers `first` through `last`, which may be equal.
     pub(super) fn range(command_name: &'static str, first: &[u8], last: &[u8]) -> FieldChange {
         if first == last {
             FieldChange::command(command_name, &[first])
@@ -63,8 +65,8 @@ fn describe_set_field(kind: MapKind, field: &[u8], value: &[u8]) -> Option<Field
     })
 }
 
-/// A removal doesn't name the kind of its collection, but the form of the fields shows it. Only hashes
-/// and sets look alike.
+/// A removal doesn't record the collection type, so the type is inferred from the layout of the
+/// fields. Only hashes and sets are indistinguishable.
 fn describe_removal(first: &[u8], last: &[u8]) -> Option<FieldChange> {
     for (command_name, prefix) in [("HDEL/SREM", NO_PREFIX), ("ZREM", MEMBER_INDEX_PREFIX)] {
         if let Some((first, last)) =

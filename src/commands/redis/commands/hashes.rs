@@ -1,7 +1,7 @@
-//! The commands for hashes.
+//! The hash commands.
 //!
-//! What Redis calls a field of a hash is a *name* here. It is stored in a *field* of the key's
-//! [`Map`], as [`hashed_names`](super::hashed_names) describes.
+//! What Redis calls a hash field is a *name* here. It is stored in a *field* of the key's [`Map`],
+//! as described in [`hashed_names`](super::hashed_names).
 
 use raft_state::kv::MapKind::Hash;
 use raft_state::kv::{AccessRight, Map};
@@ -21,8 +21,8 @@ use crate::redis::reply::ReplyShape;
 use crate::redis::table::{CommandSpec, ONE_KEY, read, write};
 use crate::redis::{ArgError, Args, Reply, parse_integer};
 
-/// A row has the name, the [arity](CommandSpec::arity), which words are keys, the handler, the usage and
-/// a summary.
+/// The command table. Each row lists the name, [arity](CommandSpec::arity), key positions, handler,
+/// usage and summary.
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[CommandSpec] = &[
     write("hdel", -3, ONE_KEY, hdel,
@@ -73,7 +73,7 @@ fn set_value(keyspace: &mut Keyspace<'_>, key: &[u8], name: &[u8], value: &[u8])
     keyspace.set_field(key, Hash, &field, value)
 }
 
-/// Parses `key field`, and looks that value up.
+/// Parses `key field` and looks up the field's value.
 fn get_requested_value<'a>(
     keyspace: &'a Keyspace<'_>,
     args: &mut Args<'_>,
@@ -198,20 +198,20 @@ fn hmset(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
     Ok(Reply::OK)
 }
 
-/// Runs `HSET` or `HMSET`, and returns how many of the names are new.
+/// Executes `HSET` or `HMSET`, and returns the number of names added.
 fn set_pairs(
     keyspace: &mut Keyspace<'_>,
     args: &mut Args<'_>,
     command: &'static str,
 ) -> Result<usize> {
-    // The key and the pairs are an odd number of words.
+    // The key plus the pairs must be an odd number of arguments.
     if args.len().is_multiple_of(2) {
         return Err(ArgError::WrongArity(command).into());
     }
     let key = args.next_key()?;
     let (pairs, _) = args.remaining().as_chunks();
     let len_before = keyspace.get_map(&key, Hash)?.len();
-    // A value that stays the same is written, too: in Redis, `WATCH` counts that as a change.
+    // Unchanged values are written too, because `WATCH` in Redis counts that as a modification.
     for [name, value] in pairs {
         set_value(keyspace, &key, name, value)?;
     }

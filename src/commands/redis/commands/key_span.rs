@@ -1,11 +1,12 @@
-//! Walks and counts the keys of a database, for `KEYS`, `SCAN`, `DBSIZE` and the like.
+//! Iterates over and counts the keys of a database, for `KEYS`, `SCAN`, `DBSIZE` and similar
+//! commands.
 //!
-//! All databases share one ordered store. A *key* of the store is the
-//! [prefix of its database](Database::prefix) followed by the *name* that clients use. The *rank*
-//! of a key is the number of keys before it in the store.
+//! All databases share one ordered store. A store *key* is the [database prefix](Database::prefix)
+//! followed by the *name* that clients use. The *rank* of a key is the number of keys before it in
+//! the store.
 //!
-//! A key that has expired may still be in the store, until a later entry deletes it. Commands don't
-//! see it.
+//! An expired key may stay in the store until a later log entry deletes it. Commands see only
+//! *live* (unexpired) keys.
 
 use std::ops::Range;
 
@@ -17,14 +18,15 @@ use crate::redis::keyspace::Keyspace;
 use crate::redis::scan_progress::ScanProgress;
 use crate::redis::{Database, glob};
 
-/// The most keys that are searched for the name of a short cursor. Writes wait meanwhile.
+/// The maximum number of keys searched to resolve a short cursor, which is the hash of a name.
+/// Writes wait during the search.
 const MAX_SEARCHED_KEYS: usize = 2_000_000;
 
-/// The work of finding both ends of a span in the store.
+/// The work budget cost of finding both ends of a span in the store.
 const RANK_STEPS: usize = 8;
 
-/// The user under which a node caches all cursors. They can be shared, since a scan resumes only at a name
-/// within a span that its user may read.
+/// The user under which a node caches all cursors. Users can share cursors, because a scan resumes
+/// only at a name within a span that its user is allowed to read.
 pub(super) const ANY_USER: u64 = 0;
 
 /// The name that sorts before all others.
@@ -33,7 +35,7 @@ pub(super) const FIRST_NAME: &[u8] = b"";
 /// A contiguous range of the store's keys.
 pub(super) struct KeySpan {
     pub(super) range: KeyRange,
-    /// What their database puts before their names.
+    /// The database prefix that precedes each name.
     prefix: Vec<u8>,
 }
 
@@ -45,18 +47,18 @@ impl KeySpan {
         KeySpan::for_pattern(database, b"")
     }
 
-    /// The keys of a database that can match a pattern: those that begin with its text before the
-    /// first wildcard.
+    /// Returns the span of the keys in `database` that can match `pattern`: the keys that start
+    /// with the pattern's literal prefix, up to its first wildcard.
     pub(super) fn for_pattern(database: Database, pattern: &[u8]) -> KeySpan {
         let prefix = database.prefix();
-        // More of the pattern couldn't narrow the span much, and would only be copied.
+        // A longer prefix would barely narrow the span, and would only add copying.
         let truncated_pattern = pattern.get(..MAX_KEY_BYTES as usize).unwrap_or(pattern);
         let start = [&prefix, glob::literal_prefix(truncated_pattern)].concat();
-        // Database 0 has no prefix. It has an end instead, at which the keys of the other databases
-        // begin.
+        // Database 0 has no prefix. Instead it has an upper bound, at which the keys of the other
+        // databases start.
         let end = database.upper_bound();
-        // In database 0, an empty prefix would cover those keys, too. So would one that begins at or after `end`,
-        // for which `between` gives an empty range.
+        // In database 0, an empty prefix would also cover the other databases. So would a prefix at
+        // or after `end`, for which `between` returns an empty range.
         let overlaps_other_databases = !end.is_empty() && (start.is_empty() || start >= end);
         let range = if overlaps_other_databases {
             KeyRange::between(&start, &end)
@@ -66,7 +68,7 @@ impl KeySpan {
         KeySpan { range, prefix }
     }
 
-    /// The name of one of its keys.
+    /// Strips the database prefix from a key in the span.
     pub(super) fn key_to_name<'a>(&self, key: &'a [u8]) -> &'a [u8] {
         &key[self.prefix.len()..]
     }
@@ -75,7 +77,8 @@ impl KeySpan {
         [&self.prefix, name].concat()
     }
 
-    /// The ranks of its keys from this name on. Fails unless the user may read the whole span.
+    /// Returns the ranks of the span's keys, starting at `name`. Fails unless the user is allowed
+    /// to read the whole span.
     pub(super) fn ranks_from(&self, keyspace: &Keyspace<'_>, name: &[u8]) -> Result<Range<usize>> {
         keyspace.check_range_permission(AccessRight::Read, &self.range)?;
         keyspace.charge_steps(RANK_STEPS)?;
@@ -89,7 +92,7 @@ impl KeySpan {
         Ok(start.min(end)..end)
     }
 
-    /// Its keys from this name on, with their values. This includes keys that have expired.
+    /// Iterates over the span's keys and values, starting at `name`. Includes expired keys.
     pub(super) fn stored_entries_from<'a>(
         &self,
         keyspace: &'a Keyspace<'_>,
@@ -101,14 +104,15 @@ impl KeySpan {
         Ok(store.iter_typed_from(first_key).take(ranks.len()))
     }
 
-    /// Its keys from this name on, without those that have expired.
+    /// Iterates over the span's unexpired keys, starting at `name`.
     pub(super) fn live_keys_from<'a>(
         &self,
         keyspace: &'a Keyspace<'_>,
         name: &[u8],
     ) -> Result<impl Iterator<Item = &'a [u8]> + use<'a>> {
         let ranks = self.ranks_from(keyspace, name)?;
-        // The walk must step over expired keys without yielding them, so that work is charged in advance.
+        // The iterator skips expired keys without yielding them, so that work is charged in
+        // advance.
         keyspace.charge_steps(keyspace.live_view().max_hidden_in_range(&self.range))?;
         let first_key = keyspace.store().nth_key(ranks.start).unwrap_or_default();
         let range = self.range.clone();
@@ -116,15 +120,14 @@ impl KeySpan {
             .live_view()
             .iter_from(first_key)
             .take(ranks.len())
-            // The walk may leap over expired keys, so the count alone wouldn't stop it at the end
-            // of the span.
+            // The iterator may jump over expired keys, so the count alone wouldn't stop it at the
+            // end of the span.
             .take_while(move |(key, _)| range.contains(key))
             .filter(|(_, live_item)| live_item.is_some())
             .map(|(key, _)| key);
         Ok(keys)
     }
 
-    /// How many of its keys haven't expired.
     pub(super) fn count_live_keys(&self, keyspace: &Keyspace<'_>) -> Result<usize> {
         let stored_count = self.ranks_from(keyspace, FIRST_NAME)?.len();
         let expired_count = keyspace
@@ -133,7 +136,7 @@ impl KeySpan {
         Ok(stored_count - expired_count)
     }
 
-    /// Whether a key's name matches a pattern, and the key hasn't expired.
+    /// Returns whether the key's name matches `pattern` and the key has not expired.
     pub(super) fn is_live_match(
         &self,
         keyspace: &Keyspace<'_>,
@@ -143,8 +146,8 @@ impl KeySpan {
         Ok(keyspace.matches_glob(pattern, self.key_to_name(key))? && !keyspace.has_expired(key)?)
     }
 
-    /// The name at which a scan continues, and its progress if that is cached. [`cursors`] describes the two forms
-    /// of a cursor.
+    /// Returns the name at which a scan resumes, and the scan's progress if it is cached.
+    /// [`cursors`] describes the two cursor forms.
     pub(super) fn resume_scan(
         &self,
         keyspace: &Keyspace<'_>,
@@ -152,7 +155,8 @@ impl KeySpan {
     ) -> Result<(Vec<u8>, Option<ScanProgress>)> {
         let lookup_cached = |hash| {
             let cache_entry = keyspace.env.cursors.resume(ANY_USER, hash);
-            // Without this check, a user could test guesses at the names of keys that it may not read.
+            // Without this check, a user could probe for the names of keys that they are not
+            // allowed to read.
             cache_entry.filter(|(name, _)| self.range.contains(&self.name_to_key(name)))
         };
         match cursor {
@@ -168,7 +172,8 @@ impl KeySpan {
         }
     }
 
-    /// The name with this hash. If there is none, the first name lets the scan begin again.
+    /// Returns the name with the given hash. If none is found, returns `FIRST_NAME`, which restarts
+    /// the scan.
     fn find_name_by_hash(&self, keyspace: &Keyspace<'_>, hash: u64) -> Result<Vec<u8>> {
         for (key, _) in self.stored_entries_from(keyspace, FIRST_NAME)?.take(MAX_SEARCHED_KEYS) {
             keyspace.charge_visit(key.len())?;

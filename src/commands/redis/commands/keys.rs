@@ -1,4 +1,5 @@
-//! The commands for single keys of any type. Those about a key's time to live are in [`expiration`].
+//! The generic commands, which operate on individual keys of any type. The TTL commands are in
+//! [`expiration`].
 
 use raft_state::kv::{AccessRight, TypedValue};
 
@@ -11,8 +12,8 @@ use crate::redis::{ArgError, Args, Database, Reply};
 
 const SAME_KEY_ERROR: ArgError = ArgError::Other("source and destination objects are the same");
 
-/// A row has the name, the [arity](CommandSpec::arity), which words are keys, the handler, the usage and
-/// a summary.
+/// The command table. Each row lists the name, [arity](CommandSpec::arity), key positions, handler,
+/// usage and summary.
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[CommandSpec] = &[
     write("copy", -3, TWO_KEYS, copy,
@@ -61,7 +62,7 @@ pub(super) const RAFT_COMMANDS: &[CommandSpec] = &[
 
 /// `DEL key [key ...]`
 ///
-/// `UNLINK` is the same.
+/// Also handles `UNLINK`.
 fn del(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
     let mut deleted = 0;
     while !args.is_empty() {
@@ -73,7 +74,7 @@ fn del(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
 
 /// `EXISTS key [key ...]`
 ///
-/// `TOUCH` is the same, since the store doesn't record when a key was last used.
+/// Also handles `TOUCH`, since the store doesn't track access times.
 fn exists(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
     let mut count = 0;
     for key in args.remaining_keys()? {
@@ -92,8 +93,8 @@ fn key_type(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
 
 /// `RAFT.TOKEN key [value]`
 ///
-/// The fencing token of a lock is the index of the log entry that wrote its key. If the request has
-/// a value, the key must have that value, so that a client never gets the token of another holder.
+/// The fencing token of a lock is the index of the log entry that wrote its key. If `value` is
+/// given, the key must have that value, so that a client never gets another holder's token.
 fn raft_token(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
     let key = args.next_key()?;
     keyspace.check_permission(AccessRight::Read, &key)?;
@@ -193,7 +194,7 @@ fn move_key(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
     Ok(Reply::Integer(moved.into()))
 }
 
-/// Copies a key with its time to live, and returns whether it did.
+/// Copies a key along with its TTL, and returns whether it was copied.
 fn try_copy(
     keyspace: &mut Keyspace<'_>,
     source: &[u8],
@@ -210,7 +211,7 @@ fn try_copy(
     Ok(true)
 }
 
-/// Moves a key with its time to live, and returns whether it did.
+/// Moves a key along with its TTL, and returns whether it was moved.
 fn try_move(
     keyspace: &mut Keyspace<'_>,
     source: &[u8],

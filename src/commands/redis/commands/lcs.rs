@@ -10,7 +10,8 @@ use crate::redis::{ArgError, Args, Reply};
 struct LcsOptions {
     /// `LEN`: reply only with the length of the subsequence.
     length_only: bool,
-    /// `IDX`: reply with the places of its *runs*, the parts that are contiguous in both strings.
+    /// `IDX`: reply with the positions of the subsequence's *runs*, the parts that are contiguous
+    /// in both strings.
     with_indexes: bool,
     /// `WITHMATCHLEN`
     with_run_lengths: bool,
@@ -43,7 +44,7 @@ impl LcsOptions {
     }
 }
 
-/// Where a byte of the subsequence is in both strings.
+/// The offsets of one byte of the subsequence in the two strings.
 #[derive(Clone, Copy)]
 struct CommonByte {
     first_offset: usize,
@@ -78,8 +79,8 @@ fn string_or_empty<'a>(keyspace: &'a Keyspace<'_>, key: &[u8]) -> Result<&'a [u8
     }
 }
 
-/// Lists the runs, the last one first. Each has its inclusive range in both strings, and perhaps
-/// its length.
+/// Lists the runs from last to first. Each item has the run's inclusive range in both strings and,
+/// with `WITHMATCHLEN`, its length.
 fn runs_reply(reversed_lcs: &[CommonByte], options: &LcsOptions) -> Reply {
     let are_adjacent = |later: &CommonByte, earlier: &CommonByte| {
         later.first_offset == earlier.first_offset + 1
@@ -105,7 +106,7 @@ fn runs_reply(reversed_lcs: &[CommonByte], options: &LcsOptions) -> Reply {
     Reply::Array(runs)
 }
 
-/// Finds the subsequence by dynamic programming, and returns its bytes from the last one to the first.
+/// Finds the subsequence by dynamic programming, and returns its bytes in reverse order.
 fn find_lcs_reversed(
     keyspace: &Keyspace<'_>,
     first: &[u8],
@@ -113,8 +114,8 @@ fn find_lcs_reversed(
 ) -> Result<Vec<CommonByte>> {
     let width = second.len() + 1;
     let cell_count = width.saturating_mul(first.len() + 1);
-    // No budget has 2^32 steps. So the shorter string has fewer than 2^16 bytes, and each length
-    // fits a `u16`.
+    // Every work budget is below 2^32 steps. If this charge succeeds, the shorter string therefore
+    // has fewer than 2^16 bytes, and every length fits in a `u16`.
     keyspace.charge_steps(cell_count)?;
     keyspace.reserve(cell_count * size_of::<u16>())?;
 

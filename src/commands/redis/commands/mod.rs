@@ -1,11 +1,13 @@
-//! The Redis commands, by the type of value that they work on.
+//! The Redis command handlers, grouped by data type.
 //!
-//! The module of each type has a table of its commands and their handlers. A handler gets the words after
-//! the command's name, whose number has been checked against the arity. It sees the store only
-//! through a `Keyspace`, which checks permissions and charges the work to a budget of *steps*.
+//! Each data type's module has a table of its commands and their handlers. A handler receives the
+//! arguments after the command name; their count has already been checked against the arity. It
+//! accesses the store only through a `Keyspace`, which checks permissions and charges the handler's
+//! work to a budget. Work is measured in *steps*: one step is roughly the cost of visiting one
+//! element.
 //!
-//! Handlers check their arguments in the same order as Redis, so that a wrong request gets the same
-//! error.
+//! Handlers validate their arguments in the same order as Redis, so that an invalid request gets
+//! the same error.
 
 mod arguments;
 mod bitfield;
@@ -42,7 +44,7 @@ pub(super) use self::sorted_sets::scored_members;
 pub(super) use self::streams::{stream_elements, stream_entries, stream_length};
 use super::table::CommandSpec;
 
-/// All commands, with the groups that Redis has for them.
+/// All command tables, each with the name of its Redis command group.
 pub(super) const COMMAND_TABLES: &[(&str, &[CommandSpec])] = &[
     ("string", strings::COMMANDS),
     ("bitmap", bitmaps::COMMANDS),

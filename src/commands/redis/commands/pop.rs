@@ -1,5 +1,5 @@
-//! What lists and sorted sets have in common: they have two ends, and clients can block to pop from
-//! them.
+//! The pop logic shared by lists and sorted sets. Both types have two ends, and clients can block
+//! until there is an element to pop.
 
 use std::iter;
 use std::ops::Range;
@@ -13,7 +13,8 @@ use crate::redis::keyspace::Keyspace;
 use crate::redis::table::KeySpec;
 use crate::redis::{ArgError, Args, Reply, WaitCondition};
 
-/// The keys of `BLPOP` and the like: all words but the last, which is the timeout.
+/// The key positions of `BLPOP` and similar commands: all arguments but the last, which is the
+/// timeout.
 pub(super) const ALL_BUT_LAST: KeySpec = KeySpec::Range(1, -2, 1);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -23,7 +24,7 @@ pub(super) enum CollectionEnd {
     Back,
 }
 
-/// What a command calls the two ends, for example `LEFT` and `RIGHT`.
+/// A command's names for the two ends, for example `LEFT` and `RIGHT`.
 #[derive(Clone, Copy)]
 pub(super) struct EndNames {
     pub(super) front: &'static str,
@@ -50,7 +51,8 @@ impl CollectionEnd {
         }
     }
 
-    /// The ranks of the `count` elements at this end of a collection of `len` elements.
+    /// Returns the ranks (positions) of up to `count` elements at this end of a collection of `len`
+    /// elements.
     pub(super) fn ranks(self, count: usize, len: usize) -> Range<usize> {
         match self {
             CollectionEnd::Front => 0..count.min(len),
@@ -58,7 +60,7 @@ impl CollectionEnd {
         }
     }
 
-    /// Iterates over the items, beginning at this end.
+    /// Iterates over `items`, starting at this end.
     pub(super) fn iterate<I: DoubleEndedIterator>(
         self,
         mut items: I,
@@ -70,17 +72,19 @@ impl CollectionEnd {
     }
 }
 
-/// A request to pop from the first of several keys that has an element.
+/// A request to pop from the first non-empty collection among several keys.
 pub(super) struct PopRequest {
     keys: Vec<Bytes>,
     pub(super) end: CollectionEnd,
     pub(super) count: usize,
-    /// Only a blocking command has it. It is parsed last, since Redis reports other errors first.
+    /// The unparsed timeout of a blocking command. It is parsed last, because Redis reports other
+    /// errors first.
     timeout_arg: Option<Bytes>,
 }
 
 impl PopRequest {
-    /// Parses `key [key ...] timeout_arg`, the arguments of `BLPOP`, `BZPOPMIN` and the like.
+    /// Parses `key [key ...] timeout_arg`, the arguments of `BLPOP`, `BZPOPMIN` and similar
+    /// commands.
     pub(super) fn parse_blocking_single(
         args: &mut Args<'_>,
         end: CollectionEnd,
@@ -104,7 +108,7 @@ impl PopRequest {
         Ok(PopRequest { keys, end, count, timeout_arg: None })
     }
 
-    /// Parses the arguments of `BLMPOP` and `BZMPOP`: a timeout, and then those of
+    /// Parses the arguments of `BLMPOP` and `BZMPOP`: a timeout, followed by the arguments of
     /// [`PopRequest::parse_multiple`].
     pub(super) fn parse_blocking_multiple(
         args: &mut Args<'_>,
@@ -115,8 +119,9 @@ impl PopRequest {
         Ok(PopRequest { timeout_arg: Some(timeout_arg), ..request })
     }
 
-    /// Calls `pop_from` with the first key that has an element, and replies with that key's name
-    /// followed by the result. If no key has one, a blocking command lets its client wait.
+    /// Calls `pop_from` with the first key that has an element available, and replies with that
+    /// key's name followed by the result. If there is no such key, a blocking command blocks its
+    /// client.
     pub(super) fn execute(
         &self,
         keyspace: &mut Keyspace<'_>,
@@ -130,7 +135,7 @@ impl PopRequest {
         };
         for key in &self.keys {
             let collection = keyspace.get_map(key, kind)?;
-            // Clients that are blocked on the key already come first.
+            // Clients that are already blocked on the key take priority.
             if keyspace.has_unclaimed_element(key, collection) {
                 let name = keyspace.database.strip_prefix(key);
                 let mut items = vec![keyspace.bulk_reply(name)?];

@@ -1,5 +1,5 @@
-//! `PUBLISH` and `PUBSUB`. The gates handle the commands that subscribe, and report their
-//! subscribers to the leader.
+//! `PUBLISH` and `PUBSUB`. The gates (`raft-gate` proxies) handle the subscribe commands
+//! themselves, and report their subscriber counts to the leader.
 
 use raft_state::kv::AccessRight;
 
@@ -9,8 +9,8 @@ use crate::redis::link::{Topic, TopicKind};
 use crate::redis::table::{CommandSpec, NO_KEYS, ONE_KEY, read, write};
 use crate::redis::{ArgError, Args, ClientCounts, Reply, quote_arg};
 
-/// A row has the name, the [arity](CommandSpec::arity), which words are keys, the handler, the usage and
-/// a summary.
+/// The command table. Each row lists the name, [arity](CommandSpec::arity), key positions, handler,
+/// usage and summary.
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[CommandSpec] = &[
     write("publish", 3, NO_KEYS, publish,
@@ -37,13 +37,14 @@ const HELP: &[&str] = &[
     "    Print this help.",
 ];
 
-/// How many clients of all gates subscribe to each channel, shard channel and pattern. Cloning it
-/// takes no time.
+/// The number of subscribers to each channel, shard channel and pattern, summed over all gates.
+/// Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct Subscriptions([ClientCounts; TopicKind::ALL.len()]);
 
 impl Subscriptions {
-    /// Records that a gate had `old_count` subscribers of the topic, and has `new_count` now.
+    /// Records that one gate's subscriber count for `topic` changed from `old_count` to
+    /// `new_count`.
     pub fn update(&mut self, topic: &Topic, old_count: u32, new_count: u32) {
         self.0[topic.kind as usize].update(&topic.name, old_count, new_count);
     }
@@ -63,7 +64,7 @@ fn spublish(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
     publish_to(keyspace, args, TopicKind::Shard)
 }
 
-/// Publishes a message, and replies with the number of its receivers.
+/// Publishes a message, and replies with the number of receivers.
 fn publish_to(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>, kind: TopicKind) -> Result {
     let channel = args.next()?;
     let topic = Topic::new(kind, channel)
@@ -110,7 +111,7 @@ fn pubsub(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
     }
 }
 
-/// `PUBSUB CHANNELS [pattern]`. It lists only the channels that the user may read.
+/// `PUBSUB CHANNELS [pattern]`. Lists only the channels that the user is allowed to read.
 fn list_channels(keyspace: &Keyspace<'_>, args: &Args<'_>, kind: TopicKind) -> Result {
     let pattern: &[u8] = match args.remaining().first() {
         Some(pattern) => pattern,
@@ -127,7 +128,7 @@ fn list_channels(keyspace: &Keyspace<'_>, args: &Args<'_>, kind: TopicKind) -> R
     Ok(Reply::Array(channels))
 }
 
-/// `PUBSUB NUMSUB [channel ...]`. The reply has each channel followed by its count.
+/// `PUBSUB NUMSUB [channel ...]`. Replies with each channel followed by its subscriber count.
 fn count_subscribers(keyspace: &Keyspace<'_>, args: &Args<'_>, kind: TopicKind) -> Result {
     let mut items = Vec::new();
     for channel in args.remaining() {

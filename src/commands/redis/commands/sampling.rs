@@ -1,7 +1,8 @@
-//! Chooses random elements, for `HRANDFIELD`, `SRANDMEMBER`, `SPOP` and `ZRANDMEMBER`.
+//! Random sampling for `HRANDFIELD`, `SRANDMEMBER`, `SPOP` and `ZRANDMEMBER`.
 //!
-//! As in Redis, a positive count asks for at most that many distinct elements. A negative count
-//! asks for exactly `-count` elements, which may repeat.
+//! As in Redis, a positive count requests up to that many distinct elements. A negative count
+//! requests exactly `-count` elements, which may repeat. Elements are selected by *rank*, their
+//! position in the collection's map.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -18,10 +19,10 @@ use crate::redis::listing::{Listing, RankSelection};
 use crate::redis::reply::ReplyShape;
 use crate::redis::{ArgError, Args, Reply};
 
-/// The work of drawing one position and finding its element.
+/// The work budget cost of drawing one rank and finding its element.
 const STEPS_PER_SAMPLE: usize = 4;
 
-/// Draws `count` random ranks among these.
+/// Draws `count` random ranks from `range`.
 pub(super) fn random_ranks(
     keyspace: &Keyspace<'_>,
     range: Range<usize>,
@@ -41,9 +42,9 @@ pub(super) fn random_ranks(
         return Ok(RankSelection::Random { range, count: sample_size, rng });
     }
     keyspace.reserve_items(sample_size)?;
-    // Floyd's algorithm: each round draws from a range that is one longer. If the position was
-    // chosen before, the round takes the new end of the range, which can't have been. All subsets
-    // are equally likely.
+    // Floyd's algorithm: each round draws from a range that is one longer than the last. If the
+    // drawn position is already taken, the round takes the new end of the range, which can't be
+    // taken yet. All subsets are equally likely.
     let mut positions = BTreeSet::new();
     for max_position in len - sample_size..len {
         let is_new = positions.insert(keyspace.random_below(max_position + 1));
@@ -55,7 +56,7 @@ pub(super) fn random_ranks(
     Ok(RankSelection::Explicit(ranks.into_iter()))
 }
 
-/// The ranks of `count` random fields of a hash or set.
+/// Returns the ranks of `count` random fields of a hash or set.
 pub(super) fn sample_ranks(
     keyspace: &Keyspace<'_>,
     map: Map<'_>,
@@ -67,7 +68,7 @@ pub(super) fn sample_ranks(
     random_ranks(keyspace, 0..map.len(), count)
 }
 
-/// Copies `count` random names of a hash or set.
+/// Returns copies of `count` random names (hash fields or set members).
 pub(super) fn sample_names(
     keyspace: &Keyspace<'_>,
     map: Map<'_>,
@@ -80,7 +81,7 @@ pub(super) fn sample_names(
         .collect()
 }
 
-/// `SRANDMEMBER`, and `HRANDFIELD` without values: `key [count]`.
+/// Executes `SRANDMEMBER`, or `HRANDFIELD` without `WITHVALUES`: `key [count]`.
 pub(super) fn reply_with_random_names(
     keyspace: &Keyspace<'_>,
     args: &mut Args<'_>,
@@ -105,8 +106,8 @@ pub(super) fn reply_with_random_names(
     )
 }
 
-/// With `WITHVALUES` or `WITHSCORES` the reply has two items for each element. Redis refuses a
-/// count for which their number would overflow.
+/// With `WITHVALUES` or `WITHSCORES`, the reply has two items per element. Redis rejects a count
+/// for which the number of items would overflow.
 pub(super) fn check_pair_count(count: i64) -> Result<()> {
     if count.abs() > i64::MAX / 2 {
         return Err(CommandError::generic("value is out of range"));

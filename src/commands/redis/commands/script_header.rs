@@ -5,17 +5,17 @@ use crate::redis::error::{CommandError, Result};
 
 const MAX_HEADER_BYTES: usize = 1024;
 
-/// What the flags of a script say.
+/// The flags declared in a script's header.
 #[derive(Clone, Copy, Default)]
 pub(super) struct ScriptHeader {
     /// `no-writes`
     pub(super) is_read_only: bool,
-    /// `allow-oom`: the script may write although the memory is full.
+    /// `allow-oom`: the script may write even when memory is full.
     pub(super) allows_oom: bool,
 }
 
-/// Splits a script into its header, if it has one, and its code. The code keeps the header's line
-/// break, so that errors name the lines as the client counts them.
+/// Splits a script into its optional header and its code. The code keeps the header's line break,
+/// so that line numbers in errors match the client's source.
 pub(super) fn split_header(source: &[u8]) -> Result<(Option<ScriptHeader>, &[u8])> {
     if !source.starts_with(b"#!") {
         return Ok((None, source));
@@ -49,7 +49,8 @@ fn parse_header(line: &str) -> Result<ScriptHeader> {
             match flag {
                 "no-writes" => header.is_read_only = true,
                 "allow-oom" => header.allows_oom = true,
-                // These are about stale replicas and Redis Cluster, which don't exist here.
+                // These flags concern stale replicas and Redis Cluster, neither of which exists
+                // here.
                 "allow-stale" | "no-cluster" | "allow-cross-slot-keys" => {}
                 _ => {
                     return Err(CommandError::generic(format_args!(

@@ -1,10 +1,11 @@
 //! `EVALSHA`, and the interface to the interpreter that runs its scripts.
 //!
-//! Nodes don't store scripts. The gate does, and sends the text of each one with the batch that
-//! calls it.
+//! Nodes don't store scripts. The gate (the `raft-gate` proxy) does, and sends a script's source
+//! with each batch of commands that calls it.
 //!
-//! `EVALSHA` finds the text by its digest, reads the flags in its header, and hands it to [`ScriptEngine::run`]. Each
-//! `redis.call` of the script comes back to `run_command`, and runs on the same keyspace as any other command.
+//! `EVALSHA` finds the source by its digest, reads the flags in its header, and passes it to
+//! [`ScriptEngine::run`]. Each `redis.call` in the script calls back into `run_command`, and runs
+//! on the same keyspace as any other command.
 
 use std::time::Duration;
 
@@ -18,8 +19,8 @@ use crate::redis::{AbortError, ArgError, Args, Reply, Script, parse_integer, quo
 
 const EVALSHA_USAGE: &str = "sha1 numkeys [key ...] [arg ...]";
 
-/// A row has the name, the [arity](CommandSpec::arity), which words are keys, the handler, the usage and
-/// a summary.
+/// The command table. Each row lists the name, [arity](CommandSpec::arity), key positions, handler,
+/// usage and summary.
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[CommandSpec] = &[
     write("evalsha", -3, KeySpec::Counted(2), evalsha,
@@ -30,7 +31,8 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         ("sha1", "Checks the syntax of a script.")),
 ];
 
-/// What scripts can't use: the commands of a connection or a gate, and those that only a gate may send.
+/// The commands that scripts can't call: connection commands, commands that the gate handles
+/// itself, and internal commands that only a gate may send.
 const FORBIDDEN_COMMANDS: &str = "acl auth client command config discard eval eval_ro evalsha \
                                   evalsha_ro exec flushall flushdb hello info multi psubscribe \
                                   punsubscribe quit raft.admin raft.compile raft.flush \
@@ -41,65 +43,71 @@ const FORBIDDEN_COMMANDS: &str = "acl auth client command config discard eval ev
 /// The length of a SHA-1 digest in hexadecimal.
 const DIGEST_HEX_LEN: usize = 40;
 
-/// Comparing this many digests is one step of the budget.
+/// Comparing this many digests costs one step of the work budget.
 const DIGESTS_PER_STEP: usize = 4;
 
-/// The free memory is split into so many equal shares for a script: one for the values in Lua, one for its
-/// commands in the node, and one for the copies of their replies in the interpreter.
+/// For a script, the free memory is split into this many equal shares: one for its Lua values, one
+/// for executing its commands in the node, and one for the interpreter's copies of their replies.
 const MEMORY_SHARES: usize = 3;
 
 /// A script with its keys and arguments.
 #[derive(Debug, Default)]
 pub struct ScriptInvocation<'a> {
-    /// The script's name. A client chooses it, so another text may come with the same one.
+    /// The script's name. It is supplied by the client, so different sources may arrive with the
+    /// same digest.
     pub digest: &'a [u8],
-    /// Its Lua code.
+    /// The Lua source code.
     pub source: &'a [u8],
     pub keys: &'a [Bytes],
     pub args: &'a [Bytes],
-    /// The seed of the script's random numbers.
+    /// The seed for the script's random number generator.
     pub seed: u32,
-    /// How long Lua may compute for all scripts of this command or transaction.
+    /// The Lua execution time limit, shared by all scripts of this command or transaction.
     pub max_time: Duration,
-    /// The most memory for the values in Lua. The script's reply may take twice as much on its way to the client.
+    /// The memory limit for Lua values. The script's reply may use twice as much on its way to the
+    /// client.
     pub max_memory_bytes: usize,
-    /// Whether the script is only compiled, and not run. Then the reply is [`Reply::Null`], or the compiler's error.
+    /// Whether to compile the script without running it. The reply is then [`Reply::Null`] or the
+    /// compile error.
     pub compile_only: bool,
 }
 
-/// Runs Lua scripts for the executor. It also measures their time, since the executor has no clock. `()` is the
-/// implementation for a node that was built without Lua.
+/// Runs Lua scripts for the executor. The engine also measures their run time, since the executor
+/// has no clock. `()` is the implementation for a node built without Lua.
 pub trait ScriptEngine: Send {
-    /// Ends a *turn*: the executor thread has finished a job, which may have had several batches.
+    /// Called when the executor thread has finished a job, which may consist of several batches.
     fn finish_job(&mut self) {}
 
-    /// Ends an interpreter that keeps much memory after its scripts.
+    /// Stops the interpreter if it retains a lot of memory after running its scripts.
     fn stop_if_oversized(&mut self) {}
 
-    /// About how much memory the interpreter keeps between two turns.
+    /// Returns the approximate memory that the interpreter retains between jobs.
     fn retained_bytes(&self) -> usize {
         0
     }
 
-    /// Takes the first lines of `redis.log` since the last time. Each is a level, a space and a text.
+    /// Takes the first `redis.log` lines written since the previous call. Each line is a level, a
+    /// space and a message.
     fn take_log(&mut self) -> Vec<Bytes> {
         Vec::new()
     }
 
-    /// Takes the digest of the script with the longest run since the last time, and the time of that run.
+    /// Takes the digest and run time of the slowest script run since the previous call.
     fn take_slowest(&mut self) -> Option<(String, Duration)> {
         None
     }
 
-    /// Whether scripts have run for so long in this turn that the executor should let other work in.
+    /// Returns whether scripts have run for so long in this job that the executor should yield to
+    /// other work.
     fn should_yield(&self) -> bool {
         false
     }
 
-    /// A command or a transaction begins. Its scripts share the time that they may take.
+    /// Called at the start of a command or transaction. All of its scripts share one time limit.
     fn start_call(&mut self) {}
 
-    /// Runs a script, whose own error is its reply. `call` carries out its commands.
+    /// Runs a script. An error raised by the script is returned as its reply. `execute` runs the
+    /// commands that the script calls.
     fn run(
         &mut self,
         _: &ScriptInvocation<'_>,
@@ -111,7 +119,7 @@ pub trait ScriptEngine: Send {
 
 impl ScriptEngine for () {}
 
-/// Whether a script may change keys.
+/// Whether a script may modify keys.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ScriptAccess {
     ReadWrite,
@@ -136,7 +144,8 @@ fn evaluate(
     let seed = keyspace.random_below(u32::MAX as usize) as u32;
     let (invocation, header) = parse_invocation(keyspace, args.remaining(), seed)?;
     keyspace.footprint.allows_oom |= header.is_some_and(|header| header.allows_oom);
-    // A script with a header counts as writing unless it says `no-writes`, so `EVALSHA_RO` refuses it at once.
+    // A script with a header is assumed to write unless it declares `no-writes`, so `EVALSHA_RO`
+    // rejects it up front.
     let access = match header {
         None => allowed_access,
         Some(header) if header.is_read_only => ScriptAccess::ReadOnly,
@@ -150,7 +159,7 @@ fn evaluate(
     run_script(keyspace, &invocation, access)
 }
 
-/// Parses the words after `EVALSHA`. Also returns the script's header, if it has one.
+/// Parses the arguments of `EVALSHA`. Also returns the script's header, if it has one.
 fn parse_invocation<'k: 'a, 'a>(
     keyspace: &Keyspace<'k>,
     command_args: &'a [Bytes],
@@ -173,7 +182,7 @@ fn parse_invocation<'k: 'a, 'a>(
     Ok((invocation, header))
 }
 
-/// An invocation without keys and arguments.
+/// Builds an invocation with no keys or arguments.
 fn base_invocation<'a>(
     keyspace: &Keyspace<'_>,
     digest: &'a [u8],
@@ -189,7 +198,7 @@ fn base_invocation<'a>(
 
 /// `RAFT.COMPILE sha1`
 ///
-/// A gate sends this for `SCRIPT LOAD`. The reply is the digest, or the error of the compiler.
+/// A gate sends this for `SCRIPT LOAD`. The reply is the digest or the compile error.
 fn raft_compile(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
     let script = find_script(keyspace, &args.next()?)?;
     let (_, code) = split_header(&script.text)?;
@@ -201,9 +210,10 @@ fn raft_compile(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
     }
 }
 
-/// Finds a script among those that came with the batch.
+/// Finds a script among the scripts sent with the batch.
 fn find_script<'a>(keyspace: &Keyspace<'a>, digest: &[u8]) -> Result<&'a Script> {
-    // A longer word is no digest, and comparing it would take more than the steps that are charged.
+    // A longer argument can't be a digest, and comparing it would cost more than the steps charged
+    // here.
     let candidates = if digest.len() <= DIGEST_HEX_LEN { &keyspace.batch.scripts[..] } else { &[] };
     keyspace.charge_steps(candidates.len() / DIGESTS_PER_STEP)?;
     match candidates.iter().find(|script| script.digest.eq_ignore_ascii_case(digest)) {
@@ -215,30 +225,33 @@ fn find_script<'a>(keyspace: &Keyspace<'a>, digest: &[u8]) -> Result<&'a Script>
     }
 }
 
-/// Shares out the free memory, and runs a script and the commands that it calls within it.
+/// Divides the free memory into shares, and runs a script and its commands within those limits.
 fn run_script(
     keyspace: &mut Keyspace<'_>,
     invocation: &ScriptInvocation<'_>,
     access: ScriptAccess,
 ) -> Result {
-    // The larger room lasts until the end of the call, whose reply must fit it, too.
+    // The raised limit stays in effect until the end of the call, because the call's reply must fit
+    // within it too.
     keyspace.memory.limit = keyspace.memory.limit.max(keyspace.env.min_script_bytes);
     keyspace.charge_visit(invocation.source.len())?;
-    // The interpreter gets a copy of the words.
+    // The interpreter gets its own copy of the keys and arguments.
     keyspace.reserve_args(invocation.keys)?;
     keyspace.reserve_args(invocation.args)?;
     let share_bytes = keyspace.free_memory() / MEMORY_SHARES;
     keyspace.reserve((MEMORY_SHARES - 1) * share_bytes)?;
     let invocation = &ScriptInvocation { max_memory_bytes: share_bytes, ..*invocation };
-    // The interpreter is taken out, because the script's commands need the rest of the keyspace
-    // meanwhile. The event loop has none: there, `BudgetExhausted` moves the read to the executor thread.
+    // Move the interpreter out, because the script's commands need the rest of the keyspace while
+    // it runs. The event loop has no interpreter: there, `BudgetExhausted` moves the read to the
+    // executor thread.
     let interpreter = keyspace.scripts.take().ok_or(AbortError::BudgetExhausted("has a script"))?;
-    // A script can't block, and its `SELECT` doesn't outlast it.
+    // A script can't block, and a `SELECT` in it doesn't affect the caller.
     let saved_database = keyspace.database;
     let saved_may_block = keyspace.may_block;
     keyspace.may_block = false;
 
-    // Set if a command fails that Redis might have run, for example because its key is too long here.
+    // Set if a command that Redis might have accepted is rejected, for example because its key
+    // exceeds this store's length limit.
     let mut was_rejected = false;
     let result =
         interpreter.run(invocation, &mut |args| match run_command(keyspace, args, access) {
@@ -258,15 +271,15 @@ fn run_script(
 
     let reply = result?;
     if was_rejected && matches!(reply, Reply::Error(_)) {
-        // Redis might have run that command, so the script's author couldn't expect to end here.
-        // Undo its changes.
+        // Redis might have accepted the rejected command, so the script's author could not have
+        // expected it to fail here. Roll back the script's writes.
         return Err(AbortError::LimitExceeded(reply).into());
     }
     keyspace.charge_reply_bytes(reply.payload_len())?;
     Ok(reply)
 }
 
-/// Runs a command that a script has called.
+/// Runs a command called by a script.
 fn run_command(keyspace: &mut Keyspace<'_>, args: &[Bytes], access: ScriptAccess) -> Result {
     let name = args.first().map_or(&[][..], |name| name);
     let command = find_command(name);
@@ -275,7 +288,7 @@ fn run_command(keyspace: &mut Keyspace<'_>, args: &[Bytes], access: ScriptAccess
             "Wrong number of args calling Redis command from script",
         ));
     }
-    // No command with keys in fixed places is forbidden, so most calls skip the search of the list.
+    // No command with fixed key positions is forbidden, so most calls skip searching the list.
     let has_fixed_keys =
         command.is_some_and(|command| matches!(command.keys, KeySpec::Range(1.., ..)));
     if !has_fixed_keys && is_forbidden(name) {
@@ -294,7 +307,7 @@ fn run_command(keyspace: &mut Keyspace<'_>, args: &[Bytes], access: ScriptAccess
             "Write commands are not allowed from read-only scripts.",
         ));
     }
-    // The reply goes to the interpreter, so the node needn't keep memory for it.
+    // The reply goes to the interpreter, so the node can release the memory reserved for it.
     let reserved_before = keyspace.memory.reserved.get();
     let result = keyspace.run_command(args);
     keyspace.memory.reserved.set(reserved_before);

@@ -1,4 +1,4 @@
-//! The commands about the server and the connection that may be part of a transaction or script.
+//! The server and connection commands that can be part of a transaction or script.
 
 use raft_state::kv::{KEY_OVERHEAD_BYTES, TypedValue};
 
@@ -7,8 +7,8 @@ use crate::redis::keyspace::Keyspace;
 use crate::redis::table::{CommandSpec, KeySpec, NO_KEYS, read};
 use crate::redis::{ArgError, Args, Database, Reply, quote_arg};
 
-/// A row has the name, the [arity](CommandSpec::arity), which words are keys, the handler, the usage and
-/// a summary.
+/// The command table. Each row lists the name, [arity](CommandSpec::arity), key positions, handler,
+/// usage and summary.
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[CommandSpec] = &[
     read("memory", -2, KeySpec::Range(2, 2, 1), memory,
@@ -27,14 +27,14 @@ pub(super) const CONNECTION_COMMANDS: &[CommandSpec] = &[
         ("index", "Chooses a database.")),
 ];
 
-/// `UNWATCH` gets here only within a transaction. Its watched keys have been checked by then, so it
-/// does nothing.
+/// `UNWATCH` reaches a node only inside a transaction. The watched keys have already been checked
+/// by then, so it is a no-op.
 pub(super) const TRANSACTION_COMMANDS: &[CommandSpec] =
     &[read("unwatch", 1, NO_KEYS, |_, _| Ok(Reply::OK), ("", "Stops watching all keys."))];
 
 /// `PING [message]`
 ///
-/// `ECHO message` is the same.
+/// Also handles `ECHO message`.
 fn ping(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
     match args.remaining() {
         [] => Ok(Reply::Status("PONG".into())),
@@ -64,7 +64,7 @@ fn memory(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
         return Ok(Reply::Array(vec![Reply::Status("MEMORY USAGE key [SAMPLES count]".into())]));
     }
     if !args.consume_option("USAGE") {
-        // Redis has more subcommands.
+        // Redis has other subcommands, which are not supported here.
         return Err(CommandError::Unsupported(
             ArgError::UnknownSubcommand(quote_arg(&args.next()?), "memory").into(),
         ));
@@ -73,7 +73,7 @@ fn memory(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
         return Err(ArgError::WrongArity("memory|usage").into());
     }
     let key = args.next_key()?;
-    // The store knows the size without sampling, so the option is only checked.
+    // The store knows the size without sampling, so the option is validated and then ignored.
     while !args.is_empty() {
         if !args.consume_option("SAMPLES") {
             return Err(ArgError::Syntax.into());

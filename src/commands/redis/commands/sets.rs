@@ -1,8 +1,8 @@
-//! The commands for sets.
+//! The set commands.
 //!
-//! Each member is a field of the key's [`Map`], as [`hashed_names`](super::hashed_names) describes,
-//! with an empty value. A member has the same field in all sets, so unions and intersections work
-//! on fields.
+//! Each member is stored as a field of the key's [`Map`] with an empty value, as described in
+//! [`hashed_names`](super::hashed_names). A member is encoded as the same field in every set, so
+//! unions and intersections operate directly on fields.
 
 use std::collections::BTreeSet;
 
@@ -31,8 +31,8 @@ use crate::redis::{ArgError, Args, Reply};
 /// The value of each field of a set.
 const EMPTY_VALUE: &[u8] = b"";
 
-/// A row has the name, the [arity](CommandSpec::arity), which words are keys, the handler, the usage and
-/// a summary.
+/// The command table. Each row lists the name, [arity](CommandSpec::arity), key positions, handler,
+/// usage and summary.
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[CommandSpec] = &[
     write("sadd", -3, ONE_KEY, sadd,
@@ -159,12 +159,13 @@ fn smove(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
     let field = field_for_lookup(keyspace, &args.next()?)?;
     let source_set = keyspace.get_map(&source, Set)?;
     if !source_set.is_empty() {
-        // This fails if the destination has another type. Redis checks that only if the source exists.
+        // Fails if the destination has the wrong type. Redis checks this only if the source exists.
         keyspace.get_map(&destination, Set)?;
     }
     let is_member = source_set.get(&field).is_some();
     if is_member && source != destination {
-        // A script that catches this error must not lose the member.
+        // Validate the destination first, so that a script that catches the error doesn't lose the
+        // member.
         check_key(&destination)?;
         keyspace.remove_field(&source, Set, &field)?;
         keyspace.notify_removal(EventClass::Set, "srem", &source)?;
@@ -305,13 +306,13 @@ fn union<'a>(keyspace: &Keyspace<'_>, sets: Vec<Map<'a>>) -> Result<Vec<&'a [u8]
     Ok(fields.into_iter().collect())
 }
 
-/// The fields of the first set that no other has.
+/// Returns the fields of the first set that are in none of the other sets.
 fn difference<'a>(keyspace: &Keyspace<'_>, mut sets: Vec<Map<'a>>) -> Result<Vec<&'a [u8]>> {
     let other_sets = sets.split_off(1);
-    // Only the first set is left, so the union is its fields.
+    // Only the first set remains in `sets`, so the union yields its fields.
     let mut remaining = BTreeSet::from_iter(union(keyspace, sets)?);
     for other in other_sets {
-        // Iterate over the smaller of the two, and look its fields up in the larger.
+        // Iterate over the smaller set, and look up its fields in the larger one.
         if other.len() < remaining.len() {
             for (field, _) in other.iter() {
                 charge_lookup(keyspace, field)?;
@@ -331,7 +332,7 @@ fn intersection<'a>(keyspace: &Keyspace<'_>, sets: Vec<Map<'a>>) -> Result<Vec<&
     intersection_with_limit(keyspace, sets, usize::MAX)
 }
 
-/// The first `limit` fields that all sets have.
+/// Returns the first `limit` fields that are in every set.
 fn intersection_with_limit<'a>(
     keyspace: &Keyspace<'_>,
     mut sets: Vec<Map<'a>>,

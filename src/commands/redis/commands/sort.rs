@@ -1,4 +1,5 @@
-//! `SORT` and `SORT_RO`. They read and write collections by running the commands of those types.
+//! `SORT` and `SORT_RO`. They read and write collections by running each type's own commands, such
+//! as `LRANGE` and `RPUSH`.
 
 use std::ops::Range;
 
@@ -13,8 +14,8 @@ use crate::redis::notifications::EventClass;
 use crate::redis::table::{CommandSpec, ONE_KEY, read, write};
 use crate::redis::{ArgError, Args, Reply};
 
-/// A row has the name, the [arity](CommandSpec::arity), which words are keys, the handler, the usage and
-/// a summary.
+/// The command table. Each row lists the name, [arity](CommandSpec::arity), key positions, handler,
+/// usage and summary.
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[CommandSpec] = &[
     write("sort", -2, ONE_KEY, sort, (
@@ -27,18 +28,18 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
     )),
 ];
 
-/// The pattern that stands for the element itself.
+/// The pattern that refers to the element itself.
 const ELEMENT_PATTERN: Bytes = Bytes::from_static(b"#");
 
-/// In a pattern, this separates the key of a hash from the name of a field.
+/// Separates a hash key from a field name in a pattern.
 const ARROW: &[u8] = b"->";
 
-/// Filling in a pattern takes this many steps of the budget, and one more for each
-/// `PATTERN_BYTES_PER_STEP`.
+/// Expanding a pattern costs this many steps of the work budget, plus one step per
+/// `PATTERN_BYTES_PER_STEP` bytes.
 const PATTERN_STEPS: usize = 4;
 const PATTERN_BYTES_PER_STEP: usize = 64;
 
-/// The steps for each member when a set is sorted by its bytes alone.
+/// The cost per member of sorting a set bytewise, without weights.
 const BYTEWISE_SORT_STEPS: usize = 8;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -56,12 +57,12 @@ struct SortOptions {
     skip_sorting: bool,
     is_descending: bool,
     is_alphabetical: bool,
-    /// `LIMIT`: how many elements are skipped, and how many are taken then.
+    /// `LIMIT`: the number of elements to skip, and the number to return after them.
     offset: usize,
     count: Option<usize>,
-    /// `GET`: the patterns for what the result has in the place of each element.
+    /// `GET`: the patterns whose values replace each element in the result.
     result_patterns: Vec<Bytes>,
-    /// `STORE`: the name of the list that gets the result.
+    /// `STORE`: the name of the list in which to store the result.
     destination: Option<Bytes>,
 }
 
@@ -80,7 +81,7 @@ impl SortOptions {
             } else if command == SortCommand::Sort && args.consume_option("STORE") {
                 options.destination = Some(args.next()?);
             } else if consume_option_with_values(args, "LIMIT", 2) {
-                // A negative offset skips nothing, and a negative count takes all.
+                // A negative offset skips nothing, and a negative count means no limit.
                 options.offset = usize::try_from(args.next_integer()?).unwrap_or(0);
                 options.count = usize::try_from(args.next_integer()?).ok();
             } else if args.consume_option("BY") {
@@ -97,7 +98,7 @@ impl SortOptions {
         Ok(options)
     }
 
-    /// The ranks that `LIMIT` selects among `len` elements in ascending order.
+    /// Returns the ranks that `LIMIT` selects from `len` elements sorted in ascending order.
     fn selected_ranks(&self, len: usize) -> Range<usize> {
         let start = self.offset.min(len);
         let count = self.count.unwrap_or(usize::MAX).min(len - start);
@@ -124,7 +125,7 @@ fn execute_sort(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>, command: SortC
     for element in &select_elements(keyspace, key_name, &options)? {
         for pattern in &options.result_patterns {
             let value = lookup_pattern(keyspace, pattern, element)?;
-            // This charges the value to the budget for replies, even if it is absent.
+            // Charge the value to the reply budget, even if it is missing.
             let copy = keyspace.copy_bytes(value.as_deref().unwrap_or_default())?;
             values.push(value.is_some().then_some(copy));
         }
@@ -144,7 +145,8 @@ fn execute_sort(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>, command: SortC
     Ok(Reply::count(count))
 }
 
-/// The elements that `LIMIT` selects from the collection with this name, in the requested order.
+/// Returns the elements that `LIMIT` selects from the collection `key_name`, in the requested
+/// order.
 fn select_elements(
     keyspace: &mut Keyspace<'_>,
     key_name: Bytes,
@@ -159,9 +161,9 @@ fn select_elements(
     let ranks = options.selected_ranks(len);
 
     let mut selected = if options.skip_sorting && kind != MapKind::Set {
-        // Lists and sorted sets have an order of their own, so only the selected elements are read.
-        // The empty range 0..0 would end at index -1, which means the last element. So begin it
-        // beyond the end.
+        // Lists and sorted sets are already ordered, so only the selected elements are read. The
+        // empty range 0..0 would end at index -1, which means the last element, so start an empty
+        // range past the end instead.
         let first = if ranks.is_empty() { len } else { ranks.start };
         let last = ranks.end as i64 - 1;
         fetch_elements(keyspace, &range_command(kind, key_name, first as i64, last))?
@@ -171,7 +173,8 @@ fn select_elements(
             _ => fetch_elements(keyspace, &range_command(kind, key_name, 0, -1))?,
         };
         if options.skip_sorting {
-            // A set has no order of its own. Redis promises this one in scripts and for `STORE`.
+            // A set has no inherent order. Redis guarantees bytewise order in scripts and for
+            // `STORE`.
             keyspace.charge_steps(len * BYTEWISE_SORT_STEPS)?;
             elements.sort_unstable();
         } else {
@@ -185,8 +188,8 @@ fn select_elements(
     Ok(selected)
 }
 
-/// The words of a `ZRANGE` or `LRANGE`. For a hash or stream, running the latter gives the error
-/// for a wrong type.
+/// Builds a `ZRANGE` or `LRANGE` command. For a hash or stream, the `LRANGE` produces the
+/// `WRONGTYPE` error.
 fn range_command(kind: MapKind, key_name: Bytes, first: i64, last: i64) -> [Bytes; 4] {
     let command = if kind == MapKind::SortedSet { "zrange" } else { "lrange" };
     [command.into(), key_name, first.to_string().into(), last.to_string().into()]
@@ -204,7 +207,7 @@ fn fetch_elements(keyspace: &mut Keyspace<'_>, command: &[Bytes]) -> Result<Vec<
     Ok(elements.collect())
 }
 
-/// An element with its weight. The derived order compares the fields from top to bottom.
+/// An element with its weight. The derived ordering compares the fields in declaration order.
 #[derive(PartialEq, PartialOrd)]
 struct WeightedElement {
     /// The weight in a numerical sort, otherwise 0.
@@ -219,11 +222,11 @@ fn sort_by_weight(
     elements: Vec<Bytes>,
     options: &SortOptions,
 ) -> Result<Vec<Bytes>> {
-    // Sorting takes about n * log2(n) comparisons, and two of them are a step.
+    // Sorting takes about n * log2(n) comparisons, and two comparisons cost one step.
     let comparisons = elements.len() * (elements.len() + 1).ilog2() as usize;
     keyspace.charge_steps(comparisons / 2)?;
 
-    // Each element gets a `WeightedElement`, and then a place in the result.
+    // Each element needs a `WeightedElement` and then a slot in the result.
     keyspace.reserve_items(2 * elements.len())?;
     let pattern = options.weight_pattern.clone().unwrap_or(ELEMENT_PATTERN);
     let mut weighted = Vec::with_capacity(elements.len());
@@ -248,7 +251,7 @@ fn parse_weight(text: &[u8]) -> Result<f64> {
     number.ok_or_else(|| CommandError::generic("One or more scores can't be converted into double"))
 }
 
-/// Looks up what a pattern of `BY` or `GET` names for an element. For the element `7`:
+/// Looks up the value that a `BY` or `GET` pattern refers to for an element. For the element `7`:
 ///
 /// - `#` is `7` itself.
 /// - `weight_*` is the string in the key `weight_7`.
@@ -278,7 +281,7 @@ fn lookup_pattern(
     value.map(|value| keyspace.copy_bytes(value)).transpose()
 }
 
-/// Splits a text at its first arrow. An arrow at the very end names no field, and is ordinary text.
+/// Splits `text` at its first `->`. A trailing `->` names no field and is treated as literal text.
 fn split_at_arrow(text: &[u8]) -> (&[u8], Option<&[u8]>) {
     let arrow = text.windows(ARROW.len() + 1).position(|window| window.starts_with(ARROW));
     match arrow {

@@ -1,4 +1,4 @@
-//! The commands for strings.
+//! The string commands.
 
 use std::ops::Range;
 
@@ -18,14 +18,14 @@ use crate::redis::set_options::{
 use crate::redis::table::{ALL_KEYS, CommandSpec, KeySpec, ONE_KEY, TWO_KEYS, read, write};
 use crate::redis::{ArgError, Args, Reply, parse_integer};
 
-/// The keys of `MSET`: every second word.
+/// The key positions of `MSET`: every second argument.
 const KEY_VALUE_PAIRS: KeySpec = KeySpec::Range(1, -1, 2);
 
-/// The longest value that a cluster can be configured to accept.
+/// The maximum value size that a cluster can be configured to accept.
 const MAX_VALUE_BYTES: usize = 4 << 20;
 
-/// A row has the name, the [arity](CommandSpec::arity), which words are keys, the handler, the usage and
-/// a summary.
+/// The command table. Each row lists the name, [arity](CommandSpec::arity), key positions, handler,
+/// usage and summary.
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[CommandSpec] = &[
     write("append", 3, ONE_KEY, append,
@@ -102,13 +102,13 @@ fn strlen(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
 
 /// `GETRANGE key start end`
 ///
-/// `SUBSTR` is the same.
+/// Also handles `SUBSTR`.
 fn getrange(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
     let key = args.next_key()?;
     let start = args.next_integer()?;
     let end = args.next_integer()?;
     let value = keyspace.get_string(&key)?.unwrap_or_default();
-    // Two negative indexes in the wrong order cover nothing, even if both would be clamped to the
+    // Two negative indexes in reverse order select nothing, even if both would be clamped to the
     // first byte.
     if start < 0 && end < 0 && start > end {
         return keyspace.bulk_reply(b"");
@@ -116,8 +116,8 @@ fn getrange(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
     keyspace.bulk_reply(&value[substring_range(start, end, value.len())])
 }
 
-/// Like [`index_range`], but as Redis does it for strings: a `last` before the beginning means the
-/// first position.
+/// Like [`index_range`], but with Redis' rule for strings: a `last` before the start is clamped to
+/// the first position.
 pub(super) fn substring_range(first: i64, last: i64, len: usize) -> Range<usize> {
     let min_index = -(len as i64);
     index_range(first, last.max(min_index), len)
@@ -229,7 +229,7 @@ fn getex(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
     }
     let Some(value) = keyspace.get_string(&key)? else { return Ok(Reply::Null) };
     let reply = keyspace.bulk_reply(value)?;
-    // Redis checks the time only if the key exists.
+    // Redis validates the expiry only if the key exists.
     if let Some(expiry) = expiry_option.to_expiry("getex")? {
         keyspace.expire_and_notify(&key, expiry.to_ttl(keyspace.batch.wall_clock_ms))?;
     }
@@ -282,7 +282,7 @@ fn read_pairs(args: &mut Args<'_>, command: &'static str) -> Result<Vec<(Bytes, 
     }
     let mut pairs = Vec::new();
     while !args.is_empty() {
-        // All keys are checked before the first is written.
+        // All keys are validated before any is written.
         let key = args.database().store_key(&args.next()?)?;
         let value = args.next()?;
         pairs.push((key, value));

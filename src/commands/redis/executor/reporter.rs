@@ -1,4 +1,6 @@
-//! Collects the [`BatchReport`] of a batch while its calls run.
+//! Builds the [`BatchReport`] of a batch while its calls run: keyspace hits and misses, slow calls,
+//! and the keys read by calls with client tracking. A *call* is one client's command or
+//! transaction.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -9,26 +11,26 @@ use crate::redis::report::{BatchReport, CallReport};
 use crate::redis::table::{CommandMode, CommandSpec, ONE_KEY};
 use crate::redis::{Batch, Call};
 
-/// The most memory for the keys that the tracked calls of a batch have read.
+/// The memory limit for recording the keys read by the tracked calls of a batch.
 const MAX_READ_KEY_BYTES: usize = 4 << 20;
 
 pub(in crate::redis) struct ReportBuilder {
-    /// It covers the calls that have their outcome. A deferred call is counted when it runs again.
+    /// Covers the calls that have completed. A deferred call is counted when it runs again.
     pub(super) report: BatchReport,
     slow_threshold: Option<Duration>,
     clock: fn() -> Duration,
-    /// When the present call began, if calls are timed.
+    /// When the current call started, if calls are timed.
     call_started_at: Duration,
     read_key_bytes: usize,
     current_call: CallStats,
 }
 
-/// What the present call has done so far. Look-ups have only `&self`, so they count in cells.
+/// The statistics of the current call. The counters are `Cell`s, because lookups only have `&self`.
 #[derive(Default)]
 struct CallStats {
     hits: Cell<u32>,
     misses: Cell<u32>,
-    /// So many further look-ups of the present command count as hits or misses.
+    /// How many more lookups by the current command count as hits or misses.
     lookups_to_count: Cell<usize>,
     /// See [`CallReport::read_keys`].
     read_keys: Option<Vec<Bytes>>,
@@ -52,9 +54,10 @@ impl ReportBuilder {
         self.current_call = CallStats { read_keys, ..CallStats::default() };
     }
 
-    /// Notes a command of the call, which may come from a script.
+    /// Records the start of a command within the current call. The command may come from a script.
     pub(super) fn start_command(&mut self, command: &CommandSpec, args: &[Bytes]) {
-        // A script reads only through its commands. `XREAD` may wait, but changes nothing.
+        // A script reads only through the commands that it calls. `XREAD` may block, but doesn't
+        // write.
         let is_read_only = match command.mode {
             CommandMode::Read => command.name != "evalsha_ro",
             CommandMode::Blocking => command.name == "xread",
@@ -63,7 +66,7 @@ impl ReportBuilder {
         if !is_read_only {
             return self.current_call.lookups_to_count.set(0);
         }
-        // Some commands look their one key up repeatedly.
+        // Some single-key commands look up their key repeatedly.
         self.current_call.lookups_to_count.set(if command.keys == ONE_KEY {
             1
         } else {
@@ -77,7 +80,8 @@ impl ReportBuilder {
                 self.current_call.read_keys = None;
                 return;
             }
-            // The word of a script would keep its whole command in memory.
+            // Copy the name, because an argument from a script would keep its whole command in
+            // memory.
             read_keys.push(Bytes::copy_from_slice(&key_name));
         }
     }
@@ -90,7 +94,7 @@ impl ReportBuilder {
         counter.set(counter.get() + 1);
     }
 
-    /// Adds the call at this position to the report.
+    /// Adds the current call, which is at `position` in the batch, to the report.
     pub(super) fn finish_call(&mut self, position: usize) {
         self.report.hits += self.current_call.hits.get();
         self.report.misses += self.current_call.misses.get();
@@ -105,7 +109,8 @@ impl ReportBuilder {
         }
     }
 
-    /// The time of the call that ends now, if it was slow. The next call begins at the same moment.
+    /// Returns the duration of the call that just finished if it was slow, and restarts the timer
+    /// for the next call.
     fn measure_slow_call(&mut self) -> Option<Duration> {
         let slow_threshold = self.slow_threshold?;
         let now = (self.clock)();

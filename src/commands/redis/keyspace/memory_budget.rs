@@ -1,15 +1,18 @@
-//! The memory that a batch may take. Commands reserve from it before they allocate.
+//! The memory budget of a batch of commands. Commands reserve memory from it before they allocate.
 //!
-//! The node gives each batch its *room*: a part of what its data leaves of `MaxMemory`. Two things fill it:
+//! The node gives each batch a share of the free memory (`MaxMemory` minus the memory used by
+//! data). Two things are charged to this budget:
 //!
-//! - What commands *hold*: their replies, and their lists of elements. When a command ends, only its reply stays.
-//! - What *writes* take until their entry is applied: their effects, and the copies of the pages and leaves that
-//!   they change, since the batch runs on a clone of the store.
+//! - *Reservations* by commands, for their replies and their temporary element lists. When a
+//!   command ends, only its reply stays reserved.
+//! - The memory that *writes* use until their log entry is applied: their effects (elementary
+//!   writes), and copies of the pages and leaves that they modify, since the batch runs on a
+//!   copy-on-write clone of the store.
 //!
-//! Removals and their notifications are exempt: a full node must be able to get rid of its data. The limits of an
-//! entry bound them.
+//! Removals and their notifications are exempt, because a full node must still be able to delete
+//! data. They are bounded by the limits of a log entry instead.
 //!
-//! All sizes are estimates from above, in bytes. A vector that grows takes three times its length for a moment.
+//! All sizes are upper estimates, in bytes. A growing vector briefly uses three times its length.
 
 use std::cell::Cell;
 
@@ -23,53 +26,56 @@ use crate::redis::error::Result;
 use crate::redis::notifications::is_notification;
 use crate::redis::reply::COPIES_PER_VALUE;
 
-/// What a word of a command or a value of a reply takes beside its bytes: its places in one or two vectors.
+/// The overhead of a command argument or a reply value in addition to its bytes: its slots in one
+/// or two vectors.
 const VALUE_OVERHEAD_BYTES: usize = 192;
 
-/// What a reference to a stored element takes in a vector or a tree.
+/// The memory used by a reference to a stored element in a vector or a tree.
 const ITEM_BYTES: usize = 96;
 
-/// What an effect takes in the store's record of changes.
+/// The overhead of an effect in the store's change records.
 const EFFECT_OVERHEAD_BYTES: usize = 128;
 
-/// The bytes of an effect are there four times: in the store, in its record of changes, in the log of effects, and
-/// in the entry.
+/// The bytes of an effect exist in four places: the store, its change records, the effect log, and
+/// the log entry.
 const COPIES_PER_EFFECT: usize = 4;
 
-/// A patch makes a whole new value in the store, and another in its record of changes.
+/// A patch (a partial update of a string) creates a complete new value in the store, and another in
+/// the change records.
 const COPIES_PER_PATCH: usize = 2;
 
-/// The change of a field copies its leaf of the map.
+/// Modifying a field copies the map leaf that contains it.
 const LEAF_BYTES: usize = 1 << 10;
 
-/// The memory of a batch.
+/// The memory limit and usage of a batch.
 #[derive(Debug)]
 pub(in crate::redis) struct MemoryBudget {
     pub(in crate::redis) limit: usize,
-    /// What commands hold. It is a cell, since reads reserve through `&self`.
+    /// The bytes reserved by commands. This is a `Cell`, because reads reserve through `&self`.
     pub(in crate::redis) reserved: Cell<usize>,
-    /// A call that is rolled back restores this.
+    /// Restored when a call is rolled back.
     pub(in crate::redis) writes: WriteMemoryUsage,
 }
 
-/// What the writes of a batch take.
+/// The memory used by the writes of a batch.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::redis) struct WriteMemoryUsage {
     effect_count: usize,
     /// The length of the encoded effects.
     logged_bytes: usize,
-    /// The keys that were changed. Their pages are at most the whole store before the batch.
+    /// The number of keys modified. Their copied pages are bounded by `store_bytes`, the size of
+    /// the store before the batch.
     changed_keys: usize,
     store_bytes: usize,
-    /// The changes of fields in [scattered](has_scattered_writes) maps. Their leaves are at most the whole of these maps
-    /// before the batch.
+    /// The number of field changes in maps with [scattered writes](has_scattered_writes). Their
+    /// copied leaves are bounded by `map_bytes`, the total size of those maps before the batch.
     changed_fields: usize,
     map_bytes: usize,
-    /// Whether the key of the last effect has such a map.
+    /// Whether the key of the last effect holds a map with scattered writes.
     last_key_is_scattered: bool,
-    /// The copies of the strings that were patched.
+    /// The size of the copies of patched strings.
     patched_bytes: usize,
-    /// The part of all this that removals have caused. It doesn't fill the room.
+    /// The part of the total that is caused by removals, and is not charged to the budget.
     exempt_bytes: usize,
     /// Whether the last effect is a removal, or a notification that follows one.
     last_effect_is_exempt: bool,
@@ -84,7 +90,7 @@ impl MemoryBudget {
 }
 
 impl WriteMemoryUsage {
-    /// What the clone no longer shares with the node's store.
+    /// Returns the bytes that the clone no longer shares with the node's store.
     pub(in crate::redis) fn copied_bytes(&self) -> usize {
         let page_bytes = (self.changed_keys * PAGE_BYTES).min(self.store_bytes);
         let leaf_bytes = (self.changed_fields * LEAF_BYTES).min(self.map_bytes);
@@ -106,20 +112,21 @@ const fn is_removal(effect: Effect<'_>) -> bool {
     matches!(effect, Effect::Delete | Effect::Expire | Effect::RemoveFields { .. })
 }
 
-/// Whether each change of a field usually hits another leaf. Lists and streams mostly change at their ends.
+/// Returns whether successive field changes usually hit different leaves. Lists and streams mostly
+/// change at their ends.
 const fn has_scattered_writes(kind: MapKind) -> bool {
     !matches!(kind, MapKind::List | MapKind::Stream)
 }
 
 impl Keyspace<'_> {
-    /// How much can still be reserved.
+    /// Returns the number of bytes that can still be reserved.
     pub(in crate::redis) fn free_memory(&self) -> usize {
         self.memory
             .limit
             .saturating_sub(self.memory.reserved.get() + self.memory.writes.charged_bytes())
     }
 
-    /// Reserves memory until the present command ends, or halts the call.
+    /// Reserves memory until the current command ends. Aborts the call if not enough is free.
     pub(in crate::redis) fn reserve(&self, bytes: usize) -> Result<()> {
         if bytes > self.free_memory() {
             return Err(AbortError::OutOfMemory.into());
@@ -128,28 +135,30 @@ impl Keyspace<'_> {
         Ok(())
     }
 
-    /// Reserves for a list of so many references to elements, or of their ranks or ids.
+    /// Reserves memory for a list of `count` element references, ranks or ids.
     pub(in crate::redis) fn reserve_items(&self, count: usize) -> Result<()> {
         self.reserve(count.saturating_mul(ITEM_BYTES))
     }
 
-    /// Reserves for a value of this length in a reply.
+    /// Reserves memory for a reply value of `length` bytes.
     pub(super) fn reserve_value(&self, length: usize) -> Result<()> {
         self.reserve(VALUE_OVERHEAD_BYTES + COPIES_PER_VALUE * length)
     }
 
-    /// Reserves for what a command makes of each of its words: a key with its prefix, or a number in the reply.
+    /// Reserves memory for what a command derives from each argument: a prefixed key, or an integer
+    /// in the reply.
     pub(in crate::redis) fn reserve_args(&self, args: &[Bytes]) -> Result<()> {
         self.reserve(args.iter().map(|arg| VALUE_OVERHEAD_BYTES + arg.len()).sum())
     }
 
-    /// Notes the new value of a string that is about to be patched. The patch's effect checks that it fits.
+    /// Accounts for the new value of a string that is about to be patched. The limit is checked
+    /// when the patch effect is reserved.
     pub(super) const fn record_patch(&mut self, length: usize) {
         self.memory.writes.patched_bytes += COPIES_PER_PATCH * length;
     }
 
-    /// Reserves for an effect until its entry is applied, or halts the call. This must precede the effect, which
-    /// marks its key as written.
+    /// Reserves memory for an effect until its log entry is applied, or aborts the call. Must be
+    /// called before the effect is applied, because applying it marks its key as written.
     pub(super) fn reserve_effect(&mut self, key: &[u8], effect: Effect<'_>) -> Result<()> {
         let bytes_before = self.memory.writes.total_bytes();
         self.record_copies(key, effect);
@@ -170,7 +179,7 @@ impl Keyspace<'_> {
         if fits { Ok(()) } else { Err(AbortError::OutOfMemory.into()) }
     }
 
-    /// Notes what an effect is about to copy.
+    /// Accounts for the pages and leaves that an effect is about to copy.
     fn record_copies(&mut self, key: &[u8], effect: Effect<'_>) {
         let StoreAccess::Write(store, log, index) = &self.access else { return };
         let writes = &mut self.memory.writes;
@@ -194,7 +203,7 @@ impl Keyspace<'_> {
         }
     }
 
-    /// Notes by how much the last effect has lengthened the log.
+    /// Accounts for the `bytes` that the last effect added to the effect log.
     pub(super) const fn record_logged_bytes(&mut self, bytes: usize) {
         self.memory.writes.logged_bytes += bytes;
         if self.memory.writes.last_effect_is_exempt {

@@ -1,7 +1,10 @@
-//! Lets a call delete as much with keyspace notifications as without.
+//! Drops the keyspace notifications of a call (a client's command or transaction) that overflows
+//! its log entry, so that enabling notifications doesn't reduce the number of keys that a call can
+//! delete.
 //!
-//! Notifications repeat the name of their key, so they fill an entry sooner than the deletions do. When the entry
-//! overflows, the call drops all its notifications, and ends with a mark that says what is [`OmittedEvents`].
+//! Notifications repeat the key name, so they fill a log entry faster than the deletions do. On
+//! overflow, the call drops all its notifications, and ends with a marker that describes what was
+//! omitted (see [`OmittedEvents`]).
 
 use std::mem;
 
@@ -12,17 +15,18 @@ use super::{Keyspace, StoreAccess, TOO_MANY_BYTES};
 use crate::redis::AbortError;
 use crate::redis::notifications::{OMISSION_CHANNEL, OmittedEvents, is_notification};
 
-/// The notifications of the present call.
+/// Tracks the notifications of the current call, and whether they are being omitted.
 #[derive(Debug, Default)]
 pub(in crate::redis) struct NotificationOverflow {
-    /// Whether notifications are on, and the call has the entry's first effects. A later call that overflows gets the
-    /// next entry instead.
+    /// Whether notifications are enabled and this call is the first to write to the log entry. A
+    /// later call that overflows is deferred to the next entry instead.
     can_omit: bool,
     is_omitting: bool,
-    /// How many keys the call has deleted, and how many of those as `DEL` does.
+    /// The number of keys that the call has deleted.
     deletions: usize,
+    /// How many of the deletions were plain, that is, made as `DEL` makes them.
     plain_deletions: usize,
-    /// How many messages it has besides those of the plain deletions.
+    /// The number of notifications that don't belong to a plain deletion.
     pub(super) other_notifications: usize,
 }
 
@@ -31,7 +35,7 @@ impl NotificationOverflow {
         NotificationOverflow { can_omit, ..NotificationOverflow::default() }
     }
 
-    /// Counts an effect, and returns whether it belongs into the entry.
+    /// Counts an effect (an elementary write), and returns whether to include it in the log entry.
     pub(super) fn admit_effect(&mut self, key: &[u8], effect: Effect<'_>) -> bool {
         self.deletions += usize::from(matches!(effect, Effect::Delete));
         let is_notification = is_notification(key, effect);
@@ -39,7 +43,8 @@ impl NotificationOverflow {
         !(self.is_omitting && is_notification)
     }
 
-    /// Notes that the messages since `notifications_before` had this value belong to the last deletion.
+    /// Records the last deletion as plain. `notifications_before` is the value that
+    /// `other_notifications` had before the deletion's notifications were published.
     pub(super) const fn record_plain_deletion(&mut self, notifications_before: usize) {
         self.plain_deletions += 1;
         self.other_notifications = notifications_before;
@@ -53,7 +58,7 @@ impl NotificationOverflow {
 }
 
 impl Keyspace<'_> {
-    /// Checks that the effects take at most so many bytes, if necessary without the call's notifications.
+    /// Checks that the effects fit in `max_bytes`, dropping the call's notifications if necessary.
     pub(super) fn ensure_effects_fit(&mut self, max_bytes: usize) -> Result<(), AbortError> {
         let StoreAccess::Write(_, log, _) = &mut self.access else { return Ok(()) };
         if log.len() > max_bytes && self.omission.can_omit && !self.omission.is_omitting {
@@ -68,7 +73,7 @@ impl Keyspace<'_> {
         if log.len() <= max_bytes { Ok(()) } else { Err(TOO_MANY_BYTES) }
     }
 
-    /// Ends the effects of a call with the mark, if it has omitted notifications.
+    /// Appends the marker to the call's effects if the call has omitted notifications.
     pub(in crate::redis) fn append_omission_marker(
         &mut self,
         size_before: u64,
@@ -78,7 +83,7 @@ impl Keyspace<'_> {
             return Ok(());
         }
         let omitted = self.omission.omitted_events();
-        // Only making room is worth disconnecting subscribers.
+        // Disconnecting subscribers is justified only if the call frees space.
         if omitted == OmittedEvents::Any && store.memory_usage() >= size_before {
             return Err(TOO_MANY_BYTES);
         }

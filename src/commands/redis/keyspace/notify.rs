@@ -1,5 +1,6 @@
-//! How commands publish their [keyspace notifications](crate::redis::notifications). Each message is an effect, like
-//! that of `PUBLISH`, so it is rolled back and committed together with its command.
+//! Publishes [keyspace notifications](crate::redis::notifications) for commands. As with `PUBLISH`,
+//! each message is an *effect* (an elementary write in the log entry), so it is committed or rolled
+//! back together with its command.
 
 use std::mem;
 
@@ -11,11 +12,13 @@ use crate::redis::expiry::Ttl;
 use crate::redis::link::FLUSH_CHANNEL;
 use crate::redis::notifications::{EventClass, NotificationFlags};
 
-/// A message isn't charged as a change, so that a call may make as many changes with notifications as without.
+/// Notifications are not charged to the change budget, so that enabling them doesn't reduce the
+/// number of changes that a call can make.
 const NOTIFICATION_COST: usize = 0;
 
 impl Keyspace<'_> {
-    /// Publishes an event of a key, if its class is on. The user needs no right to the channels.
+    /// Publishes `event` for `key` if its class is enabled. The user needs no permission on the
+    /// channels.
     #[inline]
     pub(in crate::redis) fn notify(
         &mut self,
@@ -32,7 +35,8 @@ impl Keyspace<'_> {
         Ok(())
     }
 
-    /// Publishes the event of a command that has removed elements, and then `del` if none is left.
+    /// Publishes the event of a command that removed elements, followed by `del` if the collection
+    /// is now empty.
     pub(in crate::redis) fn notify_removal(
         &mut self,
         class: EventClass,
@@ -76,7 +80,7 @@ impl Keyspace<'_> {
         Ok(())
     }
 
-    /// Sets the time to live of an existing key as `EXPIRE` and `PERSIST` do.
+    /// Sets the TTL of an existing key as `EXPIRE` and `PERSIST` do.
     pub(in crate::redis) fn expire_and_notify(&mut self, key: &[u8], ttl: Ttl) -> Result<()> {
         let event = match ttl {
             Ttl::Remaining(_) => Some("expire"),
@@ -88,7 +92,8 @@ impl Keyspace<'_> {
         event.map_or(Ok(()), |event| self.notify(EventClass::Generic, event, key))
     }
 
-    /// Replaces a key with the collection that `fill` writes, as `SUNIONSTORE` does. That is one event.
+    /// Replaces a key with the collection that `fill` writes, as `SUNIONSTORE` does. The
+    /// replacement is published as a single event.
     pub(in crate::redis) fn store_and_notify(
         &mut self,
         class: EventClass,
@@ -117,7 +122,7 @@ impl Keyspace<'_> {
         self.notify(EventClass::NewKey, "new", key)
     }
 
-    /// Marks the entry as a flush, after which clients empty their caches.
+    /// Marks the log entry as a flush, which makes clients invalidate their caches.
     pub(in crate::redis) fn notify_flush(&mut self) -> Result<()> {
         self.record_effect(FLUSH_CHANNEL, Effect::Publish(b""), NOTIFICATION_COST)
     }

@@ -1,14 +1,17 @@
-//! Lets a call empty a large collection element by element, as the scripts of job queues do.
+//! Merges field removals into ranges, so that a call can empty a large collection element by
+//! element, as job queue scripts do.
 //!
-//! Logged one by one, these removals wouldn't fit into an entry. So they count toward its limits only when the
-//! call has ended. If they are too many then, neighbours are merged into ranges.
+//! Logged individually, the removals wouldn't fit in one Raft log entry, so they count toward the
+//! entry's limits only when the call ends. If there are too many at that point, adjacent removals
+//! are merged into ranges.
 //!
-//! A *call* is a client's command, script or transaction, and a *removal* is an effect that removes fields of a
-//! map. The *log* here is the list of effects that becomes the entry. For a script that pops 200,000 elements:
+//! A *call* is a client's command, script or transaction, and a *removal* is an effect (an
+//! elementary write) that removes fields from a map. The *log* here is the list of effects that
+//! becomes the entry. For a script that pops 200,000 elements:
 //!
 //! 1. Each pop logs a removal, which [`RemovalCounter`] counts.
-//! 2. At the end of the call, `count_removals` finds that they are more changes than an entry may have.
-//! 3. [`merge_removals`] rewrites the call's effects. No field is left between those elements, so one range remains.
+//! 2. When the call ends, `charge_removals` finds that they exceed the entry's change limit.
+//! 3. [`merge_removals`] rewrites the effects as one range, since no field remains between them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
@@ -19,10 +22,10 @@ use raft_state::kv::{Effect, Map, Store, TypedValue};
 use super::{Keyspace, RANGE_FIELDS_PER_CHANGE, StoreAccess, TOO_MANY_BYTES};
 use crate::redis::AbortError;
 
-/// The most bytes of a call's removals before they are merged.
+/// The maximum size of a call's removals before merging.
 const MAX_REMOVAL_BYTES: usize = 32 << 20;
 
-/// The effects of the present call that remove fields.
+/// The number and total size of the current call's removals.
 #[derive(Debug, Default)]
 pub(in crate::redis) struct RemovalCounter {
     count: usize,
@@ -30,14 +33,14 @@ pub(in crate::redis) struct RemovalCounter {
 }
 
 impl RemovalCounter {
-    /// Notes a removal that takes so many bytes of the log.
+    /// Records a removal that adds `bytes` to the log.
     pub(super) const fn record(&mut self, bytes: usize) -> Result<(), AbortError> {
         self.count += 1;
         self.bytes += bytes;
         if self.bytes <= MAX_REMOVAL_BYTES { Ok(()) } else { Err(TOO_MANY_BYTES) }
     }
 
-    /// The longest log that may still fit into an entry once the removals are merged.
+    /// Returns the maximum log size that could still fit in an entry once the removals are merged.
     pub(super) const fn max_log_bytes(&self) -> usize {
         MAX_EFFECT_BYTES + self.bytes
     }
@@ -52,8 +55,8 @@ struct RemovedRange<'a> {
 }
 
 impl Keyspace<'_> {
-    /// Charges the removals of a finished call to the budget, after merging them if they don't fit. The
-    /// call's effects begin at the position `call_start` of the log.
+    /// Charges the removals of a finished call to the budget, merging them first if they don't fit.
+    /// The call's effects start at `call_start` in the log.
     pub(in crate::redis) fn charge_removals(
         &mut self,
         call_start: usize,
@@ -69,14 +72,14 @@ impl Keyspace<'_> {
     }
 }
 
-/// Merges adjacent removals among the effects after `call_start`, and returns how many changes the removals cost
-/// then. `store` is the state after all these effects.
+/// Merges adjacent removals among the effects from `call_start` on, and returns the cost of the
+/// merged removals in changes. `store` is the state after all these effects.
 fn merge_removals(log: &mut EffectLog, call_start: usize, store: &Store) -> usize {
     let original = log.clone();
     let order_sensitive = order_sensitive_keys(&original, call_start);
     let mut ranges_by_key: BTreeMap<&[u8], Vec<RemovedRange<'_>>> = BTreeMap::new();
     let mut changes = 0;
-    // The effects of the call are written again: first those that stay as they are, then the merged removals.
+    // Rewrite the call's effects: first the unmodified effects, then the merged removals.
     drop(log.rollback_to(call_start));
     for (key, effect) in original.effects_since(call_start) {
         match effect {
@@ -108,9 +111,9 @@ fn merge_removals(log: &mut EffectLog, call_start: usize, store: &Store) -> usiz
     changes
 }
 
-/// The keys whose removals must not be moved to the end of the call. If a call removes a field and then sets
-/// it again, a moved removal would delete the new value. Moving is safe for a key that only loses fields or
-/// is deleted, and isn't copied.
+/// Returns the keys whose removals must not be moved to the end of the call. If a call removes a
+/// field and then sets it again, a moved removal would delete the new value. Moving is safe for a
+/// key that only loses fields or is deleted, and isn't copied.
 fn order_sensitive_keys(log: &EffectLog, call_start: usize) -> BTreeSet<&[u8]> {
     let mut keys = BTreeSet::new();
     for (key, effect) in log.effects_since(call_start) {
@@ -123,12 +126,13 @@ fn order_sensitive_keys(log: &EffectLog, call_start: usize) -> BTreeSet<&[u8]> {
     keys
 }
 
-/// Joins two gaps if no remaining field lies between them. `None` means that the whole key is gone.
+/// Merges ranges that have no remaining field between them. `remaining_fields` is `None` if the
+/// whole key was deleted.
 fn merge_ranges(ranges: &mut Vec<RemovedRange<'_>>, remaining_fields: Option<Map<'_>>) {
     ranges.sort_unstable_by_key(|range| range.first);
-    // If the closure returns true, `next` is dropped, so `range` takes its fields over.
+    // If the closure returns true, `next` is dropped, so `range` must absorb it.
     ranges.dedup_by(|next, range| {
-        // The rank of a name is the number of remaining fields before it.
+        // The rank of a field is the number of remaining fields before it.
         let is_adjacent =
             remaining_fields.is_none_or(|map| map.rank(range.first) == map.rank(next.first));
         if is_adjacent {

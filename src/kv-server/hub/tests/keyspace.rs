@@ -1,4 +1,4 @@
-//! Keyspace notifications and changed keys.
+//! Tests of keyspace notifications, and of key tracking for client-side caching.
 
 use raft_commands::redis::link::FLUSH_CHANNEL;
 use raft_commands::redis::notifications::{OMISSION_CHANNEL, OmittedEvents, SETTING_KEY};
@@ -9,13 +9,14 @@ use super::*;
 const SHORT_TTL: ExpiryPolicy = ExpiryPolicy::TimeToLive(Duration::from_secs(1));
 
 impl TestLeader {
+    /// Applies an operation of the native API, as opposed to a Redis or etcd command.
     fn apply_native(&mut self, operation: Operation<'_>) {
         let mut command = Vec::new();
         Command::Change { session: None, operation }.encode(&mut command);
         self.apply(EntryKind::COMMAND, &command);
     }
 
-    /// A gate's notices in words.
+    /// Reads a gate's notices, and formats each as a string.
     fn read_notices_as_text(&mut self, client: ClientId) -> Vec<String> {
         let format_notice = |notice| match notice {
             LinkNotification::Message(channel, text) => {
@@ -47,7 +48,7 @@ fn catching_up_link_uses_the_notification_setting_at_each_entry() {
     leader.apply_native(Operation::Increment { key: b"k", by: 1 });
     leader.apply_native(Operation::PutFor { key: b"k", value: b"", lifetime: SHORT_TTL });
     leader.log_time = leader.log_time + Duration::from_secs(2);
-    // A command of Redis publishes its own event, and a call of etcd doesn't.
+    // A Redis command publishes its own event, whereas an etcd request doesn't.
     leader.apply_effects(&[
         ("k", Effect::Put(b"")),
         ("__keyevent@0__:append", Effect::Publish(b"k")),

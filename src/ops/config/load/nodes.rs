@@ -1,4 +1,4 @@
-//! Loads the nodes: their list, from `[Nodes]` or `RAFT_NODES`, and the keys of each.
+//! Loads the node list, from `[Nodes]` or `RAFT_NODES`, and each node's settings.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -17,7 +17,7 @@ use crate::config::settings::{Address, NodeConfig};
 use crate::config::suggest::closest_match;
 use crate::config::{suspicious_values, values};
 
-/// A line of `[Nodes]`.
+/// A `NodeN = X` line in `[Nodes]`.
 struct NodeDeclaration {
     id: NodeId,
     label: String,
@@ -25,7 +25,7 @@ struct NodeDeclaration {
 }
 
 impl Loader<'_> {
-    /// Adds the nodes of `[Nodes]`. Returns all labels, also those of nodes with mistakes.
+    /// Adds the nodes listed in `[Nodes]`. Returns all labels, including those of invalid nodes.
     pub(super) fn load_nodes_from_file(
         &mut self,
         overrides: &Overrides,
@@ -52,7 +52,7 @@ impl Loader<'_> {
         let names = list.nodes.iter().map(|node| (node.id, node.label.as_str()));
         self.assign_node_flags(overrides, NODES_VARIABLE, names);
         nodes.extend(list.nodes.iter().filter_map(|entry| self.load_env_node(entry)));
-        // A section that neither list names is probably mistyped.
+        // A section that appears in neither list is probably a typo.
         for section in &self.document.sections {
             let Some(label) = section.name.strip_prefix("Node.") else { continue };
             let is_listed = list.nodes.iter().any(|node| node.label == label);
@@ -66,7 +66,7 @@ impl Loader<'_> {
         list.nodes.into_iter().map(|node| node.label).collect()
     }
 
-    /// The lines of `[Nodes]`, ordered by number.
+    /// Parses the lines of `[Nodes]`, and sorts them by node id.
     fn parse_declarations(&mut self) -> Vec<NodeDeclaration> {
         let mut declarations: Vec<NodeDeclaration> = Vec::new();
         for section in self.document.sections.iter().filter(|section| section.name == "Nodes") {
@@ -132,7 +132,7 @@ impl Loader<'_> {
         }
     }
 
-    /// The node of a line in `[Nodes]`, if it has all required keys.
+    /// Loads a node declared in `[Nodes]`. Returns `None` if a required key is missing.
     fn load_declared_node(&mut self, declaration: &NodeDeclaration) -> Option<NodeConfig> {
         let NodeDeclaration { id, label, position } = declaration;
         let name = format!("Node.{label}");
@@ -160,7 +160,8 @@ impl Loader<'_> {
         self.finish_node(*id, settings)
     }
 
-    /// The node of an entry in `RAFT_NODES`. The entry overrides the node's section, if there is one.
+    /// Loads a node listed in `RAFT_NODES`. The entry overrides the node's section, if there is
+    /// one.
     fn load_env_node(&mut self, entry: &ListedNode) -> Option<NodeConfig> {
         let name = format!("Node.{}", entry.label);
         let mut settings = NodeSection::new(&entry.label);
@@ -203,7 +204,7 @@ impl Loader<'_> {
         Some(node)
     }
 
-    /// Reports a node whose HTTP address is also the one that it binds for nodes and clients.
+    /// Reports an HTTP address that conflicts with the node's listen address for peers and clients.
     fn check_http(&mut self, section: &str, http: &Address, listen_address: &Address) {
         let is_wildcard = |host: &str| ["0.0.0.0", "::"].contains(&host);
         let hosts_overlap = http.host == listen_address.host
@@ -219,7 +220,8 @@ impl Loader<'_> {
         self.origins.get(&(section.to_owned(), key)).cloned().unwrap_or(Origin::Default)
     }
 
-    /// Finds the node to start in the list named `list_name`, and gives it the flags that are about it.
+    /// Looks up the node being started in `nodes`, and assigns the per-node flags to it.
+    /// `list_name` is for error messages.
     fn assign_node_flags<'n>(
         &mut self,
         overrides: &Overrides,
@@ -238,11 +240,11 @@ impl Loader<'_> {
         self.flags.assign_node(label, &mut self.report);
     }
 
-    /// Reports sections of nodes that `[Nodes]` doesn't list, and any mistakes in them.
+    /// Reports node sections that `[Nodes]` doesn't list, and any errors in them.
     fn report_unlisted_nodes(&mut self, declarations: &[NodeDeclaration]) {
         let document = self.document;
         let next_id = declarations.last().map_or(1, |node| node.id.number().saturating_add(1));
-        // A label that was mistyped in its section leaves a listed node without one.
+        // A typo in a section's label leaves a listed node without a section.
         let has_no_section =
             |label: &&str| !self.sections.contains_key(format!("Node.{label}").as_str());
         let missing: Vec<&str> =

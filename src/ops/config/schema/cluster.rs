@@ -1,4 +1,4 @@
-//! The keys of `[Cluster]`.
+//! The key definitions of the `[Cluster]` section.
 
 use std::num::NonZeroU32;
 use std::path::PathBuf;
@@ -12,7 +12,8 @@ use crate::config::keys::{KeySpec, ValueKind};
 use crate::config::settings::{ClusterConfig, StorageClass};
 use crate::config::values;
 
-/// The values of `[Cluster]`: those of the released type, which gets no new fields, and the others.
+/// The values of `[Cluster]`. `cluster` has a stable public type that can't gain fields, so the
+/// remaining settings are stored next to it.
 #[derive(Clone, Debug)]
 pub(in crate::config) struct ClusterSection {
     pub(in crate::config) cluster: ClusterConfig,
@@ -22,20 +23,20 @@ pub(in crate::config) struct ClusterSection {
     pub(in crate::config) max_archive_age: MaxArchiveAge,
 }
 
-/// When a node misses the continuous backup.
+/// When a node reports that the continuous backup is out of date.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[doc(hidden)]
 pub enum MaxArchiveAge {
-    /// Only once an archiver has reported to this process.
+    /// A default limit applies, but only once an archiver has reported to this process.
     #[default]
     Unset,
-    /// From its start on.
+    /// This limit applies from the moment the node starts.
     Limit(Duration),
-    /// Never.
+    /// The check is disabled.
     Off,
 }
 
-/// An archiver reports every 2 s.
+/// The lower bound of `MaxArchiveAge`. An archiver reports every 2 s.
 const MIN_ARCHIVE_AGE: Duration = Duration::from_secs(10);
 
 pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[

@@ -1,4 +1,4 @@
-//! The dialect is that of Python's `configparser`.
+//! Tests that the INI parser matches Python's `configparser` and never panics.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -76,7 +76,7 @@ fn positions_count_characters_and_all_line_endings() {
     assert_eq!(document.lines.len(), 5);
 }
 
-/// What both readers agree on: sections, keys in the form in which they are compared, values.
+/// The content that both parsers must agree on: sections, normalized keys and values.
 type IniContent = BTreeSet<(String, Option<(String, String)>)>;
 
 fn extract_content(document: &Document) -> Option<IniContent> {
@@ -95,7 +95,7 @@ fn extract_content(document: &Document) -> Option<IniContent> {
     Some(content)
 }
 
-/// Reads each file and prints what it holds, all texts in hexadecimal.
+/// Parses each file and prints its content, with all strings hex-encoded.
 const PYTHON_SCRIPT: &str = r#"
 import configparser, sys
 def h(text): return text.encode('utf-8').hex()
@@ -124,7 +124,7 @@ fn decode_hex(hex: &str) -> String {
     String::from_utf8(bytes).unwrap()
 }
 
-/// What Python makes of each file; `None` where it refuses it.
+/// Parses each file with Python. The result is `None` for a file that Python rejects.
 fn parse_with_python(files: &[String]) -> Vec<Option<IniContent>> {
     raft_test_support::deadline::start();
     let directory = tempfile::tempdir().unwrap();
@@ -157,7 +157,7 @@ fn parse_with_python(files: &[String]) -> Vec<Option<IniContent>> {
     contents
 }
 
-/// The mistakes that aren't any to Python.
+/// The errors for input that Python accepts.
 const STRICTER_THAN_PYTHON: &[&str] = &[
     "[DEFAULT] isn't supported",
     "an indented line continues",
@@ -167,7 +167,7 @@ const STRICTER_THAN_PYTHON: &[&str] = &[
     "a section needs a name",
 ];
 
-/// A file put together from pieces that readers of ini files see differently.
+/// Generates a file from fragments that INI parsers tend to disagree on.
 fn random_file(rng: &mut StdRng) -> String {
     const FRAGMENTS: &[&str] = &[
         "[A]",

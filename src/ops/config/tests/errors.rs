@@ -1,9 +1,9 @@
-//! Files that are wrong, with the exact words for each.
+//! Tests of invalid configuration files and their exact error messages.
 
 use super::*;
 
-/// A file that begins with `prefix` has one mistake, in this column of its second line, or of the
-/// first if that is all of `prefix`.
+/// Asserts that a file starting with `prefix` has exactly one error, at `column` of the second line
+/// (or of the first, if `prefix` has only one).
 #[track_caller]
 fn assert_single_error(prefix: &str, column: usize, message: &str) {
     let line_number = prefix.lines().count().min(2);
@@ -16,7 +16,7 @@ fn assert_single_error(prefix: &str, column: usize, message: &str) {
     );
 }
 
-/// Replacing `from` by `to` in a file of three nodes gives exactly these findings.
+/// Asserts that replacing `from` with `to` in the three-node file yields exactly these diagnostics.
 #[track_caller]
 fn assert_errors_after_replace(from: &str, to: &str, expected: &[&str]) {
     let text = three_node_ini("");
@@ -133,8 +133,8 @@ fn invalid_value_errors_describe_allowed_values() {
     );
 }
 
-/// What becomes of a file when node A is started, or all nodes are; of the node's directories,
-/// those in `used_dirs` hold data.
+/// Runs the startup check for `node`, or for all nodes, and returns the warnings or errors. The
+/// directories in `used_dirs` contain data.
 fn check_start(text: &str, node: Option<&str>, used_dirs: &[&str]) -> Result<String, String> {
     let has_data = |path: &Path| used_dirs.iter().any(|used_dirs| path == Path::new(used_dirs));
     let result = load(text).and_then(|loaded| loaded.check_start(node, false, has_data));
@@ -167,7 +167,8 @@ fn suspicious_path_or_name_is_an_error_unless_data_exists() {
         );
         assert_eq!(check_start(&text, Some("A"), &[]), Err(expected_error.clone()));
         assert_eq!(check_start(&text, None, &[]), Err(expected_error));
-        // It is where the data is, or the name by which the other nodes know the cluster.
+        // The value is only a warning once the data is at that path, or the other nodes know the
+        // cluster by that name.
         let directory = match key {
             "Name" => "./datasets/raft/1".to_owned(),
             _ => format!("{value}/1"),
@@ -177,7 +178,7 @@ fn suspicious_path_or_name_is_an_error_unless_data_exists() {
             let expected = format!("raft.ini:2:{column}: warning: {key} = {value}: all of this is");
             assert!(warning.starts_with(&expected), "{warning}");
         }
-        // Whoever only looks for the nodes takes the file as it is.
+        // A client, which only needs the node addresses, accepts the file as it is.
         assert_eq!(load_warnings(&text), "");
     }
 }

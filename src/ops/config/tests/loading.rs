@@ -1,4 +1,4 @@
-//! Files that are right.
+//! Tests that load valid configuration files.
 
 use raft_model::{ClusterId, NodeId};
 

@@ -1,4 +1,4 @@
-//! What raft.ini promises, seen from outside.
+//! Black-box tests of raft.ini loading, and their shared helpers.
 
 mod dialect;
 mod errors;
@@ -11,10 +11,10 @@ use std::time::Duration;
 
 use super::*;
 
-/// The file of the small Python project from which this one grew.
+/// The raft.ini of the original Python project, which must still load.
 const ORIGINAL_INI: &str = include_str!("original.ini");
 
-/// The file that comes with the program.
+/// The raft.ini that ships with the program.
 const SHIPPED_INI: &str = include_str!("../../../../raft.ini");
 
 const EMPTY_ENV: [(&str, &str); 0] = [];
@@ -27,7 +27,7 @@ fn load_config(text: &str) -> Config {
     load(text).unwrap_or_else(|errors| panic!("{errors}")).config
 }
 
-/// The text of all mistakes of a file that has some.
+/// Loads an invalid file, and returns its formatted errors.
 fn load_errors(text: &str) -> String {
     match load(text) {
         Ok(_) => panic!("no mistake was found in\n{text}"),
@@ -35,7 +35,7 @@ fn load_errors(text: &str) -> String {
     }
 }
 
-/// The text of the warnings of a file without mistakes.
+/// Loads a valid file, and returns its formatted warnings.
 fn load_warnings(text: &str) -> String {
     format_warnings(&load(text).unwrap_or_else(|errors| panic!("{errors}"))).join("\n")
 }
@@ -44,7 +44,7 @@ fn format_warnings(loaded: &LoadedConfig) -> Vec<String> {
     loaded.warnings.iter().map(ToString::to_string).collect()
 }
 
-/// A file of three nodes, with `prefix` above it.
+/// Returns a three-node configuration that starts with `prefix`.
 fn three_node_ini(prefix: &str) -> String {
     let mut text = format!("{prefix}\n[Nodes]\nNode1 = A\nNode2 = B\nNode3 = C\n");
     for (label, port) in [("A", 1), ("B", 2), ("C", 3)] {

@@ -1,4 +1,4 @@
-//! `RAFT_NODES`, and keys of the node that is started.
+//! Tests of `RAFT_NODES`, and of overrides for the node being started.
 
 use super::*;
 

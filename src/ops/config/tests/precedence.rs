@@ -1,4 +1,4 @@
-//! Flags above the environment above the file above the defaults.
+//! Tests of overrides and their precedence: flags > environment > file > defaults.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -112,7 +112,8 @@ fn unknown_variable_causes_warning() {
     );
 }
 
-/// What Kubernetes sets in each pod for the service `raft-node-a`, whose port has the name `peer`.
+/// The variables that Kubernetes sets in each pod for the service `raft-node-a`, whose port is
+/// named `peer`.
 const KUBERNETES_ENV: &[(&str, &str)] = &[
     ("RAFT_NODE_A_SERVICE_HOST", "10.96.0.7"),
     ("RAFT_NODE_A_SERVICE_PORT", "3111"),
@@ -124,7 +125,7 @@ const KUBERNETES_ENV: &[(&str, &str)] = &[
     ("RAFT_NODE_A_PORT_3111_TCP_ADDR", "10.96.0.7"),
 ];
 
-/// What a Docker link to the container `db` by the name `raft-cluster` sets.
+/// The variables that Docker sets for a link to the container `db` with the alias `raft-cluster`.
 const DOCKER_ENV: &[(&str, &str)] = &[
     ("RAFT_CLUSTER_PORT", "tcp://172.17.0.5:3111"),
     ("RAFT_CLUSTER_PORT_3111_TCP", "tcp://172.17.0.5:3111"),

@@ -1,5 +1,5 @@
-//! The files of a node's latest events. There are two, which bounds their size: when the newer one
-//! is full, it replaces the older one.
+//! The two files that persist a node's recent events. Rotation bounds their size: when the newer
+//! file is full, it replaces the older one.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Read, Write};
@@ -8,24 +8,24 @@ use std::path::{Path, PathBuf};
 
 use super::quota::trim_to_quota;
 
-/// The most bytes of a file.
 const MAX_FILE_BYTES: u64 = 512 << 10;
 
-/// A full file with twice as many bytes of refusals keeps only so many, and goes on.
+/// The size to which each quota class (such as rejections) is trimmed in a full file. If trimming
+/// frees at least this much, the file is rewritten instead of rotated.
 const TRIMMED_CLASS_BYTES: usize = 64 << 10;
 
 pub(super) struct EventFiles {
     older_path: PathBuf,
     newer_path: PathBuf,
     file: File,
-    /// The length of its whole lines.
+    /// The length of `file` up to its last complete line.
     length: u64,
-    /// Whether the names of the files may not be durable yet.
+    /// Whether the files' directory entries may not be durable yet.
     needs_dir_sync: bool,
 }
 
 impl EventFiles {
-    /// Opens the files, and returns the lines that they have. A torn last line is cut off.
+    /// Opens the files and returns their lines. A torn last line is truncated.
     pub(super) fn open(
         [older_path, newer_path]: [PathBuf; 2],
     ) -> io::Result<(EventFiles, Vec<u8>)> {
@@ -39,7 +39,7 @@ impl EventFiles {
         Ok((EventFiles { older_path, newer_path, file, length, needs_dir_sync: true }, lines))
     }
 
-    /// Writes whole lines. If that fails, none of them counts.
+    /// Appends complete lines. On failure, none of them counts as written.
     pub(super) fn append(&mut self, lines: &[u8]) -> io::Result<()> {
         if self.length > 0 && self.length + lines.len() as u64 > MAX_FILE_BYTES {
             let combined = [&read_or_empty(&self.newer_path)?, lines].concat();
@@ -59,7 +59,7 @@ impl EventFiles {
         Ok(())
     }
 
-    /// Makes everything durable that was written.
+    /// Makes all written lines durable.
     pub(super) fn sync(&mut self) -> io::Result<()> {
         self.file.sync_data()?;
         if let (true, Some(directory)) = (self.needs_dir_sync, self.newer_path.parent()) {
@@ -85,7 +85,7 @@ impl EventFiles {
     fn rotate(&mut self) -> io::Result<()> {
         self.file.sync_data()?;
         match fs::rename(&self.newer_path, &self.older_path) {
-            // An earlier attempt has got this far.
+            // An earlier attempt has already renamed the file.
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             result => result?,
         }
@@ -99,8 +99,8 @@ fn open_for_append(path: &Path) -> io::Result<File> {
     OpenOptions::new().append(true).create(true).mode(0o640).open(path)
 }
 
-/// The contents of a file, which may be missing. It is never longer than this, unless somebody else
-/// has written it.
+/// Reads up to `MAX_FILE_BYTES` of a file, which is only longer if another program wrote it. A
+/// missing file reads as empty.
 fn read_or_empty(path: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     match File::open(path) {

@@ -1,5 +1,5 @@
-//! Keeps the latest events of a node: in memory for clients that ask, and in files for after a
-//! crash.
+//! The event recorder retains a node's recent log events: in memory, where clients can query them
+//! page by page, and in files, for analysis after a crash.
 
 mod files;
 mod quota;
@@ -23,30 +23,30 @@ use self::repeats::RepeatFilter;
 use super::TERMINAL_TARGET;
 use super::log_format::{self, EventSource};
 
-/// The most bytes of events that are kept in memory.
+/// The maximum total size of the events in memory.
 const MAX_BUFFER_BYTES: usize = 1 << 20;
 
-/// The most of them that belong to one [`QuotaClass`].
+/// The maximum total size of the events in one [`QuotaClass`].
 const QUOTA_BYTES: usize = MAX_BUFFER_BYTES / 8;
 
-/// The most bytes of a page, and so of a single event.
+/// The maximum size of a page, and therefore of a single event.
 const MAX_PAGE_BYTES: usize = 256 << 10;
 
 /// How long an event may wait for a sync.
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The pause after a failed write.
+/// The delay after a failed write.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// How long the process waits at its end until its last events are in the files.
+/// How long an exiting process waits for its last events to be written.
 const EXIT_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Events of level debug that are recorded, too: they help to explain elections.
+/// Debug-level events that are also recorded, because they help to explain elections.
 const RECORDED_DEBUG_EVENTS: [&str; 4] =
     ["connected", "connection_dropped", "message_dropped", "slow_commit"];
 
-/// Whether an event is recorded. Connections of programs that aren't nodes are left out: the health
-/// checks of a load balancer alone would push out everything else within hours.
+/// Whether an event should be recorded. Connections from non-nodes are skipped: a load balancer's
+/// health checks alone would evict everything else within hours.
 fn should_record(record: &Record<'_>) -> bool {
     let peer = record.key_values().get("peer".into()).and_then(|peer| peer.to_u64());
     if peer == Some(0) {
@@ -58,8 +58,8 @@ fn should_record(record: &Record<'_>) -> bool {
         && (record.level() <= Level::Info || is_recorded_debug_event())
 }
 
-/// The latest events of a node. Each is a line of the log in its JSON format. Writing one never
-/// waits for a disk.
+/// A buffer of a node's recent events, each a JSON log line. Recording an event never waits for the
+/// disk.
 #[derive(Clone, Default)]
 pub struct EventRecorder(Arc<Shared>);
 
@@ -70,19 +70,20 @@ struct Shared {
     events_written: Condvar,
 }
 
-/// The events in memory. They are numbered. The first number of a process is the time of its start,
-/// in nanoseconds, so that it is higher than all numbers of the process before.
+/// The events in memory. Each has a sequence number. A process's first sequence number is its start
+/// time in nanoseconds, so that it exceeds all numbers of the previous process.
 struct RecorderState {
-    /// In the order of their numbers. Refusals that were evicted leave gaps.
+    /// Ordered by sequence number. Evictions due to a quota leave gaps.
     lines: VecDeque<EventLine>,
-    /// The length of all `lines`, and of those of each [`QuotaClass`].
+    /// The total size of `lines`, and the size per [`QuotaClass`].
     total_bytes: usize,
     class_bytes: [usize; QuotaClass::ALL.len()],
-    /// The lowest number at which a page can begin.
+    /// The lowest sequence number at which a page can start.
     first_seq: u64,
-    /// The number of the first event that isn't in the files yet. `None` without files.
+    /// The sequence number of the first event that isn't in the files yet. `None` if there are no
+    /// files.
     first_unwritten: Option<u64>,
-    /// Whether the node has stopped, so that its thread for the files may end.
+    /// Whether the node has stopped, so that the writer thread may exit.
     is_finished: bool,
     writer_thread: Option<JoinHandle<()>>,
 }
@@ -110,10 +111,10 @@ impl Default for RecorderState {
 }
 
 impl EventRecorder {
-    /// Keeps the events in these two files, too, the older ones in the first. Those that are there
-    /// already come before the events of this process. If that fails, it is logged and nothing else
-    /// happens. A second call has no effect, and neither has one without the files' directory: a
-    /// node that was refused before it made its directory has no place for events.
+    /// Also persists the events in two files, `[older, newer]`. Events that are already in the
+    /// files are placed before this process's events. A failure is only logged. Does nothing on a
+    /// second call, or if the files' directory doesn't exist, as when a node was rejected before it
+    /// created its data directory.
     pub fn persist_to(&self, files: [PathBuf; 2]) {
         let EventRecorder(shared) = self;
         if shared.lock().first_unwritten.is_some() {
@@ -137,7 +138,7 @@ impl EventRecorder {
         }
     }
 
-    /// Takes the events of this node.
+    /// Returns a logger that writes this node's events to the recorder.
     pub fn logger(&self, source: EventSource) -> Logger {
         let mut builder = Builder::new();
         builder.filter_level(LevelFilter::Debug).write_style(WriteStyle::Never);
@@ -154,16 +155,16 @@ impl EventRecorder {
         builder.build()
     }
 
-    /// The events from this number on, as many as fit into a page, and their numbers. If there is no
-    /// such event, the page begins with the oldest one.
+    /// Returns up to one page of events starting at sequence number `from`, with their range of
+    /// sequence numbers. If `from` is out of range, the page starts at the oldest event.
     #[must_use]
     pub fn page(&self, from: u64) -> (Range<u64>, Vec<u8>) {
         let EventRecorder(shared) = self;
         shared.lock().page(from)
     }
 
-    /// Waits until all events are in the files, but at most a second, since the node has stopped.
-    /// Later events may not get there.
+    /// Waits up to a second for all events to be written, once the node has stopped. Later events
+    /// may not be persisted.
     pub fn finish(&self) {
         let EventRecorder(shared) = self;
         shared.lock().is_finished = true;
@@ -171,7 +172,7 @@ impl EventRecorder {
         let has_unwritten = |state: &mut RecorderState| {
             state.first_unwritten.is_some_and(|next| next < state.next_seq())
         };
-        // The caller continues in either case: the events are stored, or the time is up.
+        // The caller continues whether or not the wait timed out.
         drop(shared.events_written.wait_timeout_while(
             shared.lock(),
             EXIT_FLUSH_TIMEOUT,
@@ -184,13 +185,13 @@ impl EventRecorder {
     pub fn join(&self) {
         let thread = self.0.lock().writer_thread.take();
         if let Some(thread) = thread {
-            // If it has panicked, the panic hook has reported that.
+            // If the thread panicked, the panic hook has already reported it.
             let _ = thread.join();
         }
     }
 }
 
-/// Takes one whole line at a time.
+/// Every `write` must be one complete line.
 impl Write for EventRecorder {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let EventRecorder(shared) = self;
@@ -205,10 +206,11 @@ impl Write for EventRecorder {
 }
 
 impl Shared {
-    /// Writes all events to the files, at once, and syncs them a little later.
+    /// The writer thread: writes events to the files immediately, and syncs them shortly
+    /// afterwards.
     fn run_writer(&self, mut files: EventFiles) {
         let mut has_failed = false;
-        // Since when there are events that no sync covers.
+        // When the oldest unsynced event was written.
         let mut unsynced_since: Option<Instant> = None;
         loop {
             let until_sync =
@@ -220,7 +222,7 @@ impl Shared {
                 let (seqs, lines) = self.wait_for_unwritten(until_sync);
                 if lines.is_empty() {
                     if self.lock().can_exit() {
-                        // Nobody is left to hear of an error.
+                        // The node has stopped, so an error can't be reported.
                         let _ = files.sync();
                         return;
                     }
@@ -236,7 +238,7 @@ impl Shared {
                 if self.lock().is_finished {
                     return;
                 }
-                // Once is enough: the report itself is an event, too.
+                // Log only the first failure, since the warning is itself a recorded event.
                 if !std::mem::replace(&mut has_failed, true) {
                     log_write_error(&error);
                 }
@@ -245,7 +247,8 @@ impl Shared {
         }
     }
 
-    /// The next events that aren't in the files yet. Waits for them, at most for `timeout`.
+    /// Waits up to `timeout` for events that aren't in the files yet, and returns the next page of
+    /// them.
     fn wait_for_unwritten(&self, timeout: Option<Duration>) -> (Range<u64>, Vec<u8>) {
         let is_idle = |state: &mut RecorderState| state.is_flushed() && !state.is_finished;
         let state = self.lock();
@@ -273,7 +276,8 @@ impl RecorderState {
         }
         let line = self.new_line(self.next_seq(), line);
         self.lines.push_back(line);
-        // A share that is too large loses its own oldest lines, before any other line has to go.
+        // A class that exceeds its quota loses its own oldest lines before any other line is
+        // evicted.
         for class in QuotaClass::ALL {
             while self.class_bytes[class as usize] > QUOTA_BYTES {
                 let oldest = self.lines.iter().position(|line| line.class == Some(class));
@@ -286,7 +290,7 @@ impl RecorderState {
         }
     }
 
-    /// Makes a line that is to be kept, and counts its bytes.
+    /// Creates a line and adds its size to the byte counts.
     fn new_line(&mut self, seq: u64, text: &[u8]) -> EventLine {
         let class = QuotaClass::from_line(text);
         self.total_bytes += text.len();
@@ -296,7 +300,7 @@ impl RecorderState {
         EventLine { seq, text: text.into(), class }
     }
 
-    /// Removes the line at this position, and returns its number.
+    /// Removes the line at `position`, and returns its sequence number.
     fn evict(&mut self, position: usize) -> u64 {
         let line = self.lines.remove(position).expect("there are bytes, so there is a line");
         self.total_bytes -= line.text.len();
@@ -306,8 +310,8 @@ impl RecorderState {
         line.seq
     }
 
-    /// Puts the lines that the files have before those of this process, as far as there is room.
-    /// From now on, events are stored. A damaged line may be too long for any page.
+    /// Prepends the lines recovered from the files, as far as they fit, and enables persistence.
+    /// Skips corrupt lines that are too long for a page.
     fn prepend_recovered(&mut self, recovered: &[u8]) {
         self.first_unwritten = Some(self.first_seq);
         let lines = recovered.split_inclusive(|byte| *byte == b'\n').rev();
@@ -329,7 +333,7 @@ impl RecorderState {
         self.is_finished && self.is_flushed()
     }
 
-    /// The number of the next event.
+    /// The sequence number of the next event.
     fn next_seq(&self) -> u64 {
         self.lines.back().map_or(self.first_seq, |line| line.seq + 1)
     }
@@ -376,7 +380,7 @@ mod tests {
         range.map(|number| format!("{{\"number\":{number}}}\n"))
     }
 
-    /// All lines, page by page.
+    /// Reads all lines, page by page.
     fn read_all(recorder: &EventRecorder) -> String {
         let (mut text, mut from) = (Vec::new(), 0);
         loop {
@@ -394,7 +398,7 @@ mod tests {
         ["old", "new"].map(|name| directory.path().join(name))
     }
 
-    /// Starts to record in these files, as a new process does.
+    /// Starts a recorder on the files in `directory`, as a new process would.
     fn start_recorder(directory: &TempDir) -> EventRecorder {
         let recorder = EventRecorder::default();
         recorder.persist_to(file_paths(directory));
@@ -534,7 +538,7 @@ mod tests {
     fn disk_failure_does_not_affect_events_in_memory() {
         let directory = TempDir::new().unwrap();
         let recorder = start_recorder(&directory);
-        // Files can't be renamed to a directory that has contents.
+        // Rotation fails, because a file can't be renamed over a non-empty directory.
         fs::create_dir_all(directory.path().join("old/contents")).unwrap();
         record_lines(&recorder, numbered_events(0..60_000));
         let retained = read_all(&recorder);

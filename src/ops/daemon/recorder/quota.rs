@@ -1,17 +1,17 @@
-//! Events that clients can cause at will: refusals, and reads of all data.
+//! Quotas for the events that clients can cause at will: rejections and bulk reads.
 //!
-//! Each kind may take only its *share* of the recorded events, so that a flood pushes out only
-//! events of its own kind. The recorder calls [`trim_to_quota`] when its file is full.
+//! Each class of such events may only use part of the recorder's space, so that a flood only evicts
+//! events of the same class. The recorder calls [`trim_to_quota`] when its file is full.
 
 use crate::daemon::audit::REJECTION_EVENTS;
 
-/// A kind of events with a budget of its own.
+/// A class of events with its own quota.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum QuotaClass {
-    /// Refusals of clients that have connected themselves.
+    /// Rejections of directly connected clients.
     DirectRejections,
-    /// Refusals with a `via`: a gate or an admin has acted for the user, or has reported the refusal. Any client can
-    /// make such a report.
+    /// Rejections with a `via` field: a gate or admin acted on behalf of the user, or reported the
+    /// rejection. Any client can send such a report.
     ReportedRejections,
     /// Reads and watches of all keys.
     KeyReads,
@@ -27,9 +27,9 @@ impl QuotaClass {
         QuotaClass::Downloads,
     ];
 
-    /// The share that a recorded event, one line of JSON, counts against. `None` for all other events.
+    /// Classifies a recorded event, given as one JSON line. Returns `None` if no quota applies.
     ///
-    /// The line is searched, not parsed. No text of a client can look like a key, since JSON
+    /// The line is searched, not parsed. Client-supplied text can't look like a key, since JSON
     /// escapes its quotes.
     pub(super) fn from_line(line: &[u8]) -> Option<QuotaClass> {
         let line = String::from_utf8_lossy(line);
@@ -41,7 +41,8 @@ impl QuotaClass {
         if matches!(event, "snapshot_read" | "log_read") {
             return Some(QuotaClass::Downloads);
         }
-        // Of refused connections, only a hello that names a node is recorded, and no failure of TLS.
+        // A rejected connection is only recorded if its hello (handshake message) names a node. TLS
+        // failures aren't recorded.
         let is_rejected_connection =
             event == "connection_dropped" && fields.contains(r#","reason":"refused, "#);
         if !is_rejected_connection && !REJECTION_EVENTS.contains(&event) {
@@ -56,8 +57,8 @@ impl QuotaClass {
     }
 }
 
-/// Returns these lines without the oldest of each share, so that at most `quota_bytes` of each remain. Lines
-/// without a share all stay.
+/// Returns `lines` without the oldest lines of each class, so that at most `quota_bytes` per class
+/// remain. Lines without a class are all kept.
 pub(super) fn trim_to_quota(lines: &[u8], quota_bytes: usize) -> Vec<u8> {
     let mut class_bytes = [0; QuotaClass::ALL.len()];
     let mut kept_newest_first = Vec::new();

@@ -1,5 +1,6 @@
-//! Events that repeat for as long as a node is down or unreachable, or gets no votes. Only the
-//! first one of a series is recorded, because the others would push out what happened before.
+//! Suppresses events that repeat for as long as a node is down, is unreachable or gets no votes.
+//! Only the first event of such a series is recorded, because the repeats would evict earlier
+//! events.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
@@ -7,24 +8,23 @@ use std::time::{Duration, Instant};
 
 use log::{Record, kv};
 
-/// The names of these events.
 const REPEATING_EVENTS: [&str; 4] =
     ["connection_dropped", "message_dropped", "role", "vote_refused"];
 
-/// After this time without such an event, the next one begins a new series. So it does once the node
-/// was connected again, and for elections once there is a leader again.
+/// A series ends after this time without a repeat. It also ends when the peer reconnects or, for
+/// election events, when there is a leader again.
 const SERIES_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The most series that are remembered.
+/// The maximum number of tracked series.
 const MAX_SERIES: usize = 256;
 
-/// The series that go on, each with the time of its last event. The key is the other node's number, and
-/// the event with its reason and this node's term and role.
+/// The active series, each with the time of its last event. The key is the peer's node id, and a
+/// string of the event name, the reason, and the local term and role.
 #[derive(Default)]
 pub(super) struct RepeatFilter(Mutex<HashMap<(u64, String), Instant>>);
 
 impl RepeatFilter {
-    /// Whether this event only continues a series.
+    /// Tracks the event, and returns whether it repeats an active series.
     pub(super) fn is_repeat(&self, now: Instant, record: &Record<'_>) -> bool {
         let name = record.args().to_string();
         let is_connected = name == "connected";
@@ -41,7 +41,7 @@ impl RepeatFilter {
             series.retain(|(other, _), _| *other != peer);
             return false;
         }
-        // A new leader ends the series of the election.
+        // A new leader ends all series of election events.
         if has_leader {
             series.retain(|(_, event), _| {
                 !event.starts_with("role ") && !event.starts_with("vote_refused ")

@@ -1,9 +1,10 @@
-//! Explores every order of events, within bounds, for three nodes of which two have bootstrapped a
-//! cluster.
+//! A bounded model check of competing bootstraps: it explores every interleaving of events for
+//! three nodes, two of which have each bootstrapped a cluster.
 //!
-//! This is a small model of the protocol around the rule under test. Votes, entries and offers may
-//! be late, duplicated or lost, and nodes crash. A node that is offered a bootstrap entry with a
-//! higher rank takes it over. Elections are held without PreVote, which only makes them rarer.
+//! The rule under test, `BootstrapClaim::yields_to`, runs inside a small model of the protocol.
+//! Votes, entries and offers may be delayed, duplicated or lost, and nodes may crash. A node that
+//! is offered a higher-ranked bootstrap entry adopts it. Elections skip PreVote, which would only
+//! make them rarer.
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -12,13 +13,13 @@ use raft_model::{Bootstrap, Term};
 use super::bootstrap;
 use crate::bootstrap::BootstrapClaim;
 
-/// A bootstrap entry: the number of its founder is also its cluster id.
+/// Identifies a bootstrap entry. The founder's node id doubles as the cluster id.
 type Cluster = u8;
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 enum Role {
     Follower,
-    /// The nodes that have voted for it, one bit each.
+    /// Holds a bitmask of the nodes that have granted their vote.
     Candidate(u8),
     Leader,
 }
@@ -31,12 +32,12 @@ struct Node {
     /// The terms of the entries after the bootstrap entry. Each is the first entry of a leader,
     /// since other entries follow only when one of these is committed.
     log: Vec<u8>,
-    /// How many of them are durable. Only a leader sends entries before that.
+    /// The number of durable entries. Only a leader sends entries that aren't durable yet.
     durable_len: usize,
     role: Role,
-    /// How many of them it knows to be committed.
+    /// The number of entries that the node knows to be committed.
     committed_len: usize,
-    /// The last term of the node from which the bootstrap entry was taken over.
+    /// The last log term of the node whose bootstrap entry was adopted.
     adopted_term: u8,
 }
 
@@ -49,9 +50,9 @@ enum Message {
     RequestVote(Cluster, u8, usize, (u8, usize)),
     /// A vote: cluster, term, candidate, voter.
     Vote(Cluster, u8, usize, usize),
-    /// The entries of a leader: cluster, term.
+    /// A leader's log: cluster, term, entries.
     AppendEntries(Cluster, u8, Vec<u8>),
-    /// An acknowledgement: cluster, term, number of durable entries, follower.
+    /// An acknowledgement: cluster, term, sender, number of durable entries.
     Ack(Cluster, u8, usize, usize),
 }
 
@@ -129,7 +130,7 @@ fn bootstrap_for(cluster: Cluster) -> Bootstrap {
 }
 
 impl ModelState {
-    /// Nodes 1 and 2 have bootstrapped, node 3 is empty. They are counted from 0 here.
+    /// Nodes 1 and 2 (indexes 0 and 1) have bootstrapped, and node 3 is empty.
     fn new(remaining_crashes: u8, remaining_elections: u8) -> ModelState {
         let nodes = [Some(1), Some(2), None].map(Node::new);
         let mut state = ModelState {
@@ -143,7 +144,7 @@ impl ModelState {
         state
     }
 
-    /// Adds each node's present offer, and drops messages that can't change anything any more.
+    /// Adds each node's current offer, and drops messages that can no longer have an effect.
     fn normalize(&mut self) {
         for node in &self.nodes {
             let offer = node.cluster.map(|cluster| Message::Offer(cluster, node.last_term()));
@@ -214,7 +215,7 @@ impl ModelState {
         states
     }
 
-    /// The state after an event at one node, if that changes anything.
+    /// The state after an event at one node, or `None` if nothing changes.
     fn after_event(
         &self,
         index: usize,
@@ -226,7 +227,7 @@ impl ModelState {
         (state != *self).then_some(state)
     }
 
-    /// The state after a leader finds that its log is on a majority.
+    /// The state after a leader finds that a majority has stored its log.
     fn after_commit(&self, index: usize) -> Option<ModelState> {
         let leader = &self.nodes[index];
         let (cluster, length) = (leader.cluster?, leader.log.len());
@@ -260,8 +261,8 @@ impl ModelState {
         Some(state)
     }
 
-    /// Checks that the nodes come together once all are up and connected: none may stay in another
-    /// cluster, and the next leader's log must have every committed entry.
+    /// Asserts that the nodes converge once all are up and connected: they must end up in the same
+    /// cluster, and the next leader's log must contain every committed entry.
     fn assert_converges(&self) {
         let mut nodes = self.nodes.clone();
         for node in &mut nodes {
@@ -285,7 +286,7 @@ impl ModelState {
     }
 }
 
-/// A node that gives up its bootstrap entry for another one, now that all offers are known.
+/// Finds a node that would adopt another bootstrap entry, given all current offers.
 fn find_cluster_switch(nodes: &[Node]) -> Option<(usize, Cluster, u8)> {
     let offers = nodes.iter().filter_map(|node| Some((node.cluster?, node.last_term())));
     let mut pairs = offers.flat_map(|offer| (0..nodes.len()).map(move |index| (index, offer)));
@@ -345,7 +346,7 @@ fn handle_message(
     }
 }
 
-/// Explores all orders. Returns the clusters that have committed something in any of them.
+/// Explores all interleavings. Returns the clusters that commit an entry in at least one of them.
 fn explore(crashes: u8, elections: u8) -> BTreeSet<Cluster> {
     let initial = ModelState::new(crashes, elections);
     let mut visited = HashSet::from([initial.clone()]);

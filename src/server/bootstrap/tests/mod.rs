@@ -1,5 +1,5 @@
-//! Which node bootstraps, which one waits to be added, and which of two bootstrap entries gives
-//! way.
+//! Tests which node bootstraps, which node waits to be added, and which of two competing bootstrap
+//! entries yields.
 
 mod interleavings;
 
@@ -205,7 +205,7 @@ fn all_nodes_hint_at_founder_started_with_join() {
         let missing = missing(node);
         assert_eq!((missing.len(), missing[0].0), (1, id(1)));
         assert!(missing[0].1.contains("started with --join"), "{missing:?}");
-        // If one of them is in a cluster, it may add this node.
+        // A peer that is already in a cluster may add this node.
         node.on_connected(member(3), true, Time::ZERO);
         assert!(node.missing_nodes().is_empty());
     }
@@ -314,7 +314,7 @@ fn learner_neither_bootstraps_nor_blocks_the_lowest_voter() {
     assert_eq!(bootstrap.founder, id(2));
 }
 
-/// The members of a cluster that nodes 1 to `nodes_up` form without the others of five.
+/// The configuration of a five-node cluster that was bootstrapped with only nodes `1..=nodes_up`.
 fn bootstrapped_by(nodes_up: u16) -> Configuration {
     let mut bootstrapper = bootstrapper(1, 5, true);
     for peer in 2..=nodes_up {

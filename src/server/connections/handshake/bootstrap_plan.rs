@@ -1,4 +1,4 @@
-//! The check between two nodes that are in no cluster yet.
+//! The handshake check between two nodes that aren't in a cluster yet.
 
 use raft_model::SnapshotId;
 use raft_wire::{HelloRejection, PeerInfo};
@@ -6,7 +6,7 @@ use raft_wire::{HelloRejection, PeerInfo};
 use super::{HandshakeError, Handshaker, reject};
 
 impl Handshaker {
-    /// Checks that both nodes want to form the same cluster.
+    /// Checks that both nodes intend to bootstrap the same cluster.
     pub(super) fn check_bootstrap_plan(&self, peer: &PeerInfo) -> Result<(), HandshakeError> {
         if peer.nodes_hash != self.local_node.nodes_hash {
             let message = if self.local_node.join_only {

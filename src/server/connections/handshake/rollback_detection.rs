@@ -1,4 +1,5 @@
-//! What this node has seen of the others: their starts, and what they have acknowledged.
+//! Detects peers whose data directory was rolled back or cloned, by comparing each hello with the
+//! peer's known starts and acknowledged progress. See docs/rollback-protocol.md.
 
 use std::time::Duration;
 
@@ -8,22 +9,23 @@ use raft_wire::{HelloRejection, KnownProgress, PeerInfo, PeerState};
 use super::{HandshakeError, Handshaker, KnownStart, LocalState, reject};
 use crate::identity::data_loss::{describe_data_loss, describe_lower_boot, detect_lost_state};
 
-/// The bootstrap entry. It binds no node until an entry after it is committed.
+/// The index of the bootstrap entry, which isn't binding until an entry after it is committed.
 const BOOTSTRAP_INDEX: Index = Index(1);
 
-/// How long after a refusal as `outdated` an older hello of the same start may still arrive: as
-/// long as a connection attempt lasts.
+/// How long after an `outdated` rejection an older hello from the same process may still arrive.
+/// This is the duration of a connection attempt.
 pub(super) const MAX_HELLO_DELAY: Duration = Duration::from_secs(2);
 
-/// The highest boot that is taken from a peer. Hellos and the hard state must stay readable.
+/// The highest boot count that is accepted from a peer, so that hellos and the hard state stay
+/// decodable.
 const MAX_BOOT: Boot = Boot(1 << 60);
 
-/// The most nodes, other than members, whose latest start is remembered.
+/// The maximum number of non-members whose latest start is remembered.
 pub(super) const MAX_NON_MEMBERS: usize = 16;
 
 impl Handshaker {
-    /// Records what a leader reports in a heartbeat: what each member has acknowledged in its term,
-    /// and up to where it has committed. `members` is this node's own configuration.
+    /// Records the progress report in a leader's heartbeat: each member's match index in the
+    /// leader's term, and the commit index. `configuration` is this node's own.
     pub(crate) fn record_matches(
         &mut self,
         (term, commit): (Term, Index),
@@ -31,8 +33,8 @@ impl Handshaker {
         configuration: &Configuration,
     ) {
         if commit <= BOOTSTRAP_INDEX {
-            // The bootstrap entry binds no node yet: one that gives it up drops what it has
-            // acknowledged.
+            // The bootstrap entry isn't binding yet: a node that abandons it discards the entries
+            // that it has acknowledged.
             return;
         }
         if matches.is_empty() {
@@ -48,13 +50,13 @@ impl Handshaker {
         }
     }
 
-    /// Forgets what was reported in another cluster.
+    /// Clears the progress that was reported in a previous cluster.
     pub(crate) fn clear_matches(&mut self) {
         self.matches.clear();
         self.outdated_starts.clear();
     }
 
-    /// Forgets what `member` has acknowledged, if its log in this state contradicts that.
+    /// Clears the acknowledged progress of `member` if its reported `state` contradicts it.
     pub(crate) fn clear_contradicted_match(&mut self, member: Member, state: &PeerState) {
         if let Some(known) = self.matches.get_mut(&member)
             && detect_lost_state(known, state.term, state.last.index).is_some()
@@ -64,19 +66,22 @@ impl Handshaker {
         }
     }
 
-    /// Another process has run as this node with the boot `other`. Returns the boot with which peers admit this one.
+    /// Raises the boot count above `other`, which another process has used under this node's
+    /// identity. Returns the new count, with which peers admit this process.
     pub(crate) fn raise_boot_above(&mut self, other: Boot) -> Boot {
         self.local_node.boot = self.local_node.boot.max(other.min(MAX_BOOT).next());
         self.local_node.boot
     }
 
-    /// The process of `member` that was admitted with its highest known boot.
+    /// The start number of the process that was admitted with the highest known boot count of
+    /// `member`.
     pub(crate) fn admitted_start(&self, member: Member) -> Option<StartNumber> {
         let known = self.starts.get(&member)?;
         (known.boot == self.known_progress(member).boot).then_some(known.start)
     }
 
-    /// What this node tells `member` about itself, so that it can check its own directory.
+    /// The known progress of `member`, which is sent to that member so that it can check its own
+    /// data directory.
     pub(crate) fn known_progress(&self, member: Member) -> KnownProgress {
         let known = self.matches.get(&member).copied().unwrap_or_default();
         let admitted_boot = self.starts.get(&member).map(|start| start.boot).unwrap_or_default();
@@ -93,9 +98,9 @@ impl Handshaker {
         if peer.boot != known.boot {
             return check_match(&known, member, peer);
         }
-        // A leader's report about this very start may have arrived before its hello. A start that
-        // was admitted before checks the known progress itself, and another start of the same boot is a
-        // copy, which `check_start` finds.
+        // A leader's report about this same process may have overtaken its hello. A process that
+        // was admitted before checks the known progress itself, and a different process with the
+        // same boot count is a clone, which `check_start` detects.
         if self.starts.get(&member).is_some_and(|known| known.boot == peer.boot) {
             return Ok(());
         }
@@ -147,8 +152,8 @@ impl Handshaker {
         Ok(())
     }
 
-    /// Keeps the latest starts of only a few nodes that aren't members. They are kept because such
-    /// a node may be a member that this one doesn't know yet.
+    /// Evicts the least recently seen non-members beyond the limit. A few are kept because such a
+    /// node may be a member that this node doesn't know about yet.
     fn evict_non_members(&mut self, local: &LocalState<'_>) {
         let is_non_member = |member: &Member| {
             local
@@ -164,7 +169,7 @@ impl Handshaker {
     }
 }
 
-/// Refuses the member if it has less than is known of it.
+/// Rejects the member if its hello is behind its known progress.
 fn check_match(
     known: &KnownProgress,
     member: Member,

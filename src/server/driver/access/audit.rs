@@ -1,8 +1,8 @@
-//! The audit trail: refused requests, failed logins, changes of users, roles and members, and reads
-//! of all data.
+//! The audit trail: rejected requests, failed logins, changes to users, roles and membership, and
+//! reads of the entire data set.
 //!
-//! This module finds out which client has done what, and turns it into a [`NodeEvent`] for the log.
-//! Any user with the privilege `monitor` can read those events, so none of them names a key of the
+//! This module attributes each action to a client, and emits a [`NodeEvent`] for the event log. Any
+//! user with the `monitor` privilege can read those events, so they never contain keys from the
 //! store.
 
 use raft_consensus::{Output, RequestToken};
@@ -17,7 +17,7 @@ use crate::driver::consensus::{
 };
 use crate::driver::replica::Replica;
 
-/// How many requests and logins were refused.
+/// The number of rejected requests and logins.
 #[derive(Clone, Debug, Default)]
 pub struct RejectionCounts {
     pub requests: u64,
@@ -36,11 +36,13 @@ impl RejectionCounts {
 
 #[derive(Debug, Default)]
 pub(super) struct AuditState {
-    /// Limits the rate of events about this node's own refusals.
+    /// Rate-limits events about this node's own rejections.
     local_throttle: AuditThrottle,
-    /// Does the same for those that gates report, so that they can't hide the node's own.
+    /// Rate-limits the rejections that gates report. It is separate so that they can't crowd out
+    /// the node's own.
     gate_throttle: AuditThrottle,
-    /// The changes that the core was asked for, until it makes them entries or refuses them.
+    /// Changes that were submitted to the consensus core, which hasn't appended or rejected them
+    /// yet.
     pending_changes: Vec<(RequestToken, AuditedChange)>,
     metrics: AuditMetrics,
 }
@@ -55,13 +57,13 @@ pub(crate) struct AuditMetrics {
 
 /// The user that a client's token or certificate names.
 struct ClaimedUser {
-    /// Empty if it names none.
+    /// Empty if the credentials don't name a user.
     name: String,
-    /// Whether the cluster has that user.
+    /// Whether the user exists in the cluster.
     exists: bool,
 }
 
-/// Refusals.
+/// Rejections.
 impl AccessControl {
     pub(crate) const fn metrics(&self) -> &AuditMetrics {
         &self.audit.metrics
@@ -71,7 +73,7 @@ impl AccessControl {
         earliest([self.audit.local_throttle.deadline(), self.audit.gate_throttle.deadline()])
     }
 
-    /// Counts and logs a refusal of this node.
+    /// Counts and logs a rejection by this node.
     pub(crate) fn record_rejection(&mut self, outbox: &mut Outbox, record: AuditRecord) {
         self.audit.metrics.local_rejections.record(&record);
         if let Some(record) = self.audit.local_throttle.admit(outbox.now(), record) {
@@ -79,7 +81,8 @@ impl AccessControl {
         }
     }
 
-    /// Notes the requests that were refused for lack of a permission. Returns whether there were any.
+    /// Records the requests that were denied for lack of permission. Returns whether there were
+    /// any.
     pub(crate) fn record_denials(
         &mut self,
         outbox: &mut Outbox,
@@ -103,7 +106,7 @@ impl AccessControl {
         !denials.is_empty()
     }
 
-    /// Notes what a gate says that it has refused its clients.
+    /// Records the rejections that a gate reports for its own clients.
     pub(crate) fn record_gate_report(
         &mut self,
         outbox: &mut Outbox,
@@ -123,7 +126,7 @@ impl AccessControl {
         }
     }
 
-    /// Logs the sums of the refusals that were held back, if their period has ended or the node is
+    /// Logs summaries of the throttled rejections, once their period has ended or the node is
     /// shutting down.
     pub(crate) fn flush_throttled_rejections(&mut self, consensus: &mut RaftHandle) {
         let mut summaries = Vec::new();
@@ -139,9 +142,9 @@ impl AccessControl {
     }
 }
 
-/// Changes of users, roles and members.
+/// Changes to users, roles and membership.
 impl AccessControl {
-    /// Remembers a client's change of users or roles, which goes to the core with this token.
+    /// Tracks a client's user or role change, which is submitted to the core with `token`.
     pub(super) fn track_permission_change(
         &mut self,
         clients: &Clients,
@@ -151,8 +154,8 @@ impl AccessControl {
         command: &[u8],
     ) {
         let Ok(change) = PermissionChange::decode(command) else { return };
-        // A change that the state machine will refuse isn't logged. The leader can tell that,
-        // because it has applied all earlier changes, unless it ignores permissions.
+        // Don't log a change that the state machine will reject. The leader can predict that,
+        // because it has applied all earlier changes, unless it bypasses permission checks.
         let may_take_effect =
             self.is_bypassed || replica.state().permissions().with_change(&change).is_ok();
         if may_take_effect {
@@ -167,7 +170,7 @@ impl AccessControl {
         }
     }
 
-    /// Remembers a client's request for these members, which goes to the core with this token.
+    /// Tracks a client's membership change, which is submitted to the core with `token`.
     pub(crate) fn track_membership_change(
         &mut self,
         consensus: &RaftHandle,
@@ -195,8 +198,8 @@ impl AccessControl {
         self.audit.pending_changes.push((token, AuditedChange { subject, actor, description }));
     }
 
-    /// Logs a requested change as soon as the core has made it an entry. At its commit, this node
-    /// may be gone, and no other one knows the client.
+    /// Logs a tracked change as soon as the core appends it. By the time it commits this node may
+    /// be down, and no other node knows the client.
     pub(crate) fn audit_consensus_output(&mut self, outbox: &mut Outbox, output: &Output) {
         let (token, entry_index) = match output {
             Output::Proposed { token: Some(token), header, .. } => (token, Some(header.id.index)),
@@ -220,7 +223,8 @@ impl AccessControl {
     }
 }
 
-/// Notes that a client is sent a part of a snapshot or of the log.
+/// Audits a chunk of a snapshot or of the log that is sent to a client, if it starts a new
+/// download.
 pub(crate) fn audit_download_chunk(
     outbox: &mut Outbox,
     clients: &mut Clients,
@@ -233,7 +237,7 @@ pub(crate) fn audit_download_chunk(
     }
 }
 
-/// Notes a permitted read, if it asks for the values of all keys.
+/// Audits an authorized read if it requests the values of all keys.
 pub(crate) fn audit_read(
     outbox: &mut Outbox,
     clients: &Clients,
@@ -260,7 +264,7 @@ fn resolve_actor(replica: &Replica, origin: &ClientOrigin) -> AuditActor {
     let connection_user = claimed_user(replica, &origin.identity).name;
     let address = origin.address.clone();
     match &origin.identity {
-        // A gate or an admin acts for another user.
+        // A gate or an admin is acting on behalf of another user.
         ClientIdentity::OnBehalfOf { user, .. } => AuditActor {
             user: user.clone(),
             via: user_at_address(&connection_user, &address),
@@ -270,7 +274,7 @@ fn resolve_actor(replica: &Replica, origin: &ClientOrigin) -> AuditActor {
     }
 }
 
-/// The user of the connection itself, even if it acts for another.
+/// The connection's own user, even if it acts on behalf of another user.
 fn claimed_user(replica: &Replica, identity: &ClientIdentity) -> ClaimedUser {
     let authenticated = identity.authenticated();
     match (Requester::new(authenticated, replica.state().permissions()).user(), authenticated) {
@@ -285,7 +289,7 @@ fn user_at_address(user: &str, address: &str) -> String {
     format!("{user}@{address}")
 }
 
-/// For example `user_add ann: root, billing`.
+/// Describes a permission change, for example `user_add ann: root, billing`.
 fn describe_permission_change(change: &PermissionChange<'_>) -> String {
     let mut text = change.name().to_owned();
     if let Some(subject) = change.subject() {
@@ -303,7 +307,7 @@ fn describe_permission_change(change: &PermissionChange<'_>) -> String {
     format!("{text}: {detail}")
 }
 
-/// For example `remove 2; add 4 voter host:port`.
+/// Describes a membership change, for example `remove 2; add 4 voter host:port`.
 fn describe_membership_change(before: &[MemberInfo], after: &[MemberInfo]) -> String {
     let is_listed = |member: &MemberInfo, members: &[MemberInfo]| {
         members.iter().any(|other| other.id == member.id && other.incarnation == member.incarnation)

@@ -1,10 +1,10 @@
-//! Permissions and the audit trail. It guards against requests by rights that were taken away.
+//! Permission checks and the audit trail. Ensures that revoked permissions can't be used.
 //!
-//! A write is decided by a leader that has applied every change of users and roles in its log. A
-//! read is decided when it is answered, by the state that answers it, and so are watches and the
-//! requests for logs and snapshots. So after a permission was taken away, no later request succeeds
-//! by it, except at a node that hasn't learned of the change yet: there stale reads, watches, and
-//! requests for logs and snapshots still do.
+//! A write is authorized by a leader that has applied every user and role change in its log. A read
+//! is authorized when it is served, against the state that serves it; so are watches and requests
+//! for logs and snapshots. Once a permission is revoked, no later request can therefore use it. The
+//! exception is a node that hasn't learned of the change yet, where stale reads, watches, and
+//! requests for logs and snapshots still succeed.
 
 mod audit;
 mod rules;
@@ -24,34 +24,35 @@ use super::clients::{AuthorizeError, ClientRead, Clients, Denial, RequestError};
 use super::consensus::{ClientId, HealthProblem, RaftHandle};
 use super::replica::Replica;
 
-/// The users and roles, as far as the driver has to remember anything about them.
+/// The driver's state for authorization and auditing. The users and roles themselves are replicated
+/// state.
 #[derive(Debug, Default)]
 pub(crate) struct AccessControl {
-    /// Whether this node lets everybody do everything, whatever the permissions are.
+    /// Whether this node skips all permission checks (`--ignore-permissions`).
     is_bypassed: bool,
-    /// Where the log changes them.
+    /// The last log entries that change users and roles.
     entries: PermissionEntries,
-    /// How many changes were proposed and have no entry yet.
+    /// The number of permission changes that were proposed but not yet appended.
     pending_changes: usize,
-    /// Those by which watches and scans were checked last.
+    /// The permissions that open watches and scans were last checked against.
     checked_permissions: Arc<Permissions>,
     audit: AuditState,
-    /// What to say about the end of the node's certificate, if it is near.
+    /// A warning if the node's certificate expires soon.
     certificate_expiry_warning: Option<String>,
-    /// Why the changed files of `[Tls]` can't be loaded, if they can't.
+    /// The error, if any, from reloading the changed `[Tls]` files.
     certificate_reload_error: Option<String>,
 }
 
-/// Following the log.
+/// Tracking permission changes in the log.
 impl AccessControl {
-    /// The log that the node has started with changes users and roles in these entries.
+    /// Records the permission changes that were found in the log at startup.
     pub(crate) fn init_from_log(&mut self, consensus: &RaftHandle, entries: PermissionEntries) {
         self.entries = entries;
         // A snapshot may have replaced the end of the log.
         self.truncate(consensus.raft().last_log_id().index);
     }
 
-    /// The entries after `keep` were replaced by these.
+    /// Records that the log entries after `keep` were replaced with `entries`.
     pub(crate) fn truncate_and_append(&mut self, keep: Index, entries: &Batch) {
         self.truncate(keep);
         let changes = entries.metadata().iter().filter(|meta| meta.kind == EntryKind::PERMISSIONS);
@@ -60,12 +61,12 @@ impl AccessControl {
         }
     }
 
-    /// The log no longer has the entries after `keep`.
+    /// Records that the log entries after `keep` were removed.
     pub(crate) fn truncate(&mut self, keep: Index) {
         self.entries.truncate(keep);
     }
 
-    /// This leader has made an entry.
+    /// Records an entry that this node has appended as the leader.
     pub(crate) fn append(&mut self, header: EntryHeader, payload: &[u8]) {
         self.truncate(header.id.index.previous());
         if header.kind == EntryKind::PERMISSIONS {
@@ -74,23 +75,22 @@ impl AccessControl {
         }
     }
 
-    /// The core has refused a client's command.
+    /// Records that the consensus core has rejected a client's command.
     pub(crate) fn on_proposal_rejected(&mut self, command: &[u8]) {
         if PermissionChange::matches_tag(command) {
             self.pending_changes -= 1;
         }
     }
 
-    /// Whether there may be a change that the state machine hasn't applied. `applied` is the last
-    /// entry that it has.
+    /// Whether a permission change may be pending beyond the state machine's `applied` index.
     fn has_unapplied_changes(&self, applied: Index) -> bool {
         self.pending_changes > 0 || applied < self.entries.last
     }
 }
 
-/// Deciding.
+/// Authorization.
 impl AccessControl {
-    /// Decides whether the client may make this request now.
+    /// Checks whether the client may make this request now.
     pub(crate) fn authorize_request(
         &self,
         consensus: &RaftHandle,
@@ -101,7 +101,8 @@ impl AccessControl {
     ) -> Result<(), RequestError> {
         let state = replica.state();
         let is_leader = consensus.raft().leadership_term().or(consensus.leader_term()).is_some();
-        // The users are still those of before the snapshot. They can't judge what is newer than that.
+        // While a snapshot is loading, the permissions predate it, and can't authorize access to
+        // newer state.
         let needs_newer_state = reads_files(request) || (is_leader && is_leader_only(request));
         if needs_newer_state && replica.is_loading_in_place() {
             return Err(RequestError::LoadingSnapshot);
@@ -128,7 +129,8 @@ impl AccessControl {
         })
     }
 
-    /// The entry for a command that was permitted. While permissions are in force, it names the user.
+    /// Returns the entry kind and payload for an authorized command. While permissions are
+    /// enforced, the payload includes the user name.
     pub(crate) fn prepare_entry(
         &self,
         consensus: &RaftHandle,
@@ -143,7 +145,8 @@ impl AccessControl {
             return Ok((EntryKind::COMMAND, command));
         };
         if state.feature_level() < SESSION_OWNERS_LEVEL {
-            // Entries of earlier leaders may still raise the level, and open sessions with owners.
+            // Unapplied entries from earlier leaders may still raise the feature level, and open
+            // sessions that have owners.
             let is_level_known = state.applied().term == term;
             return if is_level_known {
                 Ok((EntryKind::COMMAND, command))
@@ -158,7 +161,7 @@ impl AccessControl {
         })
     }
 
-    /// Notes a change of users and roles that the caller proposes next, unless it is refused.
+    /// Checks and records a user or role change. On success, it must be the caller's next proposal.
     pub(crate) fn admit_permission_change(
         &mut self,
         consensus: &RaftHandle,
@@ -179,7 +182,8 @@ impl AccessControl {
         Ok(())
     }
 
-    /// Returns the read, unless it is refused, or has to wait until its client has taken earlier replies.
+    /// Returns the read, unless it is rejected, or parked until its client has read earlier
+    /// replies.
     pub(crate) fn admit_read(
         &self,
         consensus: &RaftHandle,
@@ -195,7 +199,7 @@ impl AccessControl {
         Some(read)
     }
 
-    /// Decides whether a read may be answered from the present state.
+    /// Checks whether a read may be served from the current state.
     fn authorize_read(
         &self,
         consensus: &RaftHandle,
@@ -221,7 +225,7 @@ impl AccessControl {
         )
     }
 
-    /// The text with which the client would be refused this; empty if it may do it.
+    /// The message with which `intent` would be denied. It is empty if the client is authorized.
     pub(crate) fn denial_message(
         &self,
         clients: &mut Clients,
@@ -243,7 +247,7 @@ impl AccessControl {
         }
     }
 
-    /// Notices a change of users and roles. Returns whether watches and scans must be checked again.
+    /// Picks up any change to users and roles. Returns whether watches and scans must be rechecked.
     pub(crate) fn refresh_permissions(&mut self, clients: &mut Clients, replica: &Replica) -> bool {
         let permissions = replica.state().permissions();
         if Arc::ptr_eq(&self.checked_permissions, permissions) {
@@ -255,7 +259,7 @@ impl AccessControl {
     }
 }
 
-/// What the operator has set up.
+/// Operator settings and health.
 impl AccessControl {
     pub(crate) const fn ignore_permissions(&mut self) {
         self.is_bypassed = true;
@@ -286,8 +290,8 @@ impl AccessControl {
     }
 }
 
-/// Decides whether the client may send this change of users and roles. Permissions can only be
-/// turned on by a user that has just proved that its token or certificate works.
+/// Checks that a command that enables permissions comes from the user that it names, which proves
+/// that this user's token or certificate works. Other commands pass.
 fn authorize_enabling(
     consensus: &RaftHandle,
     clients: &mut Clients,
@@ -299,7 +303,7 @@ fn authorize_enabling(
         return Ok(());
     };
     let requester = clients.requester(client, replica.state().permissions());
-    // A follower may not know the user yet. The core sends the client to the leader.
+    // A follower may not know the user yet. The core redirects the client to the leader.
     if requester.user() == Some(user) || consensus.raft().leadership_term().is_none() {
         return Ok(());
     }
@@ -313,8 +317,8 @@ const fn reads_files(request: &RequestBody) -> bool {
     )
 }
 
-/// Whether only a leader carries out the request. Every other node refuses it and names the leader,
-/// which may know of a permission that the node hasn't heard of yet.
+/// Whether only the leader executes the request. Other nodes redirect it to the leader, which may
+/// know of a permission that they haven't received yet.
 const fn is_leader_only(request: &RequestBody) -> bool {
     match request {
         RequestBody::Write(_)
@@ -332,8 +336,9 @@ const fn is_leader_only(request: &RequestBody) -> bool {
     }
 }
 
-/// Whether the request is decided by a state that may lag behind this node's log. `Ping` and
-/// `Status` are open to all, and a confirmed read has waited for everything that was acknowledged.
+/// Whether the request is authorized against a state that may lag behind this node's log. `Ping`
+/// and `Status` need no permission, and a leader-confirmed read has already waited for every
+/// acknowledged write.
 const fn can_see_stale_permissions(request: &RequestBody) -> bool {
     match request {
         RequestBody::Ping | RequestBody::Status => false,

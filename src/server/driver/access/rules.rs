@@ -1,5 +1,6 @@
-//! Decides whether a client may make a request. The machine's [`MachineService`] says which rights its own
-//! requests need. A write to another user's session is refused when it is applied (`machine/apply.rs`).
+//! The authorization rules for client requests. The state machine's [`MachineService`] defines the
+//! rights that its own requests need. A write to another user's session is rejected later, when it
+//! is applied (`machine/apply.rs`).
 //!
 //! docs/permissions.md lists what each request needs.
 
@@ -12,8 +13,8 @@ use raft_wire::{AdminRequest, IntendedAction, RequestBody};
 use crate::driver::clients::{AuthorizeError, Denial, Requester};
 use crate::driver::service::MachineService;
 
-/// Decides whether a client may make this request, by the users, roles and sessions of `machine`. The
-/// permissions must be in force.
+/// Checks whether a client may make this request, given the users, roles and sessions of `machine`.
+/// Permissions must be enabled.
 pub fn authorize(
     requester: &Requester,
     request: &RequestBody,
@@ -56,7 +57,7 @@ pub fn authorize(
     }
 }
 
-/// Decides whether a client may do this, as [`authorize`] does for a request.
+/// Like [`authorize`], for an action that the client intends to perform.
 pub(super) fn authorize_intent(
     requester: &Requester,
     intent: &IntendedAction,
@@ -65,7 +66,7 @@ pub(super) fn authorize_intent(
     match intent {
         IntendedAction::Write(command) => {
             authorize(requester, &RequestBody::Write(command.clone()), machine)?;
-            // The state machine decides this about a real write.
+            // For an actual write, the state machine makes this check.
             let session = requester
                 .attach_user(command)
                 .and_then(|_| Envelope::decode(command).ok()?.session_name());
@@ -87,7 +88,7 @@ pub(super) fn authorize_intent(
     }
 }
 
-/// Decides about a query that the node answers without the machine.
+/// Authorizes a query that the node serves without the state machine.
 fn authorize_query(
     requester: &Requester,
     query: &[u8],
@@ -111,7 +112,7 @@ fn authorize_query(
             }
             // A gate whose clients must log in needn't be a user. The events name the reporter.
             AdminRequest::CheckPermission(_) | AdminRequest::AuditReport(_) => Ok(()),
-            // Each user has rosters of its own.
+            // Each user has separate rosters.
             AdminRequest::AnnounceGate(_) => Ok(()),
             _ => requester.require_admin("ask this question"),
         };

@@ -1,9 +1,9 @@
-//! How much memory the data needs, and what a node does when it has none for more.
+//! Estimates the memory that the data needs, and enforces the memory limit.
 //!
-//! What counts is the memory that a node needs for its data, not what its process has taken: that
-//! includes freed memory, which the allocator keeps for the next values. A node needs as much again
-//! when it starts with the same data, and so does every other member. So the leader can tell when
-//! the member with the least memory comes to its limit.
+//! The limit applies to this estimate rather than to the process's measured usage, which includes
+//! freed memory that the allocator keeps for reuse. The estimate is the same after a restart with
+//! the same data, and on every other member. So the leader can determine when the member with the
+//! least memory reaches its limit.
 
 use std::collections::BTreeMap;
 use std::iter;
@@ -22,69 +22,74 @@ use crate::driver::replica::Replica;
 use crate::driver::service::WriteHeadroom;
 use crate::driver::snapshots::SnapshotManager;
 
-/// What a node needs without any data, mostly for buffers.
+/// The memory that a node needs without any data, mostly for buffers.
 const BASE_USAGE_BYTES: u64 = 24 << 20;
 
-/// Stands in for an unknown limit, and still allows sums. It is far above the highest `MaxMemory`.
+/// Stands in for an unknown limit. It is far above the highest `MaxMemory`, but sums don't
+/// overflow.
 const UNLIMITED_BYTES: u64 = 1 << 60;
 
-/// The part of the limit that must be free again before a notice says so, so that a node at its limit
-/// doesn't say it again and again. Scans can always take as much, too.
+/// `limit / MARGIN_DIVISOR` must be free before a full node reports that it has recovered, so that
+/// the events don't flap. Scans may always use this much, too.
 const MARGIN_DIVISOR: u64 = 16;
 
-/// Each [reserve](super::reserves) exceeds the one before by this part of the limit.
+/// Each [reserve](super::reserves) exceeds the previous one by `limit / RESERVE_STEP_DIVISOR`.
 const RESERVE_STEP_DIVISOR: u64 = 64;
 
-/// The first one has room for three jobs of the default `MaxValueSize`, however small the limit is.
+/// The minimum size of the first reserve: enough for three jobs of the default `MaxValueSize`.
 const MIN_RESERVE_BYTES: u64 = 4 << 20;
 
-/// While a snapshot is written, writes slow down if the process exceeds the estimate by this part of the data,
-/// and by so many bytes.
+/// While a snapshot is being written, writes are throttled if the process exceeds the estimate by
+/// more than `max(data_size / COPY_ALLOWANCE_DIVISOR, MIN_COPY_ALLOWANCE_BYTES)`.
 const COPY_ALLOWANCE_DIVISOR: u64 = 8;
 const MIN_COPY_ALLOWANCE_BYTES: u64 = 64 << 20;
 
-/// The copies may exceed the limit by this part of the data. In between, writes are slow instead of refused.
+/// Copy-on-write copies may exceed the limit by `data_size / COPY_TOLERANCE_DIVISOR`. Up to that
+/// point, writes are throttled instead of rejected.
 const COPY_TOLERANCE_DIVISOR: u64 = 16;
 
-/// A process is near its limit if less than this part of it is left.
+/// A process is near its limit if less than `limit / NEAR_LIMIT_DIVISOR` remains.
 const NEAR_LIMIT_DIVISOR: u64 = 8;
 
-/// How many bytes of values one turn gives another place. That takes a few milliseconds.
+/// How many bytes of values are reallocated per iteration while defragmenting. This takes a few
+/// milliseconds.
 const DEFRAG_STEP_BYTES: usize = 8 << 20;
 
-/// How long the allocator has to return memory before values are given other places again. If it
-/// doesn't, something else takes the memory, and each further pause is twice as long, up to ten minutes.
+/// How long the allocator gets to release memory before the next defragmentation pass. If it
+/// releases none, something else is using the memory, and the backoff doubles each time, up to ten
+/// minutes.
 const DEFRAG_BACKOFF: Duration = Duration::from_secs(5);
 const MAX_BACKOFF_DOUBLINGS: u32 = 7;
 
-/// The other members' limits, and whether this node has reached its own.
+/// The peers' memory limits, and this node's memory and defragmentation state.
 #[derive(Debug, Default)]
 pub(super) struct MemoryState {
     peers: BTreeMap<Member, MemberMemory>,
-    /// The lowest [room](MemberMemory::effective_limit) among these, even if its node is no member.
+    /// The lowest [effective limit](MemberMemory::effective_limit) in `peers`, including
+    /// non-members.
     min_peer_limit: Option<u64>,
-    /// Whether a notice says that this node has no memory for more data.
+    /// Whether this node has reported that its memory is full.
     pub(super) reported_full: bool,
     baseline: ReserveBaseline,
-    /// The last key whose value was given another place, while that goes on.
+    /// During a defragmentation pass, the last key whose value was reallocated.
     defrag_cursor: Option<Vec<u8>>,
-    /// When it goes on again at the earliest.
+    /// The earliest time for the next defragmentation pass.
     next_defrag_at: Time,
-    /// How often all values were given other places without a lasting effect.
+    /// The number of consecutive defragmentation passes without a lasting effect.
     defrag_passes: u32,
-    /// How much the process took when the node last looked.
+    /// The latest sample of the process's memory usage.
     process_usage: Option<u64>,
-    /// What the process for scripts took at the end of the last job.
+    /// The memory usage of the script interpreter process at the end of the last job.
     interpreter_bytes: u64,
 }
 
-/// The memory of a member. Another one tells it when it connects.
+/// A member's memory limit. Peers advertise theirs when they connect.
 #[derive(Clone, Copy, Debug, Default)]
 struct MemberMemory {
-    /// The most that it may take. That counts also while the member is away: it needs memory for all
-    /// data when it returns.
+    /// The limit applies even while the member is down, because the member must hold all the data
+    /// when it returns.
     limit: Option<u64>,
-    /// Whether its process takes more than that.
+    /// Whether the member's process exceeds `limit`.
     is_over_limit: bool,
 }
 
@@ -97,7 +102,7 @@ impl MemberMemory {
         }
     }
 
-    /// The limit, or 0 while the process takes too much.
+    /// The limit, or 0 while the process exceeds it.
     const fn effective_limit(self) -> Option<u64> {
         if self.is_over_limit { Some(0) } else { self.limit }
     }
@@ -109,7 +114,8 @@ impl MemoryState {
             self.peers.values().filter_map(|memory| memory.effective_limit()).min();
     }
 
-    /// Whether every known node has room for so many bytes. That is quicker to tell than who is a member.
+    /// Whether `bytes` is below the limit of every known node. This fast path avoids membership
+    /// lookups.
     fn fits_on_all_nodes(&self, consensus: &RaftHandle, bytes: u64) -> bool {
         let fits = |limit: Option<u64>| limit.is_none_or(|limit| bytes < limit);
         fits(self.min_peer_limit) && fits(MemberMemory::local(consensus).effective_limit())
@@ -117,7 +123,8 @@ impl MemoryState {
 }
 
 impl CapacityTracker {
-    /// Notes how much memory another member may take; 0 if its process takes more than it may.
+    /// Records a peer's advertised memory limit. A value of 0 means that its process exceeds the
+    /// limit.
     pub(crate) fn set_peer_limit(
         &mut self,
         consensus: &RaftHandle,
@@ -137,8 +144,8 @@ impl CapacityTracker {
         self.memory.update_min_peer_limit();
     }
 
-    /// Another member has gone, perhaps because the system has killed its process for lack of memory. The
-    /// next one begins with what the data needs.
+    /// Clears the over-limit flag of a peer that has disconnected, perhaps because of an OOM kill.
+    /// Its next process starts with only the memory that the data needs.
     pub(crate) fn clear_over_limit(&mut self, member: Member) {
         if let Some(peer) = self.memory.peers.get_mut(&member) {
             peer.is_over_limit = false;
@@ -146,25 +153,26 @@ impl CapacityTracker {
         self.memory.update_min_peer_limit();
     }
 
-    /// Measures the process for scripts, which is possible only between two jobs.
+    /// Measures the script interpreter process, which is only possible between jobs.
     pub(crate) fn measure_interpreter(&mut self, replica: &Replica) {
         self.memory.interpreter_bytes =
             replica.machine().executor().map_or(0, |executor| executor.interpreter_bytes());
     }
 
-    /// About how much memory this node needs for its data, the recent entries and the process for scripts.
+    /// Estimates the memory that this node needs for its data, the recent entries and the script
+    /// interpreter.
     pub(crate) fn estimated_memory(&self, consensus: &RaftHandle, replica: &Replica) -> u64 {
         let usage = replica.machine().usage();
-        // The end of the log and the history are mostly the same entries.
+        // The log's tail and the store's history mostly share the same entries.
         let entry_bytes = consensus.raft().estimated_cache_bytes().max(usage.history_bytes);
         estimate_for(data_size(replica) + replica.state().cached_response_bytes() + entry_bytes)
             + self.memory.interpreter_bytes
     }
 
-    /// Takes in how much memory the process takes, which may set the pace of writes.
+    /// Records the memory usage of the process, which may throttle writes.
     ///
-    /// If it is near the limit and much more than the
-    /// data needs, freed memory lies between values that are still used. Then the values move together.
+    /// If the usage is near the limit and well above the estimate, the heap is assumed to be
+    /// fragmented, and a defragmentation pass starts.
     pub(crate) fn record_memory_usage(
         &mut self,
         consensus: &RaftHandle,
@@ -185,7 +193,7 @@ impl CapacityTracker {
         }
     }
 
-    /// Limits what writes copy during a snapshot, for as long as the process takes too much.
+    /// Limits copy-on-write during a snapshot for as long as the process uses too much memory.
     fn throttle_copies(
         &self,
         consensus: &RaftHandle,
@@ -201,8 +209,9 @@ impl CapacityTracker {
         snapshots.limit_copies(should_throttle.then(|| limit.saturating_sub(usage)));
     }
 
-    /// Whether values are to move. While a snapshot, a scan, a long answer or the job of a heavy entry reads them,
-    /// they stay, since it would keep the old ones.
+    /// Whether a defragmentation pass is active and can proceed. It pauses while a snapshot, a
+    /// scan, a streamed response or the job for a heavy entry reads the values, since that reader
+    /// would keep the old copies alive.
     pub(crate) fn is_defragmenting(
         &self,
         replica: &Replica,
@@ -234,7 +243,7 @@ impl CapacityTracker {
         }
     }
 
-    /// How much memory scans may take for the states that they read.
+    /// How much memory scans may use to retain the states that they read.
     pub(crate) fn memory_for_scans(
         &self,
         consensus: &RaftHandle,
@@ -247,8 +256,8 @@ impl CapacityTracker {
         })
     }
 
-    /// Whether there is no memory for what a snapshot may take in addition: while it is written, all
-    /// that changes is there twice.
+    /// Whether a snapshot could push the node over its limit: all data that changes while the
+    /// snapshot is being written is held twice.
     pub(crate) fn lacks_memory_for_snapshot(
         &self,
         consensus: &RaftHandle,
@@ -258,15 +267,15 @@ impl CapacityTracker {
         consensus.limits().max_memory.is_some_and(|limit| peak > limit)
     }
 
-    /// Whether a snapshot of so many bytes can be loaded while the present state exists. The reserve
-    /// that the limit leaves may be used for that.
+    /// Whether a snapshot of size `bytes` can be loaded without dropping the current state first.
+    /// This may use the reserve above the limit.
     pub(crate) fn has_memory_to_load(
         &self,
         consensus: &RaftHandle,
         replica: &Replica,
         bytes: u64,
     ) -> bool {
-        // The file doesn't say how many keys it has, so assume as many as there are now.
+        // The file doesn't record its key count, so assume the current one.
         let loaded_bytes = bytes + replica.machine().usage().overhead_bytes;
         let peak = self.estimated_memory(consensus, replica) + loaded_bytes + loaded_bytes / 4;
         !replica.treats_data_as_large()
@@ -276,7 +285,7 @@ impl CapacityTracker {
                 .is_none_or(|limit| peak <= limit + limit / MARGIN_DIVISOR)
     }
 
-    /// Why this leader refuses a command, if a member has no memory for what it may add.
+    /// Returns an error if some member has no memory for the data that `command` may add.
     pub(super) fn memory_rejection(
         &self,
         consensus: &RaftHandle,
@@ -287,7 +296,7 @@ impl CapacityTracker {
         command: &[u8],
     ) -> Option<RequestError> {
         let estimate = self.estimated_memory(consensus, replica);
-        // Replies that take more than their reserve have borrowed memory that was free for data.
+        // Replies that exceed their reserve have borrowed memory that would be available for data.
         let borrowed = (reply_bytes as u64).saturating_sub(reply_reserve_bytes(consensus));
         let transient = self.transient_memory(consensus, log, replica, snapshots) + borrowed;
         if self.memory.fits_on_all_nodes(consensus, estimate + transient) {
@@ -296,7 +305,7 @@ impl CapacityTracker {
         let (node, limit) = self.min_effective_limit(consensus)?;
         let growth =
             (estimate + transient >= limit).then(|| replica.machine().growth(command))??;
-        // While a snapshot is written, the values that are replaced are there twice.
+        // Overwrites need no extra memory, except while a snapshot retains the old values.
         if transient <= estimate / RESERVE_STEP_DIVISOR && growth.is_same_size {
             return None;
         }
@@ -327,12 +336,12 @@ impl CapacityTracker {
         let data_bytes = data_size(replica);
         let limit = self.min_configured_limit(consensus).unwrap_or(UNLIMITED_BYTES);
         let free = without_allocator_overhead(self.free_memory(consensus, replica));
-        // Only the data counts here. Recent entries, answers and Lua grow while a queue is emptied, and would take
-        // the whole reserve.
+        // Only the data counts here. Recent entries, responses and Lua grow while a queue is being
+        // drained, and would use up the whole reserve.
         let below_ceiling = |reserve: u64| {
             without_allocator_overhead(headroom(limit + reserve, estimate_for(data_bytes)))
         };
-        // Each leader has a baseline of its own, so only the ceiling holds through elections.
+        // Each leader has its own baseline, so only the ceiling holds across elections.
         let above_baseline = |reserve: u64| {
             let reserved_data = without_allocator_overhead(reserve.cast_signed());
             let remaining = self.memory.baseline.remaining_reserve(reserved_data, data_bytes);
@@ -349,8 +358,9 @@ impl CapacityTracker {
         }
     }
 
-    /// The needed memory, and a limit that it reaches when writes are refused, for whichever reason. So one alert on
-    /// their ratio also covers a small volume, and a process that takes too much.
+    /// Returns the estimated memory, and the value at which writes are rejected for any reason. A
+    /// single alert on their ratio therefore also covers a small volume, and a process that exceeds
+    /// its limit.
     pub(crate) fn memory_gauge(
         &self,
         consensus: &RaftHandle,
@@ -364,7 +374,7 @@ impl CapacityTracker {
         (estimate, [memory_limit, volume_limit, exhausted_limit].into_iter().flatten().min())
     }
 
-    /// What the member with the least memory has left.
+    /// The remaining memory of the member with the lowest limit.
     fn free_memory(&self, consensus: &RaftHandle, replica: &Replica) -> i64 {
         let limit = self.min_effective_limit(consensus).map_or(UNLIMITED_BYTES, |(_, limit)| limit);
         headroom(limit, self.estimated_memory(consensus, replica))
@@ -374,7 +384,7 @@ impl CapacityTracker {
         self.member_limits(consensus).filter_map(|(_, memory)| memory.limit).min()
     }
 
-    /// The lowest limit of all members, and whose it is. That of a process that takes too much is 0.
+    /// The member with the lowest effective limit, and that limit.
     fn min_effective_limit(&self, consensus: &RaftHandle) -> Option<(NodeId, u64)> {
         let limits = self
             .member_limits(consensus)
@@ -382,7 +392,7 @@ impl CapacityTracker {
         limits.min_by_key(|(_, limit)| *limit)
     }
 
-    /// What this node knows of the memory of each member.
+    /// The known memory limit of each member, including this node.
     fn member_limits(
         &self,
         consensus: &RaftHandle,
@@ -394,8 +404,8 @@ impl CapacityTracker {
         iter::once(local).chain(members.map(|(member, memory)| (member.id, *memory)))
     }
 
-    /// The most memory that may be needed in addition for a while: for what has changed since the
-    /// present snapshot was begun, and for the log of before the start.
+    /// An upper bound on the extra memory that is needed temporarily: for data that has changed
+    /// since the current snapshot started, and for replaying the log after a restart.
     fn transient_memory(
         &self,
         consensus: &RaftHandle,
@@ -405,7 +415,8 @@ impl CapacityTracker {
     ) -> u64 {
         let copied = match snapshots.copied_bytes(replica) {
             Some(copied) => {
-                // Keys that change again and again are copied only once. The process shows that.
+                // A key that changes repeatedly is copied only once, so cap the count by the
+                // measured usage.
                 let usage = self.memory.process_usage.unwrap_or(u64::MAX);
                 let copied =
                     copied.min(usage.saturating_sub(self.estimated_memory(consensus, replica)));
@@ -414,8 +425,8 @@ impl CapacityTracker {
             }
             None => 0,
         };
-        // The log may have become shorter since the start. A leader that has applied an entry of its own
-        // term has applied all before it.
+        // The log may have been truncated since startup. A leader that has applied an entry from
+        // its own term has applied all earlier entries.
         let applied_term = replica.state().applied().term;
         let is_behind = consensus.leader_term().is_some_and(|term| applied_term < term);
         if is_behind && replica.is_replaying() { copied + log.disk_bytes() } else { copied }
@@ -431,7 +442,7 @@ impl CapacityTracker {
         self.report_memory(consensus, replica);
     }
 
-    /// Reports when the node comes to its limit, and when it has memory again.
+    /// Emits an event when the node reaches its memory limit, and when it recovers.
     fn report_memory(&mut self, consensus: &mut RaftHandle, replica: &Replica) {
         let Some(limit) = consensus.limits().max_memory else { return };
         let (estimate, excessive_usage) =
@@ -452,7 +463,7 @@ impl CapacityTracker {
         }
     }
 
-    /// The health problem of a node that has no memory for more data, or soon has none.
+    /// The health problem, if any, of a node whose memory is full or nearly full.
     pub(crate) fn memory_problem(
         &self,
         consensus: &RaftHandle,
@@ -472,18 +483,18 @@ impl CapacityTracker {
     }
 }
 
-/// The bytes of the keys, values and leases.
+/// The total size of the keys, values and leases.
 fn data_size(replica: &Replica) -> u64 {
     let usage = replica.machine().usage();
     usage.bytes + usage.overhead_bytes + replica.state().lease_bytes()
 }
 
-/// What a node needs to hold so many bytes.
+/// The estimated memory of a node that holds `bytes` of data.
 const fn estimate_for(bytes: u64) -> u64 {
     BASE_USAGE_BYTES + with_allocator_overhead(bytes)
 }
 
-/// The allocator rounds each size up, by a quarter at most.
+/// The allocator rounds each allocation up by at most 25%.
 const fn with_allocator_overhead(bytes: u64) -> u64 {
     bytes + bytes / 4
 }

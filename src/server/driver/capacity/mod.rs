@@ -1,7 +1,8 @@
-//! How much more the node can take: in memory, on its volume, and in replies.
+//! Admission control: tracks the remaining capacity in memory, on the data volume, and for replies.
 //!
-//! It guards the way out of a full node: more data is refused while deletions, locks, reads and snapshots still have
-//! room. It measures the other parts, and sets their limits. A full node also defragments, or transfers leadership.
+//! A full node must be able to recover, so new data is rejected while there is still space for
+//! deletions, locks, reads and snapshots. This component measures the other components and sets
+//! their limits. A full node also defragments its memory, or transfers leadership.
 
 mod memory;
 mod reply_memory;
@@ -33,7 +34,8 @@ impl CapacityTracker {
         }
     }
 
-    /// Why this leader refuses a command, if it has no room for it. Unread replies hold `reply_bytes`.
+    /// Returns an error if this leader has no capacity for `command`. `reply_bytes` is the memory
+    /// held by unread replies.
     pub(crate) fn write_rejection(
         &self,
         consensus: &RaftHandle,
@@ -46,7 +48,7 @@ impl CapacityTracker {
         if log.writes().is_disk_full() {
             return Some(RequestError::DiskFull);
         }
-        // Only its execution shows whether such a command adds data.
+        // For a command that runs on the executor, only the execution shows whether it adds data.
         let needs_executor = || replica.needs_execution(command);
         if self.is_volume_full(snapshots)
             && !needs_executor()
@@ -60,7 +62,7 @@ impl CapacityTracker {
         }
     }
 
-    /// What the next job of the executor may take.
+    /// The resources that the next executor job may use.
     pub(crate) fn job_grant(
         &self,
         consensus: &RaftHandle,
@@ -79,12 +81,12 @@ impl CapacityTracker {
         }
     }
 
-    /// Whether a notice says that memory or volume has no room for more data.
+    /// Whether the memory or the volume is currently reported as full.
     pub(crate) const fn is_full(&self) -> bool {
         self.memory.reported_full || self.volume.reported_full
     }
 
-    /// What both memory and volume allow.
+    /// The spare capacity within both the memory limit and the volume limit.
     fn spare_bytes(
         &self,
         consensus: &RaftHandle,

@@ -1,17 +1,18 @@
-//! The account of the memory for replies, from the work that builds them until the socket has taken them.
+//! The memory budget for replies, from when they are built until they are written to the socket.
 //!
-//! The account has what the data leaves of `MaxMemory`, and at least a reserve, so that a full node can be read.
-//! Three things *hold* a part of it:
+//! The budget is `max(MaxMemory - estimated memory, reserve)`, so that a full node can still serve
+//! reads. Three things *hold* a part of it:
 //!
-//! - replies that clients haven't read, also the long answers that aren't encoded yet;
+//! - replies that clients haven't read, including large responses that aren't encoded yet;
 //! - the replies and the copied pages of executed writes, until their entries are applied;
-//! - the running job, with all of its allowance.
+//! - the running executor job, with its entire allowance.
 //!
-//! Work gets an [`MemoryBudget`] before it begins, and reserves from that before it allocates. Neither a job nor the
-//! event loop gets all that is free, so that the other can go on.
+//! Work gets an [`MemoryBudget`] before it starts, and reserves from it before allocating. Neither
+//! a job nor the event loop gets all the free memory, so that both can make progress.
 //!
-//! Replies that others haven't read never make a request fail for good. A job may always *work* with as much as on a
-//! full node without any replies. If it needs more, or if its own reply finds no room, the request is refused as busy.
+//! Other clients' unread replies never make a request fail permanently. A job always gets at least
+//! the *working* memory that it would have on a full node without pending replies. If it needs
+//! more, or if its own reply doesn't fit, the request is rejected as busy.
 
 use super::CapacityTracker;
 use crate::driver::clients::Clients;
@@ -20,44 +21,45 @@ use crate::driver::execution::JobScheduler;
 use crate::driver::replica::Replica;
 use crate::driver::service::MemoryBudget;
 
-/// The reserve is this part of `MaxMemory`, and at least so many bytes.
+/// The reserve is `max(MaxMemory / RESERVE_DIVISOR, MIN_RESERVE_BYTES)`.
 const RESERVE_DIVISOR: u64 = 16;
 const MIN_RESERVE_BYTES: u64 = 24 << 20;
 
-/// The part of the account that a job leaves to the event loop, and the event loop to the next job.
+/// A job leaves `1 / HEADROOM_DIVISOR` of the budget to the event loop, and the event loop leaves
+/// as much to the next job.
 const HEADROOM_DIVISOR: usize = 4;
 
-/// Short requests are served even if long replies hold the whole account.
+/// Lets small requests be served even if large replies hold the whole budget.
 const MIN_ALLOWANCE_BYTES: usize = 32 << 10;
 
-/// The account is crowded if earlier replies hold more than this part of it.
+/// The budget is congested if earlier replies hold more than `total / CONGESTION_DIVISOR`.
 const CONGESTION_DIVISOR: usize = 16;
 
-/// No job of writes begins while earlier writes hold more than this part of the account.
+/// No write job starts while uncommitted writes hold more than `total / UNCOMMITTED_DIVISOR`.
 const UNCOMMITTED_DIVISOR: usize = 8;
 
-/// The account at one moment.
+/// The state of the reply budget at one point in time, in bytes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReplyBudget {
     total: usize,
     reserve: usize,
-    /// What is held, without the allowance of the running job.
+    /// The memory in use, excluding the running job's allowance.
     held: usize,
     job_bytes: usize,
 }
 
-/// The part of this memory that a job may take.
+/// The share of `bytes` that a job may use.
 const fn job_share(bytes: usize) -> usize {
     bytes - bytes / HEADROOM_DIVISOR
 }
 
-/// What replies may take even if the data needs all memory.
+/// The memory that replies may use even if the data fills the limit.
 pub(crate) fn reply_reserve_bytes(consensus: &RaftHandle) -> u64 {
     let share = consensus.limits().max_memory.unwrap_or(0) / RESERVE_DIVISOR;
     share.max(MIN_RESERVE_BYTES)
 }
 
-/// What is held of the account, without the allowance of the running job.
+/// The part of the budget that is in use, excluding the running job's allowance.
 pub(crate) fn held_reply_bytes(
     clients: &Clients,
     replica: &Replica,
@@ -82,7 +84,7 @@ impl CapacityTracker {
         }
     }
 
-    /// The size of the account.
+    /// The total size of the budget.
     fn memory_for_replies(&self, consensus: &RaftHandle, replica: &Replica) -> usize {
         let Some(limit) = consensus.limits().max_memory else { return usize::MAX };
         let bytes = limit
@@ -93,7 +95,7 @@ impl CapacityTracker {
 }
 
 impl ReplyBudget {
-    /// Whether the next writes should wait for the memory that the commit of earlier ones will free.
+    /// Whether new writes should wait until earlier writes commit and free their memory.
     pub(super) const fn should_wait_for_commit(&self, uncommitted_bytes: usize) -> bool {
         uncommitted_bytes > self.total / UNCOMMITTED_DIVISOR
     }
@@ -106,7 +108,7 @@ impl ReplyBudget {
         MemoryBudget { bytes, free_bytes, can_grow: is_congested && bytes < job_share(total) }
     }
 
-    /// What the answer to a read of this client may take, if the event loop makes it.
+    /// The allowance for a read by `client` that is served on the event loop.
     pub(crate) fn allowance_on_event_loop(
         &self,
         clients: &Clients,
@@ -117,7 +119,7 @@ impl ReplyBudget {
         let free = total.saturating_sub(held).saturating_sub(job_reserve);
         let min_bytes = MIN_ALLOWANCE_BYTES.saturating_sub(clients.unsent_bytes(client));
         let bytes = free.max(min_bytes);
-        // A job may have more.
+        // An executor job may get a larger allowance.
         MemoryBudget { bytes, free_bytes: bytes, can_grow: true }
     }
 }

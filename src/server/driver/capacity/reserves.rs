@@ -1,29 +1,32 @@
-//! What may still be written once [memory](super::memory) or the [volume](super::volume) is full.
+//! Reserves for the writes that are still accepted once [memory](super::memory) or the
+//! [volume](super::volume) is full.
 //!
-//! A full store can be emptied only if workers can record their jobs, take locks and consume queues. So each of these
-//! kinds of write has a *reserve* above the limit. Each reserve includes those before it, so a flood of one kind
-//! can't starve the later ones.
+//! A full store can only be drained if an application's workers can still record their jobs, take
+//! locks and consume queues. So each of these kinds of write has a *reserve* above the limit. Each
+//! reserve includes the previous ones, so a flood of one kind can't starve the later kinds.
 
 use raft_model::Index;
 
 use crate::driver::consensus::RaftHandle;
 use crate::driver::replica::Replica;
 
-/// From which size of the data the reserves count. The limit won't do: writes that were on their way overshoot it,
-/// and it falls when other programs write, or when recent entries and Lua take more memory.
+/// The data size from which reserves are measured. It can't be the limit itself, because in-flight
+/// writes overshoot the limit, and because the limit drops when other programs write, or when
+/// recent entries and Lua use more memory.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) enum ReserveBaseline {
-    /// This node refuses no data.
+    /// This node isn't rejecting data.
     #[default]
     Inactive,
-    /// The entries up to this index were accepted before the refusals began.
+    /// Waiting for the entries up to this index, which were accepted before the rejections started,
+    /// to be applied.
     Pending(Index),
-    /// The size of the data when these had been applied.
+    /// The data size once all accepted entries were applied.
     Measured(u64),
 }
 
 impl ReserveBaseline {
-    /// The next state of a baseline, while this leader refuses data.
+    /// Returns the next state of the baseline while this leader is rejecting data.
     pub(super) fn advance(
         self,
         consensus: &RaftHandle,
@@ -43,7 +46,7 @@ impl ReserveBaseline {
         }
     }
 
-    /// What data of this size leaves of a reserve.
+    /// How much of a reserve remains when the data size is `data_bytes`.
     pub(super) const fn remaining_reserve(self, reserve_bytes: i64, data_bytes: u64) -> i64 {
         match self {
             ReserveBaseline::Inactive | ReserveBaseline::Pending(_) => reserve_bytes,

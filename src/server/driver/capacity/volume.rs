@@ -1,10 +1,10 @@
-//! Fits the log and the data into the node's volume.
+//! Keeps the log and the snapshots within the disk space of the node's data volume.
 //!
-//! A node that has run out of space can't store a deletion, nor write the snapshot that would free
-//! space. So it never goes that far. It sets space aside for three snapshots, and the log gets the
-//! rest: the less that is, the more often snapshots are taken. Before the rest is too little, a
-//! leader refuses writes that add data. Deletions and snapshots still have their space then.
-//! It also transfers leadership, since the volume of another node may be larger.
+//! A node that has run out of space can neither log a deletion nor write the snapshot that would
+//! free space, so it must stop earlier. It reserves space for three snapshots, and the log gets the
+//! rest: the less space the log has, the more often snapshots are taken. Before the log's share
+//! becomes too small, the leader rejects writes that add data, which leaves space for deletions and
+//! snapshots. It also transfers leadership, since another node may have a larger volume.
 
 use std::time::Duration;
 
@@ -24,40 +24,44 @@ use crate::driver::snapshots::{LogBudget, SNAPSHOTS_ON_DISK, SnapshotManager};
 
 const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The data leaves this much for the log, or half of a volume that is smaller than twice that.
+/// The log gets at least `min(MIN_LOG_BYTES, usable_bytes / 2)`.
 const MIN_LOG_BYTES: u64 = 64 << 20;
 
-/// It also leaves this part of the volume, or much data would be written again for little log.
+/// The log also gets at least `usable_bytes / MIN_LOG_DIVISOR`. Otherwise large snapshots would be
+/// rewritten to compact only a little log.
 const MIN_LOG_DIVISOR: u64 = 8;
 
-/// A leader without room for more data transfers leadership at once. All volumes may be full, so the backoff
-/// before it does so again grows each time.
+/// A leader with a full volume transfers leadership immediately. All volumes may be full, so
+/// further transfers back off exponentially.
 const INITIAL_TRANSFER_BACKOFF: Duration = Duration::from_secs(5);
 const MAX_TRANSFER_BACKOFF: Duration = Duration::from_secs(1200);
 const TRANSFER_BACKOFF_FACTOR: u32 = 4;
 
-/// The [reserves](super::reserves): that for records, and what locks and consumers share beyond it.
+/// The [reserves](super::reserves): one for job records, and an additional one that locks and queue
+/// consumers share.
 const RECORDS_RESERVE_BYTES: i64 = 3 << 20;
 const LOCKS_RESERVE_BYTES: i64 = 1 << 20;
 
-/// Each node has a baseline of its own, and forgets it at a restart. So records also end this far above the limit.
+/// A hard cap on how far job records may exceed the limit. It is needed because each node has its
+/// own baseline, and loses it on restart.
 const RECORDS_CEILING_BYTES: i64 = 2 * RECORDS_RESERVE_BYTES;
 
-/// With less free space, other programs have filled the volume, and refusing data can't help. The
-/// node then uses up its segments, and a leader transfers leadership to a node that has room.
+/// Below this much free space, other programs have filled the volume, and rejecting data can't
+/// help. The node then uses up its log segments, and a leader transfers leadership to a node that
+/// has space.
 const MIN_FREE_BYTES: u64 = 1 << 20;
 
 #[derive(Debug)]
 pub(super) struct VolumeState {
-    /// What raft.ini says. A small volume lowers it.
+    /// The log limits from raft.ini. A small volume lowers the effective limits.
     configured_limits: LogLimits,
     /// `None` before the first measurement, and with `InMemoryStorage`.
     space: Option<DiskSpace>,
     next_measurement_at: Time,
-    /// Whether a notice says that the volume has no room for more data.
+    /// Whether this node has reported that its volume is full.
     pub(super) reported_full: bool,
     baseline: ReserveBaseline,
-    /// When this node transfers leadership at the earliest, and the backoff after that.
+    /// The earliest time for the next leadership transfer.
     next_transfer_at: Time,
     transfer_backoff: Duration,
 }
@@ -84,12 +88,13 @@ impl VolumeState {
 }
 
 impl CapacityTracker {
-    /// The file thread has measured the space. That stays in force until it succeeds again.
+    /// Records the file thread's disk space measurement, which is used until the next successful
+    /// one.
     pub(crate) const fn record_disk_space(&mut self, space: DiskSpace) {
         self.volume.space = Some(space);
     }
 
-    /// Adapts the log to the present size of the data and of the volume.
+    /// Adapts the log limits to the current sizes of the data and the volume.
     pub(crate) fn check_volume(
         &mut self,
         consensus: &mut RaftHandle,
@@ -117,7 +122,8 @@ impl CapacityTracker {
         });
         self.report_volume(consensus.outbox(), snapshots);
         if !self.is_volume_full(snapshots) {
-            // The baseline outlasts a leadership. Otherwise each transfer would grant another reserve.
+            // Reset only here, not on losing leadership. Otherwise each transfer would grant
+            // another reserve.
             self.volume.baseline = ReserveBaseline::Inactive;
         } else if consensus.is_leader() {
             let data_bytes = snapshots.schedule().data_bytes();
@@ -127,7 +133,8 @@ impl CapacityTracker {
     }
 
     fn maybe_transfer_leadership(&mut self, consensus: &mut RaftHandle, replica: &Replica) {
-        // Until its first entry is committed, a new leader may have heard of no successor.
+        // Until its first entry is committed, a new leader may not have had a response from any
+        // successor.
         let is_established = consensus.leader_term() == Some(replica.state().applied().term);
         if !is_established
             || consensus.now() < self.volume.next_transfer_at
@@ -156,7 +163,7 @@ impl CapacityTracker {
         }
     }
 
-    /// Whether more entries might take the space that is set aside for snapshots.
+    /// Whether more entries might use the space that is reserved for snapshots.
     fn log_fills_volume(&self, log: &Log, snapshots: &SnapshotManager) -> bool {
         let schedule = snapshots.schedule();
         let (Some(space), Some(budget)) = (self.volume.space, schedule.log_budget()) else {
@@ -186,7 +193,8 @@ impl CapacityTracker {
         max_bytes.is_some_and(|max_bytes| snapshots.schedule().next_snapshot_bytes() >= max_bytes)
     }
 
-    /// Why a leader with a full volume refuses a command that needs no execution, if it may add too much data.
+    /// With a full volume, returns an error if `command` may add too much data. Only for commands
+    /// that don't run on the executor.
     pub(super) fn volume_rejection(
         &self,
         replica: &Replica,
@@ -204,7 +212,7 @@ impl CapacityTracker {
         Some(RequestError::VolumeFull { shortage })
     }
 
-    /// `None` if the volume sets no limit.
+    /// The spare capacity of the volume, or `None` if the volume imposes no limit.
     pub(super) fn spare_volume(&self, snapshots: &SnapshotManager) -> Option<WriteHeadroom> {
         let schedule = snapshots.schedule();
         let free = headroom(self.volume.max_data_bytes()?, schedule.next_snapshot_bytes());
@@ -225,7 +233,7 @@ impl CapacityTracker {
         })
     }
 
-    /// What a quantity would be if it grew in proportion to the data until the volume is full.
+    /// Extrapolates `value` to a full volume: `value * max_data_bytes / data_bytes`.
     pub(super) fn scale_to_full_volume(
         &self,
         snapshots: &SnapshotManager,
@@ -236,7 +244,7 @@ impl CapacityTracker {
         scaled.try_into().ok()
     }
 
-    /// The health problem of a node whose volume has no room for more data, or soon has none.
+    /// The health problem, if any, of a node whose volume is full or nearly full.
     pub(crate) fn volume_problem(&self, snapshots: &SnapshotManager) -> Option<HealthProblem> {
         let max_bytes = self.volume.max_data_bytes()?;
         let data_bytes = snapshots.schedule().next_snapshot_bytes();

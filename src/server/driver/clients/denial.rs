@@ -1,47 +1,48 @@
-//! A *denial* is the refusal of a request for lack of a permission.
+//! A *denial* is the rejection of a request for lack of permission.
 //!
-//! Each has two texts, which are both made here: one for the client, and a reason for the
-//! audit trail. The reason names no key, since users who may read events needn't
-//! have the right to any key.
+//! This module formats two messages for each denial: one for the client, and a reason for the audit
+//! trail. The audit reason never contains keys, since users who may read events needn't have access
+//! to any key.
 
 use std::fmt;
 
 use raft_state::machine::users::AccessRight;
 use raft_wire::{FOREIGN_SESSION, PERMISSION_DENIED, UNKNOWN_USER};
 
-/// The longest part of a key in a denial, in bytes.
+/// The length at which a key is truncated in a denial message.
 const MAX_DISPLAYED_KEY_BYTES: usize = 64;
 
-/// What the audit trail shows in the place of keys.
+/// The placeholder for keys in the audit trail.
 const REDACTED_KEY: &str = "(hidden)";
 
 /// Why a client may not make a request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Denial {
-    /// No role of the client's user permits it.
+    /// None of the user's roles permits the action.
     MissingPermission { user: String, action: DeniedAction },
-    /// The client isn't a user. `advice` says what it can do about that.
+    /// The client isn't authenticated as a user. `advice` explains how to fix that.
     UnknownUser { action: DeniedAction, advice: &'static str },
     /// The request names a session that another user has opened.
     ForeignSession,
-    /// The client wants to turn permissions on as this user, but isn't connected as that one.
+    /// The client tried to enable permissions as `user`, but isn't authenticated as that user.
     UnverifiedUser { user: String },
-    /// An executor has denied a part of the request, and has told the client so within its answer.
+    /// The executor denied part of the request, and has already reported that in the response.
     Partial { reason: &'static str },
 }
 
-/// What a client may not do. Its text continues "user ann may not".
+/// An action that a client may not perform. Its `Display` output completes the sentence "user ann
+/// may not ...".
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum DeniedAction {
     Key(AccessRight, DisplayKey),
     /// The range from this key to the end.
     KeysFrom(AccessRight, DisplayKey),
     KeysBetween(AccessRight, DisplayKey, DisplayKey),
-    /// Anything else, in words that name no key.
+    /// Any other action. The description must not contain keys.
     Other(String),
 }
 
-/// A key as a text shows it: escaped, in quotation marks, and cut if it is long.
+/// A key formatted for messages: escaped, quoted, and truncated if it is long.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DisplayKey(String);
 
@@ -67,7 +68,7 @@ impl Denial {
     }
 }
 
-/// The text for the client, which knows the kind of denial only by how this begins.
+/// The message for the client, which identifies the kind of denial only by the message's prefix.
 impl fmt::Display for Denial {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -1,7 +1,8 @@
-//! The connected clients: who each one is, and the replies that wait for it.
+//! The connected clients: their identities and their pending replies.
 //!
-//! It guards the node against clients that don't read: their requests are no longer taken, and their reads are
-//! parked. Every reply passes through here, so it knows how much memory they hold.
+//! This component applies backpressure to clients that don't read their replies: the node stops
+//! reading their requests, and parks their reads. Every reply passes through here, so it also
+//! tracks the memory that replies hold.
 
 mod denial;
 mod outcomes;
@@ -25,31 +26,33 @@ pub use self::requester::ClientIdentity;
 pub use self::requester::{AuthorizeError, Requester};
 use super::consensus::{ClientId, DownloadKind, DriverOutput, HealthProblem, Outbox, Waiter};
 
-/// A node has few file descriptors left if less than one in so many is free for clients.
+/// The node is low on file descriptors if at most `1 / LOW_DESCRIPTORS_DIVISOR` of those available
+/// for clients are free.
 const LOW_DESCRIPTORS_DIVISOR: u64 = 10;
 
-/// The most unanswered requests of one connection. Beyond that, no more is read from it.
+/// The number of pending requests at which the node stops reading from a connection.
 const MAX_PENDING_REQUESTS: usize = 4096;
 
-/// If more bytes of replies wait for a connection, no more is read from it and its reads wait.
+/// The size of unsent replies at which the node stops reading from a connection, and parks its
+/// reads.
 const MAX_UNSENT_BYTES: usize = 1 << 20;
 
-/// If more bytes of replies wait for a connection, its scans and watches produce none. That leaves
-/// room for the answers to its other requests.
+/// The size of unsent replies at which a connection's scans and watches pause. This leaves capacity
+/// for the responses to its other requests.
 const MAX_UNSENT_STREAM_BYTES: usize = MAX_UNSENT_BYTES / 4;
 
-/// A buffer that held more replies than this isn't reused.
+/// A reply buffer that grew beyond this size isn't reused.
 const MAX_REUSED_BUFFER_BYTES: usize = 64 << 10;
 
-/// A snapshot or the log is fetched with many requests. Those of one connection within this time are one
-/// event.
+/// Downloading a snapshot or the log takes many requests. A connection's requests within this
+/// period produce a single audit event.
 const DOWNLOAD_AUDIT_PERIOD: Duration = Duration::from_secs(60);
 
-/// A read that a client asks for.
+/// A client's read request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ClientRead {
     pub client: ClientId,
-    /// The client's number for the request.
+    /// The id that the client assigned to the request.
     pub request_id: u64,
     /// When the request arrived.
     pub(crate) received_at: Time,
@@ -58,8 +61,8 @@ pub struct ClientRead {
     pub query: Bytes,
     /// Whether the client wants all pages of a scan, one reply for each.
     pub(crate) is_scan: bool,
-    /// The log time at the first attempt to answer. Unless the read is stale, its answer shows no
-    /// key that had expired by then.
+    /// The log time at the first attempt to serve the read. Unless the read is stale, its response
+    /// contains no key that had expired by then.
     pub log_time: Option<LogTime>,
 }
 
@@ -82,7 +85,7 @@ impl ClientRead {
 /// Where a client's requests come from.
 #[derive(Clone, Debug, Default)]
 pub struct ClientOrigin {
-    /// How the client has proved who it is.
+    /// How the client has authenticated.
     pub(crate) identity: ClientIdentity,
     pub address: String,
 }
@@ -90,54 +93,58 @@ pub struct ClientOrigin {
 /// The connected clients.
 #[derive(Debug, Default)]
 pub struct Clients {
-    /// Whether they have taken all places, so that others are refused.
+    /// Whether the connection limit has been reached, so that further clients are rejected.
     is_full: bool,
-    /// For how many clients the file descriptors suffice, if these are fewer than `MaxConnections`.
+    /// The number of clients that the file descriptor limit allows, if it is below
+    /// `MaxConnections`.
     descriptor_limit: Option<u64>,
     by_id: BTreeMap<ClientId, ClientState>,
     /// The clients with replies to send.
     dirty: Vec<ClientId>,
-    /// The clients with replies of scans and watches only. They are served after the others.
+    /// The clients that have only scan and watch replies to send. They are served after `dirty`.
     dirty_by_streams: Vec<ClientId>,
-    /// The length of all parked queries.
+    /// The total size of all parked queries.
     parked_bytes: usize,
     /// The sum of all [`ClientState::held_bytes`].
     held_bytes: usize,
-    /// The requests that were denied in this turn, for the audit trail.
+    /// The requests that were denied in this iteration, for the audit trail.
     denials: Vec<(ClientOrigin, Denial)>,
     metrics: RequestMetrics,
 }
 
 #[derive(Debug, Default)]
 struct ClientState {
-    /// This turn's replies.
+    /// The replies encoded in this iteration.
     replies: BytesMut,
-    /// Those of them that come first, if one was too long to be copied into that buffer.
+    /// Finished chunks that precede `replies`. Used when a reply is too large to copy into that
+    /// buffer.
     sealed: VecDeque<Bytes>,
     /// Whether the client is in one of the lists of clients with replies to send.
     is_dirty: bool,
-    /// How many requests aren't answered yet.
     pending_requests: usize,
-    /// How many bytes of replies the socket hasn't taken yet.
+    /// The size of the replies that haven't been written to the socket yet.
     unsent_bytes: usize,
-    /// How many bytes of its long answers aren't encoded yet. Reads wait for these, too.
+    /// The remaining size of large responses that are still being encoded. It also counts towards
+    /// parking reads.
     unencoded_bytes: usize,
-    /// The lengths of the *pieces* that [`Clients::take_replies`] has given out, and that the socket hasn't taken
-    /// entirely. It has taken `sent_of_piece` bytes of the first.
+    /// The lengths of the chunks that [`Clients::take_replies`] has returned, and that aren't fully
+    /// written to the socket yet. `chunk_offset` bytes of the first chunk have been written.
     chunk_lens: VecDeque<usize>,
     chunk_offset: usize,
-    /// The memory of its replies. A piece is freed only with its last byte.
+    /// The memory held by the client's replies. A chunk is freed only when its last byte is
+    /// written.
     held_bytes: usize,
-    /// Whether it wants to hear which of its requests the executor has long been busy with.
+    /// Whether the client wants to be notified when one of its requests keeps the executor busy for
+    /// a long time.
     wants_slow_reports: bool,
     /// Reads that wait until the replies before them are sent.
     parked: VecDeque<ClientRead>,
-    /// The highest feature level whose answers the client can read; `None` if it can read all.
+    /// The highest feature level whose responses the client can decode, or `None` for all levels.
     max_feature_level: Option<u32>,
     origin: ClientOrigin,
-    /// What follows from that, once a request has needed it.
+    /// The user and roles for `origin`, resolved on first use.
     requester: Option<Arc<Requester>>,
-    /// The snapshot or log that it was last reported to fetch, and when.
+    /// The client's last audited download, and when it started.
     last_download: Option<(DownloadKind, Time)>,
 }
 
@@ -146,15 +153,15 @@ impl Clients {
         self.by_id.insert(client, ClientState::default());
     }
 
-    /// The client can read answers up to this feature level.
+    /// Records the highest feature level whose responses the client can decode.
     pub(crate) fn set_feature_level(&mut self, client: ClientId, level: u32) {
         if let Some(state) = self.by_id.get_mut(&client) {
             state.max_feature_level = Some(level);
         }
     }
 
-    /// The highest feature level whose answers the client can read, if it can't read all. Few clients are
-    /// that old, so the answers to the others needn't be looked at.
+    /// The client's feature level, if it is below this version's. Few clients are that old, and
+    /// responses to all other clients need no compatibility check.
     pub(crate) fn legacy_feature_level(&self, client: ClientId) -> Option<u32> {
         self.by_id.get(&client)?.max_feature_level.filter(|level| *level < FEATURE_LEVEL)
     }
@@ -173,7 +180,7 @@ impl Clients {
         self.by_id.contains_key(&client)
     }
 
-    /// The client has proved who it is.
+    /// Records the identity and address of a client that has authenticated.
     pub(crate) fn set_origin(&mut self, client: ClientId, origin: ClientOrigin) {
         if let Some(state) = self.by_id.get_mut(&client) {
             state.origin = origin;
@@ -189,7 +196,8 @@ impl Clients {
         self.by_id.get(&client).map(|state| state.origin.clone()).unwrap_or_default()
     }
 
-    /// Notes that the client gets a part of a download. Returns whether that begins a new one for the audit trail.
+    /// Records that the client is sent a chunk of `download`. Returns whether the audit trail
+    /// should treat it as a new download.
     pub(crate) fn record_download(
         &mut self,
         now: Time,
@@ -207,7 +215,7 @@ impl Clients {
         true
     }
 
-    /// Notes that a request of this client, or a part of it, was denied.
+    /// Records that a request from this client was denied, in whole or in part.
     pub(crate) fn record_denial(&mut self, client: ClientId, denial: Denial) {
         if let Some(state) = self.by_id.get(&client) {
             self.denials.push((state.origin.clone(), denial));
@@ -218,8 +226,8 @@ impl Clients {
         std::mem::take(&mut self.denials)
     }
 
-    /// The client as a user with roles. `permissions` are the same as in all calls since the last
-    /// `Clients::clear_requester_cache`.
+    /// Returns the client's user and roles. The result is cached, so `permissions` must be the same
+    /// in all calls since the last `Clients::clear_requester_cache`.
     pub fn requester(&mut self, client: ClientId, permissions: &Permissions) -> Arc<Requester> {
         let Some(state) = self.by_id.get_mut(&client) else {
             return Arc::new(Requester::new(&ClientIdentity::Anonymous, permissions));
@@ -228,7 +236,7 @@ impl Clients {
         Arc::clone(state.requester.get_or_insert_with(new_requester))
     }
 
-    /// The users and roles have changed.
+    /// Must be called when users or roles have changed.
     pub(crate) fn clear_requester_cache(&mut self) {
         self.by_id.values_mut().for_each(|state| state.requester = None);
     }
@@ -266,14 +274,14 @@ impl Clients {
         Some(("few_descriptors", message))
     }
 
-    /// A client has sent a request.
+    /// Counts a new request from the client as pending.
     pub(crate) fn record_request(&mut self, client: ClientId) {
         if let Some(state) = self.by_id.get_mut(&client) {
             state.pending_requests += 1;
         }
     }
 
-    /// The client has disconnected. Everything that waits for it is dropped.
+    /// Removes a disconnected client, and drops its pending replies and parked reads.
     pub(crate) fn remove(&mut self, client: ClientId) {
         if let Some(state) = self.by_id.remove(&client) {
             self.parked_bytes -= total_query_bytes(&state.parked);
@@ -281,8 +289,8 @@ impl Clients {
         }
     }
 
-    /// Answers a request. `encode` appends the reply to the client's buffer. Does nothing if the
-    /// client has disconnected.
+    /// Responds to a request. `encode` appends the reply to the client's buffer. Does nothing if
+    /// the client has disconnected.
     pub fn reply(&mut self, client: ClientId, encode: impl FnOnce(&mut BytesMut)) {
         let Some(state) = self.by_id.get_mut(&client) else { return };
         self.held_bytes += state.append_reply(encode);
@@ -296,7 +304,8 @@ impl Clients {
         self.reply(client, |out| Reply { id: request_id, body }.encode(out));
     }
 
-    /// Answers a request with frames that were made elsewhere. They may be too long to copy here.
+    /// Responds to a request with frames that are already encoded. Large frames are queued without
+    /// copying.
     pub fn reply_with_frames(&mut self, client: ClientId, frames: BytesMut) {
         if frames.len() <= MAX_REUSED_BUFFER_BYTES {
             return self.reply(client, |out| out.unsplit(frames));
@@ -309,18 +318,20 @@ impl Clients {
         state.record_queued(frames.len());
         self.held_bytes += frames.len();
         state.sealed.push_back(frames.freeze());
-        // This only notes that the request is answered.
+        // The empty reply only marks the request as complete.
         self.reply(client, |_| {});
     }
 
-    /// Answers a request with a refusal. A denial is also noted for the audit trail.
+    /// Responds to a request with an error. A permission denial is also recorded for the audit
+    /// trail.
     pub fn reject(&mut self, client: ClientId, request_id: u64, error: &RequestError) {
         self.record_if_denial(client, error);
         self.reply(client, |out| error.encode(request_id, out));
     }
 
-    /// Ends a watch or a gate's link with a refusal. Its request was answered when it began, and
-    /// [`Clients::reject`] would count it as answered a second time. A denial is noted as there.
+    /// Closes a watch or a gate's link with an error. Unlike [`Clients::reject`], this doesn't
+    /// count the request as complete, since that happened when the stream was opened. A denial is
+    /// recorded in the same way.
     pub fn close_stream(&mut self, client: ClientId, request_id: u64, error: &RequestError) {
         self.record_if_denial(client, error);
         self.send_stream_reply(client, |out| error.encode(request_id, out));
@@ -332,8 +343,8 @@ impl Clients {
         }
     }
 
-    /// Like [`Clients::reply`], for a request that gets more replies. Returns the length of this
-    /// one.
+    /// Like [`Clients::reply`], but for one of several replies to a request. Returns the length of
+    /// the reply.
     pub fn send_stream_reply(
         &mut self,
         client: ClientId,
@@ -348,21 +359,21 @@ impl Clients {
         length
     }
 
-    /// A request with many replies has got its last one.
+    /// Marks a request with several replies as complete.
     pub fn complete_request(&mut self, client: ClientId) {
         if let Some(state) = self.by_id.get_mut(&client) {
             state.pending_requests = state.pending_requests.saturating_sub(1);
         }
     }
 
-    /// A long answer of so many bytes begins.
+    /// Records the start of a large response, of which `bytes` remain to be encoded.
     pub(crate) fn add_unencoded(&mut self, client: ClientId, bytes: usize) {
         if let Some(state) = self.by_id.get_mut(&client) {
             state.unencoded_bytes += bytes;
         }
     }
 
-    /// So many bytes of a long answer were encoded or dropped.
+    /// Records that `bytes` of a large response were encoded or dropped.
     pub(crate) fn remove_unencoded(&mut self, client: ClientId, bytes: usize) {
         if let Some(state) = self.by_id.get_mut(&client) {
             state.unencoded_bytes -= bytes;
@@ -374,7 +385,7 @@ impl Clients {
         self.by_id.get(&client).is_some_and(|state| state.unsent_bytes < MAX_UNSENT_STREAM_BYTES)
     }
 
-    /// Whether so many replies wait for the client that it should get no long one.
+    /// Whether the client has so many unsent replies that it shouldn't get a large one.
     pub fn has_reply_backlog(&self, client: ClientId) -> bool {
         self.by_id.get(&client).is_some_and(|state| state.unsent_bytes >= MAX_UNSENT_BYTES)
     }
@@ -388,7 +399,7 @@ impl Clients {
         })
     }
 
-    /// Returns the read if it may be answered now. If too many replies wait for the client, the
+    /// Returns the read if it may be served now. If the client has too many unsent replies, the
     /// read is parked until they are sent. If the client has disconnected, the read is dropped.
     pub(crate) fn admit_read(&mut self, read: ClientRead) -> Option<ClientRead> {
         let state = self.by_id.get_mut(&read.client)?;
@@ -401,8 +412,8 @@ impl Clients {
         None
     }
 
-    /// The socket has taken this many bytes of the client's replies. Returns the parked reads that
-    /// may be answered now.
+    /// Records that `bytes` of the client's replies were written to the socket. Returns the parked
+    /// reads that may now be served.
     pub fn on_sent(&mut self, client: ClientId, bytes: usize) -> VecDeque<ClientRead> {
         let Some(state) = self.by_id.get_mut(&client) else { return VecDeque::new() };
         self.held_bytes -= state.record_sent(bytes);
@@ -418,7 +429,7 @@ impl Clients {
         self.parked_bytes
     }
 
-    /// The memory of the replies that wait for all clients.
+    /// The memory held by the pending replies of all clients.
     pub(crate) const fn held_bytes(&self) -> usize {
         self.held_bytes
     }
@@ -427,14 +438,14 @@ impl Clients {
         self.by_id.get(&client).map_or(0, |state| state.unsent_bytes)
     }
 
-    /// Gives the shell the replies for the next client. Returns whether there were any.
+    /// Passes the next client's replies to the shell. Returns whether there were any.
     pub(crate) fn flush(&mut self, outbox: &mut Outbox) -> bool {
         let Some((client, replies)) = self.take_replies() else { return false };
         outbox.push_output(DriverOutput::SendToClient { client, replies });
         true
     }
 
-    /// Takes the next piece of replies for a client that has some.
+    /// Takes the next chunk of replies from any client that has some.
     pub fn take_replies(&mut self) -> Option<(ClientId, Bytes)> {
         while let Some(client) = self.dirty.pop().or_else(|| self.dirty_by_streams.pop()) {
             if let Some(state) = self.by_id.get_mut(&client) {
@@ -467,15 +478,16 @@ impl ClientState {
     }
 
     fn take_buffer(&mut self) -> Bytes {
-        // A large buffer is given away with its replies. Otherwise a client that once read much would
-        // hold that memory for as long as it is connected.
+        // Hand over a large buffer instead of reusing it. Otherwise a single large read would pin
+        // that memory for as long as the client stays connected.
         if self.replies.len() > MAX_REUSED_BUFFER_BYTES {
             return std::mem::take(&mut self.replies).freeze();
         }
         self.replies.split().freeze()
     }
 
-    /// The socket has taken this many bytes. Returns the length of the pieces that are freed by that.
+    /// Records that `bytes` were written to the socket. Returns the total size of the chunks that
+    /// this frees.
     fn record_sent(&mut self, bytes: usize) -> usize {
         self.unsent_bytes = self.unsent_bytes.saturating_sub(bytes);
         self.chunk_offset += bytes;
@@ -487,7 +499,7 @@ impl ClientState {
             self.chunk_offset -= length;
             freed += length;
         }
-        // The socket also takes what isn't from the driver, such as the answer to the hello.
+        // `bytes` may include data that isn't from the driver, such as the hello reply.
         if self.chunk_lens.is_empty() {
             self.chunk_offset = 0;
         }

@@ -1,4 +1,5 @@
-//! How requests end, and how long they took. A write ends as done, refused or unknown.
+//! Completes requests and records their latency. A write succeeds, is rejected, or has an unknown
+//! outcome.
 
 use bytes::BytesMut;
 use raft_model::{LogId, Time};
@@ -24,7 +25,7 @@ impl Clients {
         &self.metrics
     }
 
-    /// Answers a write that the entry `entry_id` has carried out.
+    /// Responds to a write that was applied as the entry `entry_id`.
     pub(crate) fn complete_write(
         &mut self,
         now: Time,
@@ -47,19 +48,19 @@ impl Clients {
         });
     }
 
-    /// The same with the reply that the executor has made.
+    /// Responds to an applied write with the reply that the executor has encoded.
     pub(crate) fn complete_executed_write(&mut self, now: Time, waiter: Waiter, frames: BytesMut) {
         self.metrics.write_latency.record(now.since(waiter.received_at));
         self.reply_with_frames(waiter.client, frames);
     }
 
-    /// Another entry was applied at the index of this write.
+    /// Rejects a write because a different entry was applied at its index.
     pub(crate) fn reject_replaced_write(&mut self, waiter: Waiter) {
         self.metrics.failed_writes += 1;
         self.reject(waiter.client, waiter.request_id, &RequestError::Replaced);
     }
 
-    /// Answers a write whose outcome is unknown: it may still be carried out.
+    /// Responds to a write whose outcome is unknown: it may still take effect.
     pub(crate) fn reply_unknown_outcome(&mut self, waiter: Waiter, message: &str) {
         self.metrics.failed_writes += 1;
         let body = ReplyBody::Unknown { text: message.to_owned() };

@@ -1,9 +1,9 @@
-//! Every reason for which a node refuses a client's request, with its code and its text.
+//! Every reason for which a node rejects a client request, with its error code and message.
 //!
-//! The node passes a [`RequestError`] around, and turns it into a code and a text only when it
-//! writes the reply. It never reads such a text. Clients do, in
-//! [`RejectionCause::from_rejection`](raft_wire::RejectionCause::from_rejection), so the beginnings that are constants of
-//! [`wire`](raft_wire) must stay.
+//! The node passes a [`RequestError`] around, and converts it to a code and a message only when it
+//! encodes the reply. The node never parses these messages, but clients do, in
+//! [`RejectionCause::from_rejection`](raft_wire::RejectionCause::from_rejection). So the prefixes
+//! that are constants in [`wire`](raft_wire) must not change.
 
 use bytes::BytesMut;
 use raft_consensus::{MembershipChangeError, RaftError};
@@ -16,11 +16,11 @@ use raft_wire::{
 use super::denial::Denial;
 use crate::driver::consensus::RaftHandle;
 
-/// Why a request is refused. A refused write has no effect, now or later.
+/// Why a request is rejected. A rejected write has no effect, now or later.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum RequestError {
-    // The request itself is wrong.
-    /// `what` names the part that can't be decoded, such as "query".
+    // Invalid requests.
+    /// `subject` names the part that can't be decoded, such as "query".
     #[error("the {subject} is malformed: {error}")]
     Malformed { subject: &'static str, error: DecodeError },
     /// The command is malformed or too large.
@@ -34,10 +34,10 @@ pub enum RequestError {
     NotAScan,
     #[error("a link is opened once, and then takes one update at a time")]
     LinkOutOfOrder,
-    /// Both fields describe a state machine.
+    /// The request is for a different state machine. Both fields are state machine descriptions.
     #[error("{WRONG_STATE_MACHINE}{actual}, not {expected}; nothing was done")]
     WrongMachine { actual: String, expected: String },
-    /// The field is the error of a program's own machine.
+    /// A custom state machine rejected the command with this error.
     #[error("the state machine refuses the command: {0}; nothing was changed")]
     CommandFailed(String),
     #[error(
@@ -47,7 +47,7 @@ pub enum RequestError {
     WrongTerm { expected: Term, current: Term },
     #[error("the query can't be answered: {0}")]
     QueryFailed(String),
-    /// A question about the node itself has no answer, for this reason.
+    /// An admin request failed for this reason.
     #[error("{0}")]
     AdminRequestFailed(String),
 
@@ -63,7 +63,7 @@ pub enum RequestError {
     RightsChanged,
 
     // Versions.
-    /// `is_temporary` if the level is expected to rise in a moment.
+    /// `is_temporary` is set if the cluster's feature level is expected to rise shortly.
     #[error(
         "the command needs feature level {required}, and the cluster's is {current}: some member \
          runs an older version, isn't connected, or has a lower MaxFeatureLevel; nothing was \
@@ -73,11 +73,11 @@ pub enum RequestError {
     #[error("a newer program made the request, and this one can't read the answer")]
     ResponseTooNew,
 
-    // Leadership and members.
-    /// A refusal that also tells the client where to find the leader.
+    // Leadership and membership.
+    /// Wraps another error, and adds a hint about where to find the leader.
     #[error("{error}")]
     WithLeader { error: Box<RequestError>, leader: LeaderHint },
-    /// The field says which nodes are missing.
+    /// The cluster hasn't been bootstrapped yet. The message lists the missing nodes.
     #[error("{0}")]
     NotBootstrapped(String),
     #[error("the node is shutting down")]
@@ -127,7 +127,7 @@ pub enum RequestError {
     // Disk and memory.
     #[error("the leader's disk is full; nothing was written: free some space there")]
     DiskFull,
-    /// A snapshot waits for a log that has no space.
+    /// A snapshot is waiting for the log, which is out of space.
     #[error("the leader's disk is full; nothing was changed: free some space there")]
     DiskFullBeforeSnapshot,
     #[error(
@@ -136,7 +136,7 @@ pub enum RequestError {
     NoSpaceForSnapshot,
     #[error("{VOLUME_FULL}{shortage}; nothing was written")]
     VolumeFull { shortage: String },
-    /// `shortage` says which node lacks how much.
+    /// `shortage` describes which node is short of memory, and by how much.
     #[error("{MEMORY_FULL}{shortage}; nothing was written")]
     MemoryFull { shortage: String },
     #[error(
@@ -166,7 +166,7 @@ pub enum RequestError {
     #[error("timed out; the snapshot is still being taken")]
     SnapshotNotFinished,
 
-    // Earlier states.
+    // Snapshots and scans of earlier states.
     #[error("this node doesn't have that snapshot, or no longer has it")]
     SnapshotGone,
     #[error(
@@ -176,7 +176,7 @@ pub enum RequestError {
     SnapshotDisputed,
     #[error("the state at entry {index} is no longer kept for this scan; start it again")]
     ScanExpired { index: Index },
-    /// The same for a scan that can be continued. `next_key` is escaped.
+    /// Like `ScanExpired`, for a scan that can be continued. `next_key` is escaped.
     #[error(
         "the state at entry {index} is no longer kept for this scan; start another one from the \
          key \"{next_key}\""
@@ -185,7 +185,8 @@ pub enum RequestError {
 }
 
 impl RequestError {
-    /// Translates a refusal of the core. It names the leader, if another node is known to lead.
+    /// Converts an error from the consensus core. Adds a leader hint if another node is known to be
+    /// the leader.
     pub(crate) fn from_raft_error(reason: RaftError, consensus: &RaftHandle) -> RequestError {
         let leader = consensus.leader_hint();
         let error = match reason {
@@ -224,8 +225,7 @@ impl RequestError {
         }
     }
 
-    /// The code on the wire. Clients of earlier versions can't read new codes, so many refusals
-    /// share one.
+    /// The error code on the wire. Older clients can't decode new codes, so many errors share one.
     pub(crate) fn code(&self) -> RejectionCode {
         match self {
             Self::WithLeader { error, .. } => error.code(),
@@ -286,7 +286,7 @@ impl RequestError {
         }
     }
 
-    /// Appends the reply that refuses this request.
+    /// Appends the error reply for `request_id` to `out`.
     pub fn encode(&self, request_id: u64, out: &mut BytesMut) {
         let leader = if let Self::WithLeader { leader, .. } = self { Some(leader) } else { None };
         encode_rejection(request_id, self.code(), leader, &self.to_string(), out);

@@ -1,4 +1,4 @@
-//! Who a client is, and which rights its roles give it.
+//! A client's identity, and the permission checks against its roles.
 
 use std::sync::Arc;
 
@@ -12,49 +12,50 @@ use raft_state::machine::users::{
 
 use super::denial::{Denial, DeniedAction, DisplayKey, right_verb};
 
-/// How a client has proved who it is.
+/// How a client has authenticated.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub enum ClientIdentity {
-    /// It has proved nothing.
+    /// The client presented no credentials.
     #[default]
     Anonymous,
-    /// It has sent a token.
+    /// The client sent a token.
     Token(TokenHash),
-    /// Its certificate names this user.
+    /// The client's certificate names this user.
     User(String),
-    /// It has the certificate of a node, which fetches what it has lost.
+    /// The client has a node certificate: it is a node that fetches lost data.
     Node,
-    /// It wants to act as another user, which it does while it is an admin. Otherwise it is nobody.
+    /// The client acts on behalf of another user. This works only while it is an admin; otherwise
+    /// it has no user.
     OnBehalfOf {
-        /// Who it is itself.
+        /// The client's own identity.
         authenticated: Box<ClientIdentity>,
         /// The name of the other user, who may not exist.
         user: String,
     },
 }
 
-/// A client, as the users and roles of the cluster know it.
+/// A client's identity, resolved to a user and its roles.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Requester {
-    /// The name of its user, if there is such a user.
+    /// The user name, if that user exists.
     user: Option<String>,
     roles: Vec<Arc<Role>>,
     is_node: bool,
-    /// What a client that isn't a user can do about it.
+    /// Advice for a client that isn't authenticated as a user.
     advice: &'static str,
 }
 
 /// Why a request isn't authorized.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum AuthorizeError {
-    /// It can't be read, so nobody knows what it needs.
+    /// The request can't be decoded, so the permissions that it needs are unknown.
     Malformed(DecodeError),
     /// The client lacks a permission.
     Denied(Denial),
 }
 
 impl ClientIdentity {
-    /// Who the client is itself.
+    /// The client's own identity, even if it acts on behalf of another user.
     pub(crate) fn authenticated(&self) -> &ClientIdentity {
         if let ClientIdentity::OnBehalfOf { authenticated, .. } = self {
             authenticated
@@ -96,7 +97,7 @@ impl Requester {
         Requester { user, roles: roles.unwrap_or_default(), is_node, advice }
     }
 
-    /// The name of its user, if it is one.
+    /// The user name, if the client is authenticated as a user.
     pub fn user(&self) -> Option<&str> {
         self.user.as_deref()
     }
@@ -109,7 +110,7 @@ impl Requester {
         self.roles
     }
 
-    /// Like [`Requester::check_key`], for a caller that needs no reason.
+    /// Like [`Requester::check_key`], for a caller that doesn't need the error.
     pub fn permits_key(&self, right: AccessRight, key: &[u8]) -> bool {
         self.roles.iter().any(|role| role.permits_key(right, key))
     }
@@ -137,8 +138,9 @@ impl Requester {
         Err(self.denial_error(action))
     }
 
-    /// The command with this user's name, by which the state machine keeps users out of each other's
-    /// sessions. `None` for an admin's closing of a session, which may be anybody's.
+    /// Tags the command with this user's name, which the state machine uses to keep users out of
+    /// each other's sessions. Returns `None` when an admin closes a session, since admins may close
+    /// any session.
     pub fn attach_user<'a>(&'a self, command: &'a [u8]) -> Option<UserCommand<'a>> {
         let user = self.user()?;
         let envelope = Envelope::decode(command).ok()?;
@@ -182,7 +184,7 @@ impl Requester {
         }
     }
 
-    /// Only the owner of a session and admins learn the answers to its requests.
+    /// Checks access to a session's stored responses, which only its owner and admins may read.
     pub(crate) fn check_session_responses(
         &self,
         name: &[u8],
@@ -197,15 +199,15 @@ impl Requester {
         }
     }
 
-    /// A name that begins with a user's name and `/` is reserved for that user. Of other sessions,
-    /// every user may learn whether they are open: the clients of a lock need that.
+    /// Checks access to a session name. Names that start with `<user>/` are reserved for that user.
+    /// Any user may find out whether other sessions are open, since lock clients need that.
     pub fn check_session_name(
         &self,
         name: &[u8],
         state: &CommonState,
     ) -> Result<(), AuthorizeError> {
         self.require_user("use sessions")?;
-        // The user after whom it is named may have been added later.
+        // The owner keeps access even if a user that matches the prefix was added later.
         if state.session_owner(name) == self.user() {
             return Ok(());
         }
@@ -220,8 +222,9 @@ impl Requester {
         }
     }
 
-    /// Only its name protects a session without an owner, and snapshots have that name. So `backup` alone
-    /// must not reach it. Other users who write no key need it for their scripts at a gate.
+    /// Checks access to a session without an owner. Such a session is protected only by its name,
+    /// which appears in snapshots, so the `backup` privilege alone must not grant access. Other
+    /// read-only users need such sessions to run scripts through a gate.
     pub(crate) fn check_unowned_session(
         &self,
         command: &[u8],
@@ -244,14 +247,15 @@ impl Requester {
         Ok(())
     }
 
-    /// Decides about a key of a session. Returns a range around it that is permitted, too.
+    /// Checks access to a key that belongs to a session. Returns a surrounding range that is also
+    /// permitted.
     pub fn check_session_key(
         &self,
         right: AccessRight,
         key: &[u8],
     ) -> Result<KeyRange, AuthorizeError> {
         self.roles.iter().find_map(|role| role.permitted_range(right, key)).ok_or_else(|| {
-            // The user may not know the key, so the text doesn't name it.
+            // The user may not know the key, so the message omits it.
             let action =
                 format!("use this session, because some of its keys need `{}`", right_verb(right));
             self.denial_error(DeniedAction::Other(action))
@@ -266,9 +270,9 @@ impl Requester {
     }
 }
 
-/// Whether this is a session in which `raft-gate` numbers its own requests. It sends those of one user
-/// after another in it, so it can't have an owner. Its name has 64 random bits that only admins and
-/// the readers of snapshots learn.
+/// Whether `raft-gate` uses this session to sequence its own requests. It carries the requests of
+/// different users, so it can't have an owner. Its name contains 64 random bits that only admins
+/// and snapshot readers can learn.
 fn is_gate_session(name: &[u8]) -> bool {
     const RANDOM_HEX_DIGITS: usize = 16;
     let rest =

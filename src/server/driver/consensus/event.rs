@@ -1,4 +1,4 @@
-//! What the driver tells the operator.
+//! Events that the driver emits for the operator's event log.
 
 use std::time::Duration;
 
@@ -6,19 +6,19 @@ use raft_consensus::Event;
 use raft_model::{AuditActor, AuditRecord, Index, LogId, NodeId, SnapshotId};
 use raft_state::machine::checkpoint::CheckpointReport;
 
-/// Something that an operator may want to know.
+/// An event of interest to an operator.
 #[derive(Clone, PartialEq, Debug)]
 pub enum NodeEvent {
-    /// An event of the core.
+    /// An event from the Raft core.
     Raft(Event),
-    /// A write to the log took long.
+    /// A log write was slow.
     SlowSync(Duration),
-    /// A client's write was committed only after this long.
+    /// A client's write was slow to commit.
     SlowCommit(Duration),
-    /// Writes have waited, because the executor was `busy` for so long. `script` is the digest of the
-    /// script that was the cause, with the time of its longest run.
+    /// Writes were delayed because the executor was busy. `script` is the digest of the script
+    /// responsible, with the duration of its longest run.
     SlowExecution { busy_for: Duration, script: Option<(String, Duration)> },
-    /// A program's own machine was `busy` for so long, last in this method.
+    /// A custom state machine was busy for a long time, most recently in `method`.
     SlowStateMachine { machine: &'static str, busy_for: Duration, method: &'static str },
     /// The disk has been busy with one operation for this long.
     SlowDisk(Duration),
@@ -26,57 +26,59 @@ pub enum NodeEvent {
     DiskFull(String),
     /// The disk has space again.
     DiskSpaceAvailable,
-    /// The volume has no room for the snapshots of more data.
+    /// The volume has no space for the snapshots that more data would need.
     VolumeFull(String),
-    /// It has room for more again.
+    /// The volume has space for more data again.
     VolumeSpaceAvailable,
-    /// The data needs as much memory as the node may take.
+    /// The data has reached the node's memory limit.
     MemoryFull(String),
-    /// The data needs less again.
+    /// The data is below the memory limit again.
     MemoryAvailable,
-    /// Data on the disk is damaged or can't be read. A leader transfers leadership. The node ends,
-    /// unless only a client or a damaged node wanted the data.
+    /// Data on disk is corrupt or unreadable. A leader transfers leadership. The node exits, unless
+    /// the read was only for a client or for a node under repair.
     ReadFailed(String),
-    /// The disk has no space for a spare segment.
+    /// The disk has no space for a spare (preallocated) log segment.
     NoSpaceForSpare(String),
-    /// A client was refused, by this node or by a gate.
+    /// This node or a gate rejected a client.
     ClientRejected(AuditRecord),
-    /// The leader has written a client's change of users, roles or members as this entry.
+    /// The leader appended a client's user, role or membership change at this index.
     AdminChange(Index, AuditedChange),
-    /// The leader has begun to add an empty node by `AutoJoin`. It `replaces` a member, or is a further one.
+    /// The leader started to add an empty node through `AutoJoin`, as a replacement or as an
+    /// additional member.
     AutoJoinStarted { node: NodeId, address: String, is_replacement: bool },
-    /// A client fetches something that may reveal all data.
+    /// A client is downloading something that may reveal all data.
     Downloaded(AuditActor, DownloadKind),
     /// The replicated settings have changed.
     SettingsChanged,
     /// The cluster's feature level was raised.
     FeatureLevelRaised(u32),
-    /// The replay after the start takes long: so many of its `entries` are `applied`.
+    /// The progress of a slow log replay after startup: `applied` out of `entries`.
     Replaying { applied: u64, entries: u64 },
-    /// The state machine has applied the log as of this node's start: this many entries.
+    /// The state machine has applied the `entries` that were in the log at startup.
     ReplayFinished { entries: u64 },
-    /// The members have different states at a checkpoint, and none has a majority.
+    /// The members have different states at a checkpoint, and no state has a majority.
     StateDisputed(CheckpointReport),
-    /// This node has taken a snapshot, which was durable this long after its checkpoint.
+    /// This node took a snapshot. `elapsed` is the time from its checkpoint until it was durable.
     SnapshotSaved { id: SnapshotId, elapsed: Duration },
-    /// The disk has no space for the snapshot up to `index`. `text` is the error, with the file.
+    /// The disk has no space for the snapshot up to `index`. `error` includes the file name.
     NoSpaceForSnapshot { index: Index, error: String },
     /// The disk has no space for the snapshot that the leader sends.
     NoSpaceForChunk(String),
-    /// A received snapshot is damaged.
+    /// A received snapshot is corrupt.
     SnapshotCorrupt { id: SnapshotId, error: String },
-    /// The node has dropped its data, because this received snapshot doesn't fit beside it.
+    /// The node dropped its data, because the data and this received snapshot don't both fit in
+    /// memory.
     LoadingInPlace(SnapshotId),
-    /// Segments were removed. The log now begins after `base`, and takes `log_bytes` on disk.
+    /// Segments were removed. The log now starts after `base`, and occupies `log_bytes` on disk.
     Compacted { segments: usize, base: LogId, log_bytes: u64 },
 }
 
-/// A change of users, roles or members that a client has asked for.
+/// A user, role or membership change that a client requested.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AuditedChange {
     pub subject: ChangeSubject,
     pub actor: AuditActor,
-    /// What changes, in words.
+    /// A human-readable description of the change.
     pub description: String,
 }
 
@@ -87,15 +89,15 @@ pub enum ChangeSubject {
     Permissions,
 }
 
-/// What a client fetches, if that may reveal all data.
+/// The kinds of download that may reveal all data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DownloadKind {
     /// The snapshot that ends with this entry.
     Snapshot(Index),
-    /// Entries of the log.
+    /// Log entries.
     Log,
     /// The values of all keys.
     Keys,
-    /// The changes of all keys.
+    /// The changes to all keys.
     Changes,
 }

@@ -1,18 +1,19 @@
-//! Work for the executor thread or the snapshot thread. Only the part that makes a job knows the type of its result.
+//! Type-erased jobs for the executor thread and the snapshot thread. Only the driver component that
+//! creates a job knows its result type.
 
 use std::any::Any;
 use std::fmt;
 use std::time::Duration;
 
-/// Work for the executor thread, or for the snapshot thread.
+/// A unit of work for the executor thread or the snapshot thread.
 pub struct Job(Box<JobFn>);
 
 type JobFn = dyn FnOnce(Stopwatch<'_>) -> JobReport + Send;
 
-/// Tells a job how long it has run.
+/// A callback that returns how long the job has been running.
 pub(crate) type Stopwatch<'a> = &'a mut dyn FnMut() -> Duration;
 
-/// The result of a job.
+/// The type-erased result of a job.
 #[derive(Debug)]
 pub struct JobReport(Box<dyn Any + Send>);
 

@@ -1,8 +1,11 @@
-//! [`RaftHandle`] wraps [`Raft`], which comments call "the core", with the time of this turn and the outputs for the shell.
+//! [`RaftHandle`] wraps [`Raft`], the consensus state machine ("the core"), together with the time
+//! of the current event loop iteration and the outputs for the shell, the layer that performs I/O.
 //!
-//! It guards the order of effects: the shell gets outputs in the order in which they were made, and the core answers
-//! each proposal once. Every part builds on it, and it knows none of them. A function with a `&RaftHandle` only looks. One
-//! with a `&mut RaftHandle` may also propose, send, log an event, or end the node.
+//! This module keeps effects in order: the shell receives outputs in the order in which they were
+//! produced, and the core accepts or rejects each proposal exactly once. Every other driver
+//! component depends on this one, which depends on none of them. A function that takes
+//! `&RaftHandle` only reads. With `&mut RaftHandle` it may also propose entries, send messages, log
+//! events, or stop the node.
 
 mod event;
 mod job;
@@ -34,7 +37,7 @@ use self::shutdown::ShutdownState;
 use self::staleness::ProcessPause;
 pub(crate) use self::tokens::{INTERNAL_REQUEST_ID, PREFERRED_TRANSFER_ID, TokenKind};
 
-/// What doesn't change about a node while it runs.
+/// Properties of a node that are fixed while it runs.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NodeMetadata {
     /// The node's id and incarnation.
@@ -46,7 +49,7 @@ pub struct NodeMetadata {
     pub version: String,
     /// The highest feature level that the node supports.
     pub feature_level: u32,
-    /// How many times this data directory was started, this start included.
+    /// The boot count: the number of starts on this data directory, including this one.
     pub boot: Boot,
     pub cluster_name: String,
     pub cluster: ClusterId,
@@ -54,29 +57,30 @@ pub struct NodeMetadata {
     /// How the log is stored.
     pub storage: StorageKind,
     pub election_timeout: Duration,
-    /// How many bytes the log took on disk at the start.
+    /// The size of the log on disk at startup.
     pub log_bytes: u64,
-    /// How many segments the log had at the start.
+    /// The number of log segments at startup.
     pub segments: u32,
 }
 
-/// What clients may ask of a node.
+/// Limits on client requests and on the node's memory use.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct NodeLimits {
     pub max_value_bytes: u64,
-    /// How long Lua may compute for the scripts of a call.
+    /// The maximum Lua execution time for the scripts of one request.
     pub max_script_time: Duration,
     /// The timeout of requests that don't set one.
     pub request_timeout: Duration,
     /// How many bytes of applied entries are kept for watches.
     pub history_bytes: usize,
-    /// The most memory that the node may take, in bytes.
+    /// The node's memory limit, in bytes.
     pub max_memory: Option<u64>,
-    /// How much the process takes, if that is more than it may, whatever the data needs.
+    /// The memory use of the process if it exceeds the limit, regardless of how much the data
+    /// needs.
     pub excess_memory: Option<u64>,
 }
 
-/// The code and the text of a health problem of this node.
+/// The code and message of a health problem of this node.
 pub(crate) type HealthProblem = (&'static str, String);
 
 #[derive(Debug)]
@@ -84,7 +88,7 @@ pub(crate) struct RaftHandle {
     raft: Raft,
     metadata: NodeMetadata,
     limits: NodeLimits,
-    /// The cluster's first entry. Snapshots contain it, and nodes that missed it ask for it.
+    /// The cluster's first entry. Snapshots contain it, and nodes that missed it request it.
     bootstrap_entry: BootstrapEntry,
     started_at: Time,
     last_pause: Option<ProcessPause>,
@@ -156,13 +160,13 @@ impl RaftHandle {
     }
 }
 
-/// Consensus.
+/// Access to the Raft core.
 impl RaftHandle {
     pub(crate) const fn raft(&self) -> &Raft {
         &self.raft
     }
 
-    /// Only for the rollback protection, which the shell runs. The parts use the methods below.
+    /// Only for rollback protection, which the shell runs. Driver components use the methods below.
     pub(crate) const fn raft_mut(&mut self) -> &mut Raft {
         &mut self.raft
     }
@@ -195,29 +199,29 @@ impl RaftHandle {
         self.raft.retry_compaction();
     }
 
-    /// The term that this node led when the core's outputs were last carried out. [`Raft::leadership_term`] is ahead of that
-    /// between an input and the next poll.
+    /// The term in which this node was leader when the core's outputs were last processed. Between
+    /// an input and the next poll, [`Raft::leadership_term`] is more recent.
     pub(crate) const fn leader_term(&self) -> Option<Term> {
         self.leader_term
     }
 
-    /// Brings [`RaftHandle::leader_term`] up to date. Returns whether it has changed.
+    /// Refreshes [`RaftHandle::leader_term`]. Returns whether it changed.
     pub(crate) fn update_leader_term(&mut self) -> bool {
         let current = self.raft.leadership_term();
         mem::replace(&mut self.leader_term, current) != current
     }
 
-    /// Whether there is a [`RaftHandle::leader_term`].
+    /// Whether this node is the leader according to [`RaftHandle::leader_term`].
     pub(crate) const fn is_leader(&self) -> bool {
         self.leader_term.is_some()
     }
 
-    /// Whether this node leads, and isn't shutting down.
+    /// Whether this node is the leader and isn't shutting down.
     pub(crate) fn is_active_leader(&self) -> bool {
         self.is_leader() && !self.is_stopping()
     }
 
-    /// The leader and its address. `None` if this node leads or knows no leader.
+    /// The leader and its address. `None` if this node is the leader or doesn't know of one.
     pub(crate) fn leader_hint(&self) -> Option<LeaderHint> {
         let (term, leader) = self.raft.term_and_leader();
         let leader = leader.filter(|leader| *leader != self.local_member())?;
@@ -229,7 +233,8 @@ impl RaftHandle {
         Some(LeaderHint { id: leader.id, term, address })
     }
 
-    /// Transfers leadership to any suitable node, if this node leads. `reason` is for the log.
+    /// Transfers leadership to any suitable node, if this node is the leader. `reason` appears in
+    /// the event log.
     pub(crate) fn transfer_leadership(&mut self, reason: &'static str) {
         let token = TokenKind::Transfer(INTERNAL_REQUEST_ID).to_token();
         self.handle(Input::TransferLeadership { token, to: None, reason });

@@ -1,4 +1,5 @@
-//! The effects of a loop iteration. A function that gets only the [`Outbox`] can neither read nor change Raft's state.
+//! Collects the effects of an event loop iteration. A function that receives only the [`Outbox`]
+//! can neither read nor change Raft state.
 
 use std::any::Any;
 use std::collections::VecDeque;
@@ -12,7 +13,7 @@ pub(crate) struct Outbox {
     /// The time of this loop iteration.
     pub(super) now: Time,
     outputs: VecDeque<DriverOutput>,
-    /// Values that take long to drop, on their way to the file thread.
+    /// Values that are expensive to drop, waiting to be passed to the file thread.
     garbage: VecDeque<Box<dyn Any + Send>>,
 }
 
@@ -33,7 +34,8 @@ impl Outbox {
         self.push_output(DriverOutput::Event(event));
     }
 
-    /// Ends the process at once. [`RaftHandle::fail`](super::RaftHandle::fail) transfers leadership first.
+    /// Makes the process exit immediately. [`RaftHandle::fail`](super::RaftHandle::fail) transfers
+    /// leadership first.
     pub(crate) fn halt(&mut self, error: FatalError) {
         self.push_output(DriverOutput::Halt(error));
     }
@@ -46,14 +48,14 @@ impl Outbox {
         self.outputs.pop_front()
     }
 
-    /// How many questions of clients wait for the shell.
+    /// The number of admin requests that are waiting for the shell.
     pub(crate) fn pending_admin_requests(&self) -> usize {
         let is_admin_request =
             |output: &&DriverOutput| matches!(output, DriverOutput::AdminRequest { .. });
         self.outputs.iter().filter(is_admin_request).count()
     }
 
-    /// Lets the file thread drop something large.
+    /// Drops a large value on the file thread instead of the event loop.
     pub(crate) fn defer_drop(&mut self, value: Box<dyn Any + Send>) {
         self.garbage.push_back(value);
     }

@@ -1,4 +1,4 @@
-//! What the driver asks of the shell.
+//! The driver's outputs: actions for the shell, the layer that owns sockets, clocks and threads.
 
 use std::time::Duration;
 
@@ -10,54 +10,54 @@ use raft_wire::AdminRequest;
 use super::event::NodeEvent;
 use super::job::Job;
 
-/// The number of a client's connection. Numbers are never reused.
+/// The id of a client connection. Ids are never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct ClientId(pub u64);
 
-/// Something that the caller must do.
+/// An action that the shell must perform.
 #[derive(Debug)]
 pub enum DriverOutput {
-    /// Send complete frames to a member. They go before all entries.
+    /// Send complete frames to a member, ahead of any queued entries.
     SendToPeer { peer: Member, frames: Bytes },
-    /// Send one frame with entries to a member. All receivers share the bytes of the entries.
+    /// Send one frame of entries to a member. The `entries` buffer is shared by all recipients.
     SendEntries { peer: Member, header: Bytes, entries: Bytes },
-    /// Send complete frames with replies to a client.
+    /// Send complete reply frames to a client.
     SendToClient { client: ClientId, replies: Bytes },
-    /// Give this work to the log thread, which is idle.
+    /// Submit this work to the log thread, which is idle.
     Log(LogWork),
-    /// Give this work to the file thread, which is idle.
+    /// Submit this work to the file thread, which is idle.
     File(FileWork),
-    /// Give this job to the executor thread, which is idle.
+    /// Submit this job to the executor thread, which is idle.
     Execute(Job),
-    /// Give this job to the snapshot thread, which is idle.
+    /// Submit this job to the snapshot thread, which is idle.
     SnapshotJob(Job),
-    /// What this leader tells all members about each other, with its term and commit index. The module
-    /// that checks peers needs it too.
+    /// The match indexes that this leader broadcasts to all members, with its term and commit
+    /// index. The module that checks peers needs them too.
     MatchIndexes { term: Term, commit: Index, matches: Vec<PeerMatch> },
-    /// Write the frames for other members now. What follows may take a while.
+    /// Flush the frames for peers now, because the work that follows may take a while.
     FlushPeers,
-    /// Answer a client's question about this node, with `DriverInput::AdminResponse`.
+    /// Respond to a client's request about this node with `DriverInput::AdminResponse`.
     AdminRequest { client: ClientId, request_id: u64, request: AdminRequest },
-    /// Log this for the operator.
+    /// Write this event to the event log.
     Event(NodeEvent),
-    /// The node has shut down in good order.
+    /// The node has shut down gracefully.
     Stopped,
-    /// End the process, because the node can't go on.
+    /// Exit the process because of a fatal error.
     Halt(FatalError),
 }
 
-/// Why a node can't go on.
+/// An error that forces the node to exit.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum FatalError {
     /// An entry needs a newer version of this program.
     UpgradeRequired(String),
     /// The state machine has panicked, or can't encode its state.
     Panic(String),
-    /// Data on the disk is damaged, or the log lacks a committed entry.
+    /// Data on disk is corrupt, or a committed entry is missing from the log.
     Corrupt(String),
     /// The disk can't be read.
     Disk(String),
-    /// A majority of the members has another state.
+    /// This node's state differs from that of a majority of the members.
     StateDiverged(String),
     /// The disk has been busy with one operation for too long.
     DiskStalled(Duration),

@@ -1,4 +1,4 @@
-//! The connected members, and the messages from and to them.
+//! Tracks the connected peers, and passes Raft messages to and from them.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use super::output::DriverOutput;
 #[derive(Debug, Default)]
 pub(crate) struct Peers {
     connected: BTreeMap<Member, ConnectedPeer>,
-    /// Whether frames were made that may not have been written yet.
+    /// Whether frames were queued that the shell may not have written yet.
     needs_flush: bool,
     /// The last heartbeat round whose match indexes were passed on to the shell.
     last_reported_round: Option<(Term, Round)>,
@@ -23,20 +23,20 @@ pub(crate) struct Peers {
 
 #[derive(Debug)]
 struct ConnectedPeer {
-    /// Its address, as its hello says.
+    /// The address that the peer advertised in its hello.
     address: String,
-    /// The highest feature level that it supports.
+    /// The highest feature level that the peer supports.
     feature_level: u32,
-    /// This turn's frames that are sent before entries.
+    /// The frames of the current iteration that are sent ahead of entries.
     priority_frames: BytesMut,
 }
 
-/// What was sent to one other member.
+/// Metrics for the messages sent to one peer.
 #[derive(Clone, Debug, Default)]
 pub struct PeerMetrics {
-    /// The round trips of heartbeats.
+    /// Heartbeat round-trip times.
     pub round_trips: Histogram,
-    /// Messages that weren't sent, because there was no connection.
+    /// The number of messages that were dropped because the peer wasn't connected.
     pub dropped_messages: u64,
 }
 
@@ -76,7 +76,7 @@ impl RaftHandle {
         &self.peers
     }
 
-    /// There is a new connection to a member. Frames for an earlier one are dropped.
+    /// Registers a new connection to a member. Frames queued for an earlier connection are dropped.
     pub(crate) fn on_peer_connected(&mut self, peer: Member, address: String, feature_level: u32) {
         self.peers.connected.insert(
             peer,
@@ -88,8 +88,8 @@ impl RaftHandle {
         self.peers.connected.remove(&peer);
     }
 
-    /// Passes a member's message to the core. A node that is shutting down ignores the request to
-    /// take over leadership: the leader soon loses the connection and chooses another node.
+    /// Passes a member's message to the core. A node that is shutting down ignores `TimeoutNow`:
+    /// the leader will soon lose the connection and choose another transfer target.
     pub(crate) fn handle_message(&mut self, message: Message) {
         if self.is_stopping() && message.body == MessageBody::TimeoutNow {
             return;
@@ -136,8 +136,8 @@ impl RaftHandle {
         }
     }
 
-    /// Tells `peer`, or all members but the leader, which leader this node follows, with the
-    /// leader's address. Does nothing if the leader isn't connected.
+    /// Sends the identity and address of this node's leader to `peer`, or to all members except the
+    /// leader if `peer` is `None`. Does nothing if the leader isn't connected.
     pub(crate) fn announce_leader(&mut self, leader: Member, peer: Option<Member>) {
         let Some(ConnectedPeer { address, .. }) = self.peers.connected.get(&leader) else { return };
         let address = address.clone();
@@ -148,8 +148,8 @@ impl RaftHandle {
         }
     }
 
-    /// Gives the shell the frames for the next member. After the last, has it write them.
-    /// Returns whether anything was left.
+    /// Outputs the queued frames of the next peer, or a flush after the last peer. Returns whether
+    /// it produced an output.
     pub(crate) fn flush_peers(&mut self) -> bool {
         let next_peer =
             self.peers.connected.iter_mut().find(|(_, state)| !state.priority_frames.is_empty());

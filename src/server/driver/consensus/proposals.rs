@@ -1,5 +1,5 @@
-//! The payloads of proposals. The core learns only their lengths, so they wait here until it has made an entry of
-//! each, or refused it.
+//! Holds the payloads of proposals. The Raft core sees only their lengths, so each payload waits
+//! here until the core has appended or rejected the proposal.
 
 use std::collections::VecDeque;
 
@@ -11,28 +11,28 @@ use super::RaftHandle;
 use super::output::ClientId;
 use super::tokens::TokenKind;
 
-/// The client that waits for a request, and until when.
+/// A client request that is waiting for its response.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Waiter {
     pub(crate) client: ClientId,
-    /// The client's number for the request.
+    /// The id that the client assigned to the request.
     pub(crate) request_id: u64,
-    /// When the request arrived.
     pub(crate) received_at: Time,
     pub(crate) deadline: Time,
 }
 
-/// A proposal that the core hasn't answered yet.
+/// A proposal that the core hasn't accepted or rejected yet.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Proposal {
-    /// `None` if the node itself proposes.
+    /// `None` for a proposal by the node itself.
     pub(crate) waiter: Option<Waiter>,
     pub(crate) payload: Bytes,
-    /// The log time at which it was executed. Its entry must have the same, so that the same keys expire.
+    /// The log time at which the write was executed. Its entry must have the same log time, so that
+    /// the same keys expire.
     pub(crate) executed_at: Option<LogTime>,
 }
 
-/// The core answers proposals in order, so they are a queue.
+/// The pending proposals. The core accepts or rejects them in order.
 #[derive(Debug, Default)]
 pub(super) struct ProposalQueue {
     pending: VecDeque<Proposal>,
@@ -48,12 +48,13 @@ impl RaftHandle {
         self.handle(Input::Propose { token, kind, bytes });
     }
 
-    /// Proposes an entry for the node itself.
+    /// Proposes an entry on behalf of the node itself rather than a client.
     pub(crate) fn propose_internal(&mut self, kind: EntryKind, payload: BytesMut) {
         self.propose(kind, Proposal { waiter: None, payload: payload.freeze(), executed_at: None });
     }
 
-    /// The same, unless the core takes no entry at the moment. Returns the index of the new one.
+    /// Like `propose_internal`, but returns the new entry's index, or `None` if the core would
+    /// reject the proposal.
     pub(crate) fn try_propose_internal(
         &mut self,
         kind: EntryKind,
@@ -70,7 +71,7 @@ impl RaftHandle {
         TokenKind::Proposal(self.proposals.next_id).to_token()
     }
 
-    /// The core has answered the proposal with this number.
+    /// Removes a proposal that the core has accepted or rejected.
     #[inline]
     pub(crate) fn take_proposal(&mut self, id: u64) -> Proposal {
         let oldest_id = self.proposals.next_id - self.pending_proposals() as u64;

@@ -1,5 +1,5 @@
-//! Shutting down: answer the requests in flight, transfer leadership, and record that everything is
-//! durable. Also ending a node that can't go on.
+//! Graceful shutdown: drain the in-flight requests, transfer leadership, and record that the whole
+//! log is durable. This module also stops the node after a fatal error.
 
 use std::mem;
 use std::time::Duration;
@@ -10,21 +10,21 @@ use raft_model::Time;
 use super::RaftHandle;
 use super::output::{DriverOutput, FatalError};
 
-/// How far the shutdown is.
+/// The current phase of a shutdown.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum ShutdownState {
     /// The node isn't shutting down.
     Running,
-    /// The node answers the requests in flight, until `transfer_at` at the latest.
+    /// The node is completing in-flight requests, until `transfer_at` at the latest.
     Draining { transfer_at: Time, deadline: Time },
-    /// The node transfers leadership.
+    /// The node is transferring leadership.
     Transferring { deadline: Time },
-    /// The log thread records that everything is durable.
+    /// The log thread is recording that the whole log is durable.
     ClosingLog,
-    /// The node can't go on. A leader first transfers leadership and waits until another node
-    /// leads, since that node may need its vote.
+    /// The node has hit a fatal error. A leader first transfers leadership and waits until its
+    /// successor is elected, since the successor may need its vote.
     Failing { error: FatalError, deadline: Time },
-    /// The caller knows that the node has stopped, or why it can't go on.
+    /// The shell has been notified of the completed shutdown or the fatal error.
     Stopped,
 }
 
@@ -40,7 +40,7 @@ impl ShutdownState {
     }
 }
 
-/// The time reserved for recording that everything is durable.
+/// The time reserved for recording that the whole log is durable.
 const LOG_CLOSE_TIME: Duration = Duration::from_millis(500);
 
 impl RaftHandle {
@@ -48,12 +48,12 @@ impl RaftHandle {
         !matches!(self.shutdown, ShutdownState::Running)
     }
 
-    /// Whether the log is to be closed after the writes that wait.
+    /// Whether the log should be closed after the queued writes.
     pub(crate) const fn is_closing_log(&self) -> bool {
         matches!(self.shutdown, ShutdownState::ClosingLog)
     }
 
-    /// Begins an orderly shutdown that ends at `deadline` at the latest.
+    /// Starts a graceful shutdown that finishes by `deadline`.
     pub(crate) fn start_shutdown(&mut self, deadline: Time) {
         assert!(!self.is_stopping(), "a node shuts down once");
         let remaining = deadline.since(self.outbox.now);
@@ -65,7 +65,7 @@ impl RaftHandle {
         };
     }
 
-    /// Takes the next step of a shutdown, if it is due.
+    /// Moves to the next shutdown phase if the current one has completed or timed out.
     pub(crate) fn advance_shutdown(&mut self, is_drained: bool, is_log_closed: bool) {
         if let ShutdownState::Draining { transfer_at, deadline } = self.shutdown
             && (is_drained || transfer_at <= self.outbox.now)
@@ -84,18 +84,18 @@ impl RaftHandle {
         }
     }
 
-    /// The transfer that this node asked for is complete or was refused.
+    /// Handles the completion or rejection of a leadership transfer that the node itself requested.
     pub(crate) fn on_internal_transfer_finished(&mut self, error: Option<RaftError>) {
         match (&self.shutdown, error) {
             (ShutdownState::Transferring { .. }, _) => self.shutdown = ShutdownState::ClosingLog,
-            // The new leader will be known soon, or a transfer for a client is still under way.
+            // The new leader will be known soon, or a client's transfer is still in progress.
             (ShutdownState::Failing { .. }, None | Some(RaftError::TransferInProgress)) => {}
             (ShutdownState::Failing { .. }, Some(_)) => self.halt_if_failing(),
             _ => {}
         }
     }
 
-    /// Ends a node that can't go on, after it has transferred leadership.
+    /// Stops the node because of a fatal error, after transferring leadership.
     pub(crate) fn fail(&mut self, error: FatalError) {
         match self.shutdown {
             ShutdownState::Failing { .. } | ShutdownState::Stopped => return,
@@ -110,7 +110,7 @@ impl RaftHandle {
         self.transfer_leadership("the node can't go on");
     }
 
-    /// Ends a node that can't go on once another node leads, or when that takes too long.
+    /// Halts a failing node once another node has become leader, or the deadline has passed.
     pub(crate) fn halt_after_handover(&mut self) {
         let ShutdownState::Failing { deadline, .. } = self.shutdown else { return };
         let (_, leader) = self.raft.term_and_leader();

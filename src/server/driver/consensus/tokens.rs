@@ -1,14 +1,15 @@
-//! What the driver has asked of the core.
+//! Encodes the tokens that match the Raft core's responses to the driver's requests.
 
 use raft_consensus::RequestToken;
 
-/// The number of every transfer and membership change that the node itself asks for.
+/// The id of every leadership transfer and membership change that the node itself requests.
 pub(crate) const INTERNAL_REQUEST_ID: u64 = 0;
 
-/// The number of a transfer to the preferred leader. Those of clients never get so high.
+/// The id of a transfer to the preferred leader. The ids of client transfers never get this high.
 pub(crate) const PREFERRED_TRANSFER_ID: u64 = u64::MAX >> 2;
 
-/// What a token of the core stands for. The two lowest bits are the kind, the others the number.
+/// A decoded request token. The two lowest bits of a token hold the kind, and the remaining bits
+/// hold the id.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum TokenKind {
     Proposal(u64),
@@ -30,7 +31,7 @@ impl TokenKind {
         })
     }
 
-    /// The number of a token that must be of this kind.
+    /// Returns the id in `token`. Panics if the token isn't of the given kind.
     pub(crate) fn expect_id(token: RequestToken, kind: fn(u64) -> TokenKind) -> u64 {
         let id = token.0 >> 2;
         assert_eq!(TokenKind::from_token(token), kind(id), "the core answers what it was asked");

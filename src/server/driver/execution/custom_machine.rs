@@ -1,7 +1,7 @@
-//! Schedules the [jobs](super::machine_jobs) of a program's own machine, and takes their results.
+//! Schedules the [jobs](super::machine_jobs) of a custom state machine, and handles their results.
 //!
-//! The event loop never calls such a machine, so a slow one delays no heartbeat. It sees only the sessions, users
-//! and settings as of the last job.
+//! The event loop never calls a custom state machine, so a slow one can't delay heartbeats. The
+//! event loop sees only the sessions, users and settings as of the last job.
 
 use std::time::Duration;
 
@@ -19,15 +19,17 @@ use crate::driver::log::{Log, STALL_TIMEOUT};
 use crate::driver::replica::Replica;
 use crate::driver::service::{CustomMachineService, MachineState};
 
-/// The most entries or queries of one job. The event loop sends all their replies in one turn.
+/// The maximum number of entries or queries per job. The event loop sends all their replies in one
+/// iteration.
 const MAX_JOB_ENTRIES: u64 = 1024;
 const MAX_JOB_QUERIES: usize = 256;
 
-/// A leader whose machine lags takes no writes while so many entries wait for it.
+/// A leader with a lagging state machine rejects writes while this many entries are unapplied.
 const MAX_UNAPPLIED_ENTRIES: u64 = 4 * MAX_JOB_ENTRIES;
 
-/// A leader stays for this long while its machine computes a hash, which by default reads a whole snapshot. The other
-/// nodes compute the same one, so a transfer would only fail the requests that wait.
+/// How long a leader keeps leadership while its state machine computes a hash, which by default
+/// reads a whole snapshot. The other nodes compute the same hash, so a transfer would only fail the
+/// pending requests.
 const HASH_STALL_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 
 #[derive(Debug)]
@@ -37,10 +39,10 @@ pub(super) enum MachineJob {
     TakeImage,
 }
 
-/// What a job has brought for other parts.
+/// The result of a job, for other driver components to process.
 #[derive(Debug)]
 pub(crate) enum MachineResult {
-    /// The first entries of `batches` were applied, which has led to this state.
+    /// A prefix of the entries in `batches` was applied, resulting in `state`.
     Applied {
         state: MachineState,
         batches: Vec<Batch>,
@@ -51,7 +53,7 @@ pub(crate) enum MachineResult {
 }
 
 impl MachineJob {
-    /// The method of the machine that an event names.
+    /// The name of the state machine method to report in events.
     const fn method_name(&self, is_hashing: bool) -> &'static str {
         match self {
             _ if is_hashing => "hash",
@@ -62,7 +64,8 @@ impl MachineJob {
     }
 }
 
-/// Beginning a job. These return whether they have made progress, which may also be a refusal.
+/// Starting jobs. These methods return whether they made progress, which includes rejecting a
+/// request.
 impl JobScheduler {
     pub(crate) fn start_next_machine_job(
         &mut self,
@@ -77,7 +80,7 @@ impl JobScheduler {
             return false;
         }
         if replica.is_loading_in_place() {
-            // This only refuses the queries that wait.
+            // This only rejects the queued queries.
             return self.start_query_job(consensus, clients, replica, access);
         }
         if needs_image {
@@ -120,7 +123,8 @@ impl JobScheduler {
             && let Some(read) = self.reads.pop_front()
         {
             self.untrack_request(&read.query);
-            // While the read waited, its client may have fallen behind with its replies, or lost its rights.
+            // While the read was queued, its client may have fallen behind on reading replies, or
+            // lost its permissions.
             let Some(read) = access.admit_read(consensus, clients, replica, read) else { continue };
             let requester = clients.requester(read.client, replica.state().permissions());
             let user = requester.user().map(str::to_owned);
@@ -144,7 +148,7 @@ impl JobScheduler {
     }
 }
 
-/// Ending a job.
+/// Completing jobs.
 impl JobScheduler {
     pub(crate) fn on_machine_job_done(
         &mut self,
@@ -155,7 +159,7 @@ impl JobScheduler {
         let Some(RunningJob::Machine(job)) = self.running.take() else {
             unreachable!("a program's own machine has no other jobs")
         };
-        // A replay keeps any machine busy, and has events of its own.
+        // Log replay keeps any state machine busy, and is reported by separate events.
         if let Some(busy_for) = self.slow_jobs.finish_job(outbox.now())
             && replica.replay_progress().is_none()
         {
@@ -182,7 +186,7 @@ impl JobScheduler {
         Ok(Some(result))
     }
 
-    /// The reads that a job had no time for go back to the front of the queue.
+    /// Returns the reads that a job didn't reach to the front of the queue.
     fn requeue_reads(&mut self, reads: Vec<ClientRead>) {
         for read in reads.into_iter().rev() {
             self.track_request(&read.query, read.deadline);
@@ -191,9 +195,10 @@ impl JobScheduler {
     }
 }
 
-/// A machine that doesn't keep up.
+/// Stall detection.
 impl JobScheduler {
-    /// The method that the machine is busy with, and for how long, once that is `threshold` so long.
+    /// Returns the running state machine method and the job's duration, if that is at least
+    /// `threshold`.
     pub(super) fn machine_stall(
         &self,
         consensus: &RaftHandle,
@@ -204,7 +209,8 @@ impl JobScheduler {
         (busy_for >= threshold).then_some((job.method_name(self.is_hashing), busy_for))
     }
 
-    /// A leader with a stalled machine still sends heartbeats, so no other node would take over by itself.
+    /// Reports a stalled state machine and transfers leadership. A leader with a stalled state
+    /// machine still sends heartbeats, so no other node would take over on its own.
     pub(crate) fn check_machine_stall(&mut self, consensus: &mut RaftHandle, replica: &Replica) {
         self.is_hashing = replica.has_custom_machine() && custom_machine(replica).is_hashing();
         let Some((method, busy_for)) = self.machine_stall(consensus, STALL_TIMEOUT) else { return };
@@ -222,7 +228,8 @@ impl JobScheduler {
     }
 }
 
-/// Whether this leader must refuse writes for now. Nothing else bounds how far its machine falls behind.
+/// Whether this leader must reject writes for now. Nothing else bounds how far its state machine
+/// falls behind.
 pub(crate) fn is_machine_overloaded(consensus: &RaftHandle, replica: &Replica) -> bool {
     let is_far_behind =
         || replica.applied_index() + MAX_UNAPPLIED_ENTRIES <= consensus.raft().last_log_id().index;
@@ -240,12 +247,13 @@ fn entries_for_job(consensus: &RaftHandle, log: &mut Log, replica: &mut Replica)
     let applied = replica.applied_index();
     let mut last = replica.commit_index().min(applied + MAX_JOB_ENTRIES);
     if custom_machine(replica).is_on_disk() {
-        // Otherwise a power cut could leave the machine ahead of the log, and it couldn't resume.
+        // Otherwise a power loss could leave the state machine ahead of the log, unable to resume.
         last = last.min(consensus.raft().durable_index());
     }
     let count = last.0.saturating_sub(applied.0) as usize;
     match replica.next_batch(log, count) {
-        // That is only one write to the log. A commit should cover all that wait.
+        // This batch is only one log write. A state machine commit should cover all pending
+        // batches.
         Some(_) if log.cache().contains(applied.next()) => {
             log.cache().slices(IndexRange { first: applied.next(), last }).collect()
         }

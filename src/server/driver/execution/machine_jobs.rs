@@ -1,5 +1,6 @@
-//! What the executor thread does with a program's own machine. Each job gets a [handle](CustomMachineService::clone_handle), and
-//! ends after a [`TIME_SLICE`], so that commands and queries take turns and replies don't wait long.
+//! The jobs that run a custom state machine on the executor thread. Each job receives a
+//! [handle](CustomMachineService::clone_handle) and stops after one [`TIME_SLICE`], so that
+//! commands and queries alternate and replies aren't delayed for long.
 
 use std::time::Duration;
 
@@ -13,20 +14,20 @@ use super::slow_jobs::LONG_JOB_THRESHOLD;
 use crate::driver::consensus::{FatalError, Job, Stopwatch};
 use crate::driver::service::{CustomMachineService, MachineState};
 
-/// A job that uses up its time counts as long.
+/// A job that uses its full time slice counts as a long job.
 const TIME_SLICE: Duration = LONG_JOB_THRESHOLD;
 
-/// A job also ends when its answers have this many bytes.
+/// A job also stops once its responses reach this total size.
 const MAX_RESPONSE_BYTES: usize = 4 << 20;
 
 #[derive(Debug)]
 pub(crate) enum MachineReport {
-    /// The first entries of the job are applied and committed, which has led to this state.
+    /// A prefix of the job's entries was applied and committed, resulting in `state`.
     Applied {
         state: MachineState,
         entries: Vec<AppliedEntry>,
     },
-    /// The answers to the first queries of the job.
+    /// The responses to a prefix of the job's queries.
     Queried(Vec<Result<BytesMut, Error>>),
     Image(Box<SnapshotImage>),
 }
@@ -43,10 +44,10 @@ pub(super) struct MachineQuery {
     pub(super) bytes: Bytes,
 }
 
-/// Applies entries as one batch.
+/// Creates a job that applies entries as one batch.
 pub(super) fn apply_job(mut machine: Box<dyn CustomMachineService>, batches: Vec<Batch>) -> Job {
     new_job(move |elapsed| {
-        // A restore is a batch of its own.
+        // A preceding restore is committed as a separate batch.
         machine.commit()?;
         let mut entries = Vec::new();
         let mut response_bytes = 0;
@@ -84,7 +85,7 @@ pub(super) fn query_job(machine: Box<dyn CustomMachineService>, queries: Vec<Mac
     })
 }
 
-/// Begins a snapshot at the checkpoint that was applied last.
+/// Creates a job that starts a snapshot at the last applied checkpoint.
 pub(super) fn snapshot_job(machine: Box<dyn CustomMachineService>) -> Job {
     new_job(move |_| {
         let image = machine.snapshot_image(machine.state_hash());

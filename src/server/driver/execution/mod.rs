@@ -1,21 +1,22 @@
 //! Schedules the *jobs* of the executor thread, one at a time: writes that the leader executes
-//! before they become entries, and reads that are too long for a turn of the event loop.
-//! [`Executor`] has the interface. [`custom_machine`] has the jobs of a program's own machine.
+//! before they become log entries, and reads that are too slow for one event loop iteration.
+//! [`Executor`] is the interface to the state machine. [`custom_machine`] schedules the jobs of a
+//! custom state machine.
 //!
-//! It guards that executed writes are serializable.
-//! A job of writes runs on a clone of the applied state with the uncommitted entries on top. Its
-//! results count only once its own entries are committed, whoever leads then. These entries must
-//! directly follow those that the job has seen. So other writes wait meanwhile, and if the log has
-//! changed all the same, the requests are executed again.
+//! This module ensures that executed writes are serializable. A write job runs on a clone of the
+//! applied state with the uncommitted entries applied on top. Its results take effect only once its
+//! own entries are committed, under whichever leader. These entries must directly follow the
+//! entries that the job has seen. Other writes therefore wait while the job runs, and if the log
+//! changes anyway, the requests are executed again.
 //!
-//! The life of a write that needs execution:
+//! The life cycle of a write that needs execution:
 //!
-//! 1. [`JobScheduler::queue_write`] puts it into `writes`.
-//! 2. [`JobScheduler::start_next_job`] moves it into a job. While that runs, it *holds the log*: all writes that
-//!    arrive wait in `held_writes`.
-//! 3. [`JobScheduler::on_job_done`] proposes its entry, and keeps its reply in `replies`. Then the held writes
-//!    are handled as if they had just arrived.
-//! 4. When the entry is applied, [`JobScheduler::take_reply`] gives the reply to the client.
+//! 1. [`JobScheduler::queue_write`] adds it to `writes`.
+//! 2. [`JobScheduler::start_next_job`] moves it into a job. The job *blocks proposals* while it
+//!    runs: all new writes wait in `deferred_writes`.
+//! 3. [`JobScheduler::on_job_done`] proposes its entry and stores its reply in `replies`. The
+//!    deferred writes are then handled as if they had just arrived.
+//! 4. When the entry is applied, [`JobScheduler::take_reply`] returns the reply for the client.
 
 mod custom_machine;
 mod machine_jobs;
@@ -52,30 +53,31 @@ use super::log::{COMMIT_STALL_TIMEOUT, Log};
 use super::replica::Replica;
 use super::service::{Executor, ExecutorRequest, MemoryBudget, WriteHeadroom};
 
-/// The most bytes of requests that wait for a job, or for its end. A single request may be longer.
+/// The maximum total size of the queued requests. A single request may exceed it.
 const MAX_QUEUED_BYTES: usize = 64 << 20;
 
-/// What a waiting request takes beside its own bytes.
+/// The memory overhead of a queued request, in addition to its payload.
 const REQUEST_OVERHEAD_BYTES: usize = 256;
 
 #[derive(Debug, Default)]
 pub(crate) struct JobScheduler {
     /// The job that the executor thread is working on.
     running: Option<RunningJob>,
-    /// The memory that this job may take; 0 without one.
+    /// The memory budget of the running job, or 0 if there is none.
     job_bytes: usize,
-    /// Which write of this job the executor thread is working on.
+    /// The position in the running job of the write that is being executed.
     position_in_job: Arc<AtomicUsize>,
-    /// The writes and reads that wait for a job.
+    /// The writes and reads that are waiting for a job.
     writes: VecDeque<ClientWrite>,
     reads: VecDeque<ClientRead>,
-    /// Writes of any kind that have arrived during a job of writes, and wait for its end.
+    /// Writes of any kind that arrived during a write job and are waiting for it to finish.
     deferred_writes: VecDeque<ClientWrite>,
-    /// The memory of these three queues. It is 0 exactly if all are empty.
+    /// The memory used by the three queues above. It is 0 if and only if they are all empty.
     queued_bytes: usize,
-    /// No waiting request has an earlier deadline. The request that had this one may be gone.
+    /// A lower bound on the deadlines of the queued requests. The request that set it may have left
+    /// its queue.
     earliest_deadline: Option<Time>,
-    /// Reads and writes take turns.
+    /// Used to alternate between read jobs and write jobs.
     last_job_was_read: bool,
     /// The last entry of each job that isn't applied yet.
     uncommitted_job_ends: VecDeque<Index>,
@@ -84,20 +86,20 @@ pub(crate) struct JobScheduler {
     streaming_responses: StreamingResponses,
     suspects: SuspectTracker,
     slow_jobs: SlowJobDetector,
-    /// A program's stalled machine isn't reported again before this.
+    /// The earliest time at which a stalled custom state machine is reported again.
     next_stall_report: Time,
-    /// Whether the last tick has found the running job in that machine's `hash`.
+    /// Whether the running job was in the custom state machine's `hash` method at the last tick.
     is_hashing: bool,
 }
 
-/// What the next job may take.
+/// The resources that the next job may use.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct JobBudget {
     pub(crate) memory_budget: MemoryBudget,
     pub(crate) headroom: WriteHeadroom,
-    /// The used and the available bytes of memory, as monitors are told them.
+    /// The used and available memory in bytes, as reported to monitoring.
     pub(crate) memory_gauge: (u64, Option<u64>),
-    /// Whether writes should wait for the memory that the commit of earlier ones will free.
+    /// Whether writes should wait until earlier writes commit and free their memory.
     pub(crate) wait_for_commit: bool,
 }
 
@@ -117,7 +119,7 @@ enum RunningJob {
 
 #[derive(Debug)]
 struct WriteJob {
-    /// The last entry that the job has seen. Its own must follow that one.
+    /// The last entry that the job has seen. The job's entries must directly follow it.
     prev_entry: LogId,
     log_time: LogTime,
     started_at: Time,
@@ -125,12 +127,13 @@ struct WriteJob {
 }
 
 impl JobScheduler {
-    /// Whether a job relies on the end of the log, so that no other write may be proposed.
+    /// Whether a running job depends on the current end of the log, so that no other write may be
+    /// proposed.
     pub(crate) const fn blocks_proposals(&self) -> bool {
         matches!(self.running, Some(RunningJob::Writes(_)))
     }
 
-    /// For how long the present job has kept all other writes waiting.
+    /// How long the running job has been blocking all other writes.
     pub(crate) const fn proposals_blocked_for(&self, now: Time) -> Duration {
         match &self.running {
             Some(RunningJob::Writes(job)) => now.since(job.started_at),
@@ -146,22 +149,25 @@ impl JobScheduler {
         earliest([self.earliest_deadline, self.suspects.deadline()])
     }
 
-    /// Takes the reply for an entry that was just applied, if a job has made one.
+    /// Takes the reply for an entry that was just applied, if a job produced one.
     pub(crate) fn take_reply(&mut self, id: LogId) -> Option<BytesMut> {
         self.replies.take(id)
     }
 
-    /// The memory that executed writes keep until their entries, which follow `applied`, are applied.
+    /// The memory that executed writes retain until their entries, which follow `applied`, are
+    /// applied.
     pub(crate) fn uncommitted_bytes(&self, applied: LogId) -> usize {
         self.replies.memory_bytes_after(applied)
     }
 
-    /// The same, with the long answers that aren't encoded yet.
+    /// `uncommitted_bytes` plus the memory of the streaming responses that aren't fully encoded
+    /// yet.
     pub(crate) fn retained_bytes(&self, applied: LogId) -> usize {
         self.streaming_responses.retained_bytes() + self.uncommitted_bytes(applied)
     }
 
-    /// What has kept this leader's executor from all writes for long, if anything has.
+    /// Returns a health problem if this leader's executor has been blocking all writes for too
+    /// long.
     pub(crate) fn health_problem(&self, consensus: &RaftHandle) -> Option<HealthProblem> {
         let blocked_for = self.proposals_blocked_for(consensus.now());
         if blocked_for >= COMMIT_STALL_TIMEOUT {
@@ -175,7 +181,7 @@ impl JobScheduler {
         Some(("writes_blocked", message))
     }
 
-    /// Counts the time of the running job from now.
+    /// Measures the running job's duration from `now`.
     pub(crate) const fn reset_timer(&mut self, now: Time) {
         self.slow_jobs.start_job(now);
     }
@@ -184,7 +190,7 @@ impl JobScheduler {
         self.job_bytes
     }
 
-    /// The request that is being executed, with its client.
+    /// The client id and request id of the request that is being executed.
     fn running_request(&self) -> Option<(ClientId, u64)> {
         match self.running.as_ref()? {
             RunningJob::Read(read) => Some((read.client, read.request_id)),
@@ -196,7 +202,7 @@ impl JobScheduler {
         }
     }
 
-    /// Accounts for a new request, unless too many wait.
+    /// Accounts for a new request, or rejects it if the queues are full.
     fn admit(
         &mut self,
         consensus: &RaftHandle,
@@ -230,21 +236,22 @@ impl JobScheduler {
         let write = self.writes.pop_front()?;
         self.untrack_request(&write.command);
         if self.writes.is_empty() && self.reads.is_empty() {
-            // Writes are taken only between two jobs, so none is held either.
+            // Writes are popped only between jobs, so there are no deferred writes either.
             self.earliest_deadline = None;
         }
         Some(write)
     }
 }
 
-/// The jobs of the store.
+/// Jobs for the key-value store.
 impl JobScheduler {
-    /// Whether the executor thread is idle, and work waits for it.
+    /// Whether the executor thread is idle and has work waiting.
     pub(crate) fn can_start_job(&self, replica: &Replica) -> bool {
         self.running.is_none() && (self.queued_bytes > 0 || replica.unprepared_entry().is_some())
     }
 
-    /// Gives the idle executor thread its next job. Returns whether it has made progress, which may also be a refusal.
+    /// Submits the next job to the idle executor thread. Returns whether it made progress, which
+    /// includes rejecting a request.
     pub(crate) fn start_next_job(
         &mut self,
         consensus: &mut RaftHandle,
@@ -265,7 +272,7 @@ impl JobScheduler {
             );
             return true;
         }
-        // Reads and writes take turns.
+        // Alternate between reads and writes.
         if self.last_job_was_read {
             return self.start_write_job(consensus, clients, log, replica, access, budget)
                 || self.start_read_job(consensus, clients, replica, access, budget);
@@ -289,7 +296,7 @@ impl JobScheduler {
         self.suspects.start_job(outbox.now());
     }
 
-    /// Takes the results of the running job from the executor thread.
+    /// Handles the results of the job that the executor thread has finished.
     pub(crate) fn on_job_done(
         &mut self,
         consensus: &mut RaftHandle,
@@ -297,7 +304,7 @@ impl JobScheduler {
         replica: &mut Replica,
         report: JobReport,
     ) {
-        // The report needs the job, so it comes before the job is taken.
+        // This reads `self.running`, so it must come before the job is taken.
         self.report_slow_job(consensus.outbox(), replica);
         self.clear_suspect(clients, replica);
         self.job_bytes = 0;
@@ -316,7 +323,7 @@ impl JobScheduler {
         }
     }
 
-    /// Tells the operator if the job that has just ended has kept writes waiting.
+    /// Emits an event if the job that just finished delayed writes.
     fn report_slow_job(&mut self, outbox: &mut Outbox, replica: &Replica) {
         let script = executor(replica).take_slowest_script();
         let JobScheduler { running, writes, deferred_writes, slow_jobs, .. } = self;

@@ -1,13 +1,14 @@
-//! The replies of executed writes, which wait until their entries are applied.
+//! Holds the replies to executed writes until their entries are applied.
 //!
-//! Every read asks how much memory they take, so their sizes are kept as running totals.
+//! Every read needs to know how much memory these replies use, so their sizes are kept as running
+//! totals.
 
 use std::collections::VecDeque;
 
 use bytes::BytesMut;
 use raft_model::LogId;
 
-/// The replies in the order of their entries. So those that nobody will take come first.
+/// Replies in log order, so stale ones, which will never be taken, come first.
 #[derive(Debug, Default)]
 pub(super) struct PendingReplies {
     replies: VecDeque<PendingReply>,
@@ -19,12 +20,12 @@ pub(super) struct PendingReplies {
 pub(super) struct PendingReply {
     pub(super) entry: LogId,
     pub(super) frames: BytesMut,
-    /// The memory of the state that the job has prepared for the entry.
+    /// The memory used by the state that the job prepared for the entry.
     pub(super) copied_bytes: usize,
 }
 
 impl PendingReply {
-    /// Whether its entry may still be applied after this one.
+    /// Whether the reply's entry can still be applied after the entry `applied`.
     fn can_apply_after(&self, applied: LogId) -> bool {
         self.entry.index > applied.index && self.entry.term >= applied.term
     }
@@ -53,12 +54,12 @@ impl PendingReplies {
         }
     }
 
-    /// The length of all replies.
+    /// The total encoded size of the replies.
     pub(super) const fn frame_bytes(&self) -> usize {
         self.frame_bytes
     }
 
-    /// The memory that is held for the entries that may follow `applied`.
+    /// The memory retained for the entries that can follow `applied`.
     pub(super) fn memory_bytes_after(&self, applied: LogId) -> usize {
         let stale = self.replies.iter().take_while(|reply| !reply.can_apply_after(applied));
         self.memory_bytes - stale.map(PendingReply::memory_bytes).sum::<usize>()

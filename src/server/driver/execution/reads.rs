@@ -1,4 +1,5 @@
-//! Executed reads. They begin on the event loop, and get a job if they take long.
+//! Reads that need execution. Each is first tried on the event loop, and moves to an executor job
+//! if it is slow.
 
 use raft_model::LogTime;
 use raft_wire::Consistency;
@@ -12,15 +13,15 @@ use crate::driver::service::{
     ExecutionResult, ExecutorRead, MemoryBudget, ReadOutput, ReadReply, TryReadError,
 };
 
-/// The event loop counts its work on reads in bytes of replies. An attempt that ends without an
-/// answer may have done the most work that is allowed there, which counts as this much. An answered
-/// read counts as a quarter, plus its reply.
+/// The event loop measures the cost of reads in reply bytes. An attempt that produces no response
+/// may have done the maximum work allowed on the event loop, and is charged this amount. A
+/// completed read is charged a quarter of it, plus the size of its reply.
 const DEFERRED_READ_COST_BYTES: usize = 256 << 10;
 const COMPLETED_READ_COST_BYTES: usize = DEFERRED_READ_COST_BYTES / 4;
 
 impl JobScheduler {
-    /// Answers an executed read from the present state, unless it has to wait. Returns how much work that
-    /// was, in bytes of a reply.
+    /// Executes a read against the current state, or defers it. Returns the cost, expressed in
+    /// reply bytes.
     pub(crate) fn execute_read(
         &mut self,
         consensus: &mut RaftHandle,
@@ -40,7 +41,7 @@ impl JobScheduler {
         DEFERRED_READ_COST_BYTES
     }
 
-    /// Lets a read wait for a job that answers it.
+    /// Queues a read for an executor job.
     pub(crate) fn queue_read(
         &mut self,
         consensus: &RaftHandle,
@@ -63,8 +64,8 @@ impl JobScheduler {
     ) -> bool {
         let Some(read) = self.reads.pop_front() else { return false };
         self.untrack_request(&read.query);
-        // The read has waited. Meanwhile its client may have fallen behind with its replies, and
-        // keys may have expired.
+        // While the read was queued, its client may have fallen behind on reading replies, and keys
+        // may have expired.
         let Some(read) = clients.admit_read(read) else { return true };
         if replica.is_loading_in_place() {
             clients.reject_read(&read, &RequestError::LoadingSnapshot);
@@ -97,7 +98,8 @@ impl JobScheduler {
         read: &ClientRead,
         results: Vec<ExecutionResult>,
     ) {
-        // The data was dropped during the job. A long answer would keep it in memory during the load.
+        // The data was dropped during the job. A streaming response would keep it in memory while
+        // the snapshot loads.
         if replica.is_loading_in_place() {
             consensus.outbox().defer_drop(Box::new(results));
             return clients.reject_read(read, &RequestError::LoadingSnapshot);
@@ -108,7 +110,7 @@ impl JobScheduler {
         self.send_read_reply(consensus, clients, replica, read, output);
     }
 
-    /// Returns how many bytes of the reply are encoded so far.
+    /// Sends the reply, or starts streaming it. Returns the number of bytes encoded so far.
     fn send_read_reply(
         &mut self,
         consensus: &mut RaftHandle,

@@ -1,4 +1,5 @@
-//! Notices when the executor keeps writes waiting: with one long job, or with a queue of shorter ones.
+//! Detects when the executor delays writes, either with one long job or with a series of shorter
+//! ones.
 
 use std::time::Duration;
 
@@ -6,23 +7,23 @@ use raft_model::Time;
 
 use crate::driver::consensus::NodeEvent;
 
-/// A shorter job is ordinary work. Under full load, such jobs follow each other without a pause.
+/// Shorter jobs are normal. Under full load, they run back to back.
 pub(super) const LONG_JOB_THRESHOLD: Duration = Duration::from_millis(20);
 
 /// Long jobs are reported once they add up to this.
 const REPORT_THRESHOLD: Duration = Duration::from_millis(250);
 
-/// A script is named as the cause if it took at least this part of its job: a quarter.
+/// A script is reported as the cause if it ran for at least `job duration / BLAMED_SCRIPT_DIVISOR`.
 const BLAMED_SCRIPT_DIVISOR: u32 = 4;
 
-/// Adds up the time of a *series*: long jobs that have followed each other closely.
+/// Accumulates the duration of a *series*: long jobs that run in close succession.
 #[derive(Debug, Default)]
 pub(super) struct SlowJobDetector {
-    /// When the running job began.
+    /// When the running job started.
     started_at: Time,
-    /// When the last long job ended.
+    /// When the last long job finished.
     last_finished_at: Time,
-    /// The time of the long jobs that aren't reported yet.
+    /// The total duration of the long jobs that haven't been reported yet.
     unreported_time: Duration,
 }
 
@@ -35,13 +36,14 @@ impl SlowJobDetector {
         now.since(self.started_at)
     }
 
-    /// Records the end of a job. Returns the time of its series, once that is worth a report.
+    /// Records the end of a job. Returns the duration of its series once that reaches the report
+    /// threshold.
     pub(super) fn finish_job(&mut self, now: Time) -> Option<Duration> {
         let elapsed = self.running_for(now);
         if elapsed < LONG_JOB_THRESHOLD {
             return None;
         }
-        // A pause that is longer than this job ends the series.
+        // A gap longer than this job starts a new series.
         if self.started_at.since(self.last_finished_at) > elapsed {
             self.unreported_time = Duration::ZERO;
         }
@@ -53,10 +55,10 @@ impl SlowJobDetector {
         Some(std::mem::take(&mut self.unreported_time))
     }
 
-    /// Records the end of a job of the store, and returns a report if one is due.
+    /// Records the end of a key-value store job, and returns an event if it should be reported.
     ///
-    /// `script` is the digest of the job's slowest script, and how long that ran. `oldest_write_at` is
-    /// when the longest waiting write arrived.
+    /// `script` is the digest and run time of the job's slowest script. `oldest_write_at` is when
+    /// the oldest waiting write arrived.
     pub(super) fn finish_store_job(
         &mut self,
         now: Time,
@@ -66,7 +68,7 @@ impl SlowJobDetector {
         let elapsed = self.running_for(now);
         let busy_for = self.finish_job(now)?;
         let script = script.filter(|(_, run_time)| *run_time >= elapsed / BLAMED_SCRIPT_DIVISOR);
-        // If no write waits, the jobs have done no harm, and there is no report.
+        // If no write is waiting, the jobs did no harm and aren't reported.
         let longest_wait = now.since(oldest_write_at?);
         // Behind a slow script, most writes wait in their gate, where the node doesn't see them.
         let delayed_writes = longest_wait >= REPORT_THRESHOLD || script.is_some();
@@ -78,7 +80,7 @@ impl SlowJobDetector {
 mod tests {
     use super::*;
 
-    /// Ten equal jobs. All times are in milliseconds.
+    /// Ten identical jobs.
     #[derive(Default)]
     struct JobSeries {
         job_ms: u64,
@@ -88,7 +90,7 @@ mod tests {
     }
 
     impl JobSeries {
-        /// The time in each report.
+        /// The duration in each report, in milliseconds.
         fn reported_durations(&self) -> Vec<u128> {
             let at = |milliseconds| Time::ZERO + Duration::from_millis(milliseconds);
             let mut detector = SlowJobDetector::default();

@@ -1,8 +1,10 @@
-//! Answers that are encoded part by part, as their clients read them: ranges of etcd, and listings of Redis.
+//! Streams large responses (etcd ranges and Redis listings), encoding them part by part as the
+//! client reads them.
 //!
-//! A job measures the answer, and hands over a [`StreamingResponse`], which shares its values with the store. The event loop
-//! encodes the next part whenever the client has read most of the last one. Clients take turns. Each gets its long
-//! answers one after the other, so that it needn't collect several at once.
+//! A job measures the response and returns a [`StreamingResponse`], which shares its values with
+//! the store. The event loop encodes the next part whenever the client has read most of the
+//! previous one. Clients are served round-robin. Each client receives its streaming responses one
+//! after another, so it never has to reassemble several at once.
 
 use raft_wire::start_read_part;
 
@@ -12,21 +14,23 @@ use crate::driver::consensus::{ClientId, Outbox, RaftHandle};
 use crate::driver::replica::Replica;
 use crate::driver::service::StreamingResponse;
 
-/// A gate below this feature level has no memory set aside for an answer of more than so many bytes.
+/// A gate below this feature level reserves no memory for responses larger than
+/// `HUGE_RESPONSE_BYTES`.
 const HUGE_RESPONSE_LEVEL: u32 = 10;
 const HUGE_RESPONSE_BYTES: usize = 256 << 20;
 
-/// Finding an element takes the event loop at most about as long as so many bytes of a reply.
+/// An approximate upper bound on the event loop's cost of looking up one element, expressed in
+/// reply bytes.
 const ELEMENT_COST_BYTES: usize = 256;
 
 /// Freeing a larger collection could take the event loop a millisecond or more.
 const MAX_INLINE_DROP_BYTES: usize = 8 << 20;
 
-/// The answers whose last parts aren't encoded yet, in the order of their turns.
+/// The responses that aren't fully encoded yet, in round-robin order.
 #[derive(Debug, Default)]
 pub(super) struct StreamingResponses {
     streams: Vec<ResponseStream>,
-    /// The sum of their `own_bytes`.
+    /// The sum of the responses' `owned_bytes`.
     retained_bytes: usize,
 }
 
@@ -35,7 +39,7 @@ struct ResponseStream {
     client: ClientId,
     request_id: u64,
     response: StreamingResponse,
-    /// [`Replica::copied_bytes`] when the answer began.
+    /// [`Replica::copied_bytes`] when the response started.
     copied_bytes_at_start: u64,
 }
 
@@ -63,12 +67,12 @@ impl StreamingResponses {
         Some(self.remove(position))
     }
 
-    /// Puts a client's answers after those of all others.
+    /// Moves a client's responses behind those of all other clients.
     fn move_to_back(&mut self, client: ClientId) {
         self.streams.sort_by_key(|stream| stream.client == client);
     }
 
-    /// The position of the first answer whose client takes another part.
+    /// The position of the first response whose client is ready for another part.
     fn next_ready(&self, clients: &Clients) -> Option<usize> {
         self.streams.iter().position(|stream| clients.can_stream(stream.client))
     }
@@ -79,7 +83,7 @@ impl JobScheduler {
         !self.streaming_responses.streams.is_empty()
     }
 
-    /// Whether a client takes another part of a long answer.
+    /// Whether any client is ready for the next part of a streaming response.
     pub(crate) fn has_pending_work(&self, clients: &Clients) -> bool {
         self.streaming_responses.next_ready(clients).is_some()
     }
@@ -92,7 +96,7 @@ impl JobScheduler {
         read: &ClientRead,
         response: StreamingResponse,
     ) {
-        // The client may have left during the job.
+        // The client may have disconnected during the job.
         if !clients.is_connected(read.client) {
             return outbox.defer_drop(Box::new(response));
         }
@@ -114,7 +118,8 @@ impl JobScheduler {
         });
     }
 
-    /// Encodes one part for a client that takes it. Returns how much work that was, in bytes of a reply.
+    /// Encodes one part for a client that is ready for it. Returns the cost, expressed in reply
+    /// bytes.
     pub(crate) fn stream_next_part(
         &mut self,
         outbox: &mut Outbox,
@@ -140,7 +145,7 @@ impl JobScheduler {
         clients.remove_unencoded(client, remaining_before - response.parts.remaining_bytes());
         if response.parts.remaining_bytes() == 0 {
             clients.complete_request(client);
-            // It may hold the last reference to its collection.
+            // The response may hold the last reference to its collection.
             let finished = self.streaming_responses.remove(position);
             if finished.response.parts.shared_bytes() > MAX_INLINE_DROP_BYTES {
                 outbox.defer_drop(Box::new(finished));
@@ -150,7 +155,7 @@ impl JobScheduler {
         Some(len + elements * ELEMENT_COST_BYTES)
     }
 
-    /// Drops the answers for a client that has disconnected.
+    /// Drops the responses for a client that has disconnected.
     pub(crate) fn drop_streaming_responses(&mut self, outbox: &mut Outbox, client: ClientId) {
         while let Some(stream) =
             self.streaming_responses.remove_first(|stream| stream.client == client)
@@ -159,8 +164,9 @@ impl JobScheduler {
         }
     }
 
-    /// An answer keeps the values that were replaced or deleted since it began. While the process takes more memory
-    /// than it may, this ends the answers that may keep much. Their clients ask again.
+    /// While the process exceeds its memory limit, aborts the responses that may retain more than
+    /// `reserve_bytes`, and their clients retry. A response retains the values that were replaced
+    /// or deleted since it started.
     pub(crate) fn abort_stale_responses(
         &mut self,
         consensus: &mut RaftHandle,

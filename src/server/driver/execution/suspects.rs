@@ -1,11 +1,13 @@
-//! Tells clients which of their requests this node is busy with, so that one which ends it doesn't end the others.
+//! Poison request detection: notifies a client of the request that this node is executing, so that
+//! a request that crashes one node isn't retried on all the others.
 //!
-//! A client that loses its node sends its requests to the next one. It can't tell by itself whether one of them
-//! was the cause. So once a job has run for a while, the request that it is executing becomes a *suspect*, until the
-//! job ends. A client doesn't repeat a request that was a suspect when its connection was cut. Any other request
-//! survives any number of fail-overs.
+//! A client that loses its connection resends its requests to the next node, and can't know on its
+//! own whether one of them caused a crash. So once a job has run for a while, the request that it
+//! is executing becomes a *suspect* until the job finishes. A client doesn't retry a request that
+//! was a suspect when its connection was lost. Any other request survives any number of failovers.
 //!
-//! Only a client that *listens* is told: it has sent a ping with the id [`SLOW_REQUESTS_PING_ID`].
+//! Only a *listener* is notified: a client that has subscribed by sending a ping with the id
+//! [`SLOW_REQUESTS_PING_ID`].
 
 use std::mem;
 use std::time::Duration;
@@ -19,17 +21,19 @@ use crate::driver::clients::Clients;
 use crate::driver::consensus::{ClientId, RaftHandle};
 use crate::driver::replica::Replica;
 
-/// Ordinary jobs end sooner, also long lists and those on a busy machine, so that a fail-over doesn't fail them.
+/// Normal jobs finish sooner, even long listings and jobs on a busy host, so a failover doesn't
+/// fail them.
 const SUSPECT_AFTER: Duration = Duration::from_millis(500);
 
-/// The feature level of clients that understand what they are told here.
+/// The minimum feature level of clients that understand suspect notifications.
 const LISTENER_LEVEL: u32 = 10;
 
 #[derive(Debug, Default)]
 pub(super) struct SuspectTracker {
-    /// When the running request becomes a suspect. `None` without a job, and once it has.
+    /// When the running request becomes a suspect. `None` if no job is running, or this has already
+    /// happened.
     deadline: Option<Time>,
-    /// The suspect's client, and that client's number for it.
+    /// The client id and request id of the suspect.
     suspect: Option<(ClientId, u64)>,
 }
 
@@ -48,7 +52,7 @@ impl SuspectTracker {
 }
 
 impl JobScheduler {
-    /// Answers a ping.
+    /// Responds to a ping. A listening ping also subscribes the client to suspect notifications.
     pub(crate) fn handle_ping(
         &self,
         clients: &mut Clients,
@@ -68,7 +72,7 @@ impl JobScheduler {
         }
     }
 
-    /// Makes a suspect of the present request of a job that has run for long.
+    /// Marks the running request as a suspect if its job has run for too long.
     pub(crate) fn check_suspect(
         &mut self,
         consensus: &RaftHandle,
@@ -83,14 +87,14 @@ impl JobScheduler {
         }
     }
 
-    /// The job has ended, and the node has survived it.
+    /// Clears the suspect, because the job finished without crashing the node.
     pub(super) fn clear_suspect(&mut self, clients: &mut Clients, replica: &Replica) {
         if let Some((client, _)) = mem::take(&mut self.suspects).suspect {
             self.notify_listener(clients, replica, client);
         }
     }
 
-    /// Sends a listener the id of its suspect, or none.
+    /// Sends a listener the id of its suspect request, or an empty payload if it has none.
     fn notify_listener(&self, clients: &mut Clients, replica: &Replica, client: ClientId) {
         if !clients.wants_slow_reports(client) {
             return;
@@ -102,7 +106,7 @@ impl JobScheduler {
             if let Some(request_id) = self.suspects.suspect_for(client) {
                 out.put_u64_le(request_id);
             }
-            // The replies to this ping never end.
+            // The reply stream of this ping never ends.
             frame.finish(false, out);
         });
     }

@@ -1,4 +1,4 @@
-//! Refuses the requests whose time is over while they wait for a job.
+//! Rejects requests that time out while they are waiting for an executor job.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -9,8 +9,7 @@ use crate::driver::consensus::RaftHandle;
 use crate::driver::replica::Replica;
 
 impl JobScheduler {
-    /// Refuses the requests whose deadline has passed before their job, and drops the replies that
-    /// nobody has taken.
+    /// Rejects the queued requests whose deadline has passed, and drops stale replies.
     pub(crate) fn expire_requests(
         &mut self,
         consensus: &RaftHandle,
@@ -22,7 +21,7 @@ impl JobScheduler {
         if self.earliest_deadline.is_none_or(|deadline| consensus.now() < deadline) {
             return;
         }
-        // The requests that stay set it again.
+        // Recomputed below from the remaining requests.
         self.earliest_deadline = None;
         self.expire_reads(consensus, clients, replica);
         let writes = mem::take(&mut self.writes);
@@ -48,7 +47,7 @@ impl JobScheduler {
         }
     }
 
-    /// Refuses the writes whose deadline has passed, and returns the others.
+    /// Rejects the writes whose deadline has passed, and returns the remaining writes.
     fn expire_writes(
         &mut self,
         consensus: &RaftHandle,

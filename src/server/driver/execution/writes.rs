@@ -1,4 +1,4 @@
-//! Jobs of writes: from the queue to the proposal of their entries.
+//! Write jobs: queues writes, runs them on the executor, and proposes the resulting entries.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -17,18 +17,19 @@ use crate::driver::log::Log;
 use crate::driver::replica::Replica;
 use crate::driver::service::{ExecutionResult, ExecutorWrites};
 
-/// No job of writes begins while replies of this many bytes wait for their commit.
+/// No write job starts while this many bytes of replies are waiting for their entries to commit.
 const MAX_PENDING_REPLY_BYTES: usize = 16 << 20;
 
 const MAX_JOB_REQUESTS: usize = 64;
 
-/// Each job may have to apply the uncommitted entries again. So while the entries of this many jobs
-/// are uncommitted, the next one begins only if they have at most `MAX_REAPPLY_BYTES`.
+/// Each job may have to reapply the uncommitted entries. So while this many jobs have uncommitted
+/// entries, the next job starts only if those entries total at most `MAX_REAPPLY_BYTES`.
 const MAX_UNCOMMITTED_JOBS: usize = 2;
 const MAX_REAPPLY_BYTES: usize = 16 << 10;
 
 impl JobScheduler {
-    /// Lets a write wait until the job has ended. It is checked only then, against the log as it is then.
+    /// Defers a write until the running job finishes. The write is validated only then, against the
+    /// log at that time.
     pub(crate) fn defer_write(
         &mut self,
         consensus: &RaftHandle,
@@ -40,7 +41,7 @@ impl JobScheduler {
         Ok(())
     }
 
-    /// Lets a write wait for a job that executes it.
+    /// Queues a write for an executor job.
     pub(crate) fn queue_write(
         &mut self,
         consensus: &RaftHandle,
@@ -52,12 +53,12 @@ impl JobScheduler {
         Ok(())
     }
 
-    /// Takes the next write that has waited for the end of a job.
+    /// Takes the next write that was deferred during a job.
     pub(crate) fn pop_deferred_write(&mut self) -> Option<(Waiter, Bytes)> {
         let ClientWrite { waiter, command } = self.deferred_writes.pop_front()?;
         self.untrack_request(&command);
         if self.deferred_writes.is_empty() {
-            // After a flood, the empty queue would keep megabytes.
+            // After a burst, the empty queue would retain megabytes of capacity.
             self.deferred_writes.shrink_to_fit();
         }
         Some((waiter, command))
@@ -127,7 +128,7 @@ impl JobScheduler {
         true
     }
 
-    /// The next writes, up to the first whose client has unread replies.
+    /// Takes the next writes, stopping before the first one whose client has unread replies.
     fn take_writes_for_job(&mut self, clients: &Clients) -> Vec<ClientWrite> {
         let mut writes = Vec::new();
         while writes.len() < MAX_JOB_REQUESTS
@@ -139,7 +140,7 @@ impl JobScheduler {
         writes
     }
 
-    /// The entries that aren't applied yet. `None` if a job should wait until they are fewer.
+    /// The entries that aren't applied yet. `None` if the job should wait until there are fewer.
     fn uncommitted_entries(
         &mut self,
         consensus: &RaftHandle,
@@ -154,7 +155,7 @@ impl JobScheduler {
         if range.first > range.last {
             return Some(Vec::new());
         }
-        // They must all be in memory.
+        // All of the entries must be in memory.
         if !log.cache().contains(range.first) {
             return None;
         }
@@ -164,8 +165,8 @@ impl JobScheduler {
         (is_small || has_few_jobs).then_some(batches)
     }
 
-    /// Proposes the entries of a job, as long as each directly follows the one that the job has
-    /// seen before it. The writes that are left go back to the front of the queue.
+    /// Proposes a job's entries for as long as each directly follows the entry that it was executed
+    /// after. The remaining writes return to the front of the queue.
     pub(super) fn propose_job_results(
         &mut self,
         consensus: &mut RaftHandle,
@@ -198,7 +199,7 @@ impl JobScheduler {
                         kind,
                         Proposal { waiter: Some(waiter), payload, executed_at: Some(job.log_time) },
                     );
-                    // If the core has refused the entry, the next round ends the loop.
+                    // If the core rejected the entry, the next iteration exits the loop.
                     if consensus.raft().last_log_id() != last {
                         continue;
                     }
@@ -235,7 +236,8 @@ fn term_for_job(
     if consensus.is_stopping() {
         return Err(RequestError::Stopping);
     }
-    // Replies can be far longer than their requests, so a client that doesn't read them gets no more.
+    // Replies can be far larger than their requests, so a client that isn't reading them is
+    // rejected.
     if clients.has_reply_backlog(client) {
         return Err(RequestError::busy(consensus));
     }

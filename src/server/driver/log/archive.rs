@@ -1,6 +1,6 @@
-//! What a node knows of the continuous backup: the archiver reports to every node how far it has got. So a
-//! node notices its silence, and keeps the entries that it lacks. Reports are only in memory, so until the
-//! first one a node assumes the worst.
+//! Monitors the continuous backup. The archiver reports its progress to every node, so a node can
+//! detect when the reports stop, and retain the entries that aren't archived yet. Reports are kept
+//! only in memory, so a node assumes the worst until it receives the first one.
 
 use std::time::Duration;
 
@@ -11,23 +11,24 @@ use raft_wire::{ArchiveState, ArchiverStatus, HealthReason};
 use super::Log;
 use crate::driver::consensus::RaftHandle;
 
-/// The limit if an archiver reports, and raft.ini has none. The audit may always be this old.
+/// The maximum archive age if an archiver reports but raft.ini sets no limit. The archiver's last
+/// audit (a listing of the archive's files) may always be this old.
 const DEFAULT_MAX_AGE: Duration = Duration::from_secs(60);
 
-/// An archiver that hasn't repeated a statement for so long is overruled by another.
+/// After this long, a report can be superseded by any report from another archiver.
 const REPORT_TTL: Duration = Duration::from_secs(10);
 
 const CHECK_ARCHIVER_HINT: &str = "look at `raft-ctl backup follow`";
 
-/// What the archivers have reported. Each of the three reports may be from another one.
+/// The relevant archiver reports. Each of the three may come from a different archiver.
 #[derive(Debug, Default)]
 pub struct ArchiveMonitor {
     max_age: MaxArchiveAge,
     /// The report that keeps the archive within its limits for the longest time.
     freshest: Option<ReceivedReport>,
-    /// The one with the highest index.
+    /// The report with the highest archived index.
     furthest: Option<ReceivedReport>,
-    /// The last one of a problem, until that is solved.
+    /// The latest report of a problem, until the problem is resolved.
     alarm: Option<ReceivedReport>,
 }
 
@@ -46,7 +47,7 @@ impl ReceivedReport {
         self.status.audit_age + now.since(self.received_at)
     }
 
-    /// Whether a later report replaces this one, whatever it says.
+    /// Whether `later` replaces this report regardless of its content.
     fn is_superseded_by(&self, later: &ReceivedReport) -> bool {
         let archiver = self.status.archiver;
         let is_same_archiver = archiver != 0 && archiver == later.status.archiver;
@@ -82,7 +83,7 @@ impl ArchiveMonitor {
         }
     }
 
-    /// The archiver may still want the entries after this one.
+    /// The index after which the archiver may still need entries.
     pub fn retain_after(&self) -> Option<Index> {
         let reported = self.furthest.map(|report| report.status.last);
         match self.max_age {
@@ -92,7 +93,8 @@ impl ArchiveMonitor {
         }
     }
 
-    /// `compacted` is the last entry that this node has discarded.
+    /// Returns the health problems of the backup. `compacted` is the last entry that this node has
+    /// discarded.
     pub fn health_reasons(&self, now: Time, compacted: Index) -> Vec<HealthReason> {
         if self.max_age == MaxArchiveAge::Off {
             return Vec::new();
@@ -135,7 +137,7 @@ impl ArchiveMonitor {
         })
     }
 
-    /// For how long a report still vouches for the archive.
+    /// How much longer `report` shows that the archive is within its age limits.
     fn remaining_validity(&self, report: ReceivedReport, now: Time) -> Duration {
         let entries_validity = self.age_limit().saturating_sub(report.age(now));
         let audit_validity =
@@ -166,7 +168,8 @@ impl Log {
         self.archive.max_age = max_age;
     }
 
-    /// Returns the answer to a question about the archive, which may bring a report.
+    /// Records the archiver's report, if the request has one, and returns the encoded archive
+    /// state.
     pub(crate) fn handle_archive_request(
         &mut self,
         consensus: &RaftHandle,
@@ -178,7 +181,8 @@ impl Log {
         self.archive.state(consensus.now()).encode()
     }
 
-    /// Only a leader has any. The archiver needn't reach other nodes, such as a standby in another region.
+    /// Only the leader reports archive problems. The archiver doesn't have to reach other nodes,
+    /// such as a standby in another region.
     pub(crate) fn archive_health_reasons(&self, consensus: &RaftHandle) -> Vec<HealthReason> {
         match consensus.leader_term() {
             Some(_) => {
@@ -188,8 +192,8 @@ impl Log {
         }
     }
 
-    /// The least age that the archive has; `None` if there is none. Alerts need a value also before the
-    /// first report, so that is the node's uptime.
+    /// A lower bound on the archive's age, or `None` if there is no archive. Alerts need a value
+    /// even before the first report, so the node's uptime is used until then.
     pub(crate) fn archive_age(&self, consensus: &RaftHandle) -> Option<Duration> {
         let uptime = self.archive.is_archive_expected().then(|| consensus.now().since(Time::ZERO));
         self.archive.state(consensus.now()).age.or(uptime)

@@ -1,22 +1,23 @@
-//! The latest entries of the log, in memory.
+//! An in-memory cache of the most recent log entries.
 
 use std::collections::VecDeque;
 
 use raft_model::{Batch, BatchBuilder, EntryHeader, Index, IndexRange};
 
-/// Entries are mostly asked for while they are in one of the latest batches. Single writes leave hundreds
-/// of thousands of batches, and a binary search waits for memory at each step.
+/// How many of the newest batches are searched linearly, since most lookups hit one of them.
+/// Unbatched writes leave hundreds of thousands of batches, and a binary search has a CPU cache
+/// miss at each step.
 const LINEAR_SEARCH_BATCHES: usize = 8;
 
-/// The end of the log, without gaps, in the batches in which the entries arrived.
+/// A contiguous suffix of the log, stored in the batches in which the entries arrived.
 ///
 /// The core decides which entries are dropped ([`raft_consensus::Output::ReleaseEntries`]) or replaced.
 #[derive(Debug, Default)]
 pub(crate) struct EntryCache {
     batches: VecDeque<Batch>,
     bytes: usize,
-    /// Entries that this node proposed as the leader. They follow the batches and become one
-    /// themselves when they are [sealed](EntryCache::seal).
+    /// Entries that this node proposed as the leader. They follow `batches`, and become a batch
+    /// when they are [sealed](EntryCache::seal).
     proposed: BatchBuilder,
 }
 
@@ -29,8 +30,8 @@ impl EntryCache {
         self.proposed.push(header, payload);
     }
 
-    /// Makes one batch of the entries that were appended since the last call. The other methods see
-    /// them only then.
+    /// Turns the entries appended since the last call into a batch, which makes them visible to the
+    /// other methods.
     pub(super) fn seal(&mut self) {
         if let Some(batch) = self.proposed.take() {
             self.truncate_and_append(batch.first().index.previous(), batch);
@@ -61,7 +62,7 @@ impl EntryCache {
         }
     }
 
-    /// The first entry in memory.
+    /// The index of the first cached entry.
     pub(crate) fn first_index(&self) -> Option<Index> {
         self.batches.front().map(|batch| batch.first().index)
     }
@@ -72,7 +73,7 @@ impl EntryCache {
             && self.batches.back().is_some_and(|last| index <= last.last().index)
     }
 
-    /// The entries of `range` that are in memory, in order. Those of one batch come together.
+    /// Returns the cached entries in `range` in order, as one slice per batch.
     pub(crate) fn slices(&self, range: IndexRange) -> impl Iterator<Item = Batch> {
         let is_before = |batch: &Batch| batch.last().index < range.first;
         let distance_from_end =

@@ -1,4 +1,4 @@
-//! Entries for a damaged node that repairs its log, and for the continuous backup.
+//! Serves log entries to nodes that are repairing their logs, and to the continuous backup.
 
 use bytes::Bytes;
 use raft_model::{Batch, LogId};
@@ -9,14 +9,14 @@ use super::read_queue::{DiskRead, LogFetch, ReadRequester, ReadSource};
 use crate::driver::clients::{Clients, RequestError};
 use crate::driver::consensus::{ClientId, RaftHandle};
 
-/// The most bytes of entries in one reply. A single entry may be longer.
+/// The maximum size of the entries in one reply. A single entry may exceed it.
 const MAX_PAGE_BYTES: u64 = 1 << 20;
 
-/// The most reads of the log that may wait for damaged nodes.
+/// The maximum number of queued log reads for clients.
 const MAX_QUEUED_READS: usize = 64;
 
 impl Log {
-    /// Reads entries for a client. Returns whether there are any.
+    /// Starts reading entries for a client. Returns whether there are any to read.
     pub(crate) fn handle_fetch(
         &mut self,
         consensus: &RaftHandle,
@@ -46,7 +46,7 @@ impl Log {
     }
 }
 
-/// Sends the entries that were read. `None` if the log on disk doesn't hold them.
+/// Sends the entries that were read. `batch` is `None` if the log on disk doesn't contain them.
 pub(super) fn send_fetched_entries(
     consensus: &RaftHandle,
     clients: &mut Clients,
@@ -54,7 +54,8 @@ pub(super) fn send_fetched_entries(
     batch: Option<&Batch>,
 ) {
     let LogFetch { client, request_id, prev, until } = fetch;
-    // The log may have changed since the read began. The reply must describe one state of it.
+    // The log may have changed since the read started. The reply must describe one consistent state
+    // of it.
     let is_in_log =
         |batch: &Batch| consensus.raft().log_id_at(batch.last().index) == Some(batch.last());
     let matched_prev =
@@ -70,12 +71,13 @@ pub(super) fn send_fetched_entries(
     );
 }
 
-/// The entries can't be read. The answer is the same as if the log didn't hold them.
+/// Responds to a failed read as if the log didn't contain the entries.
 pub(super) fn send_no_entries(consensus: &RaftHandle, clients: &mut Clients, fetch: LogFetch) {
     send_log_page(consensus, clients, fetch.client, fetch.request_id, None, Bytes::new());
 }
 
-/// The first of `candidates` that the log holds. `None` if it doesn't hold `until`.
+/// Returns the first of `candidates` that is in the log. Returns `None` if `until` isn't in the
+/// log.
 fn find_in_log(
     consensus: &RaftHandle,
     candidates: &[LogId],

@@ -1,4 +1,5 @@
-//! The work for the file thread. It does one thing at a time, the most urgent first.
+//! The work queue of the file thread, which preallocates *spare* log segments, reads old entries,
+//! and handles snapshot files. The thread runs one task at a time, in priority order.
 
 use std::any::Any;
 use std::collections::VecDeque;
@@ -14,18 +15,18 @@ use super::read_queue::{DiskRead, ReadQueue, ReadSource};
 /// How much of a snapshot is written or loaded in one step.
 pub(crate) const SNAPSHOT_STEP_BYTES: u64 = 1 << 20;
 
-/// While clients write, the file thread pauses after each step of writing a snapshot for this many
-/// times as long as the step took. That leaves most of the disk to the log.
+/// While clients are writing, the file thread pauses after each snapshot write step for
+/// `THROTTLE_FACTOR * step duration`. This leaves most of the disk bandwidth to the log.
 const THROTTLE_FACTOR: u32 = 3;
 
 /// How long to wait before trying to create a spare segment again, if there was no space for one.
 const SPARE_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// If a step of writing a snapshot has waited this long, it goes before all other work except spare
+/// A snapshot write step that has waited this long takes priority over all other work except spare
 /// segments.
 const MAX_SNAPSHOT_STEP_DELAY: Duration = Duration::from_secs(1);
 
-/// Whose work comes next. They take turns, so that none can keep the others waiting.
+/// Whom a task is for. The classes are served round-robin, so that none can starve the others.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum WorkClass {
     Peers,
@@ -47,7 +48,7 @@ impl WorkClass {
     }
 }
 
-/// The removal of segments that are no longer needed.
+/// A request to remove log segments that are no longer needed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct CompactionRequest {
     pub(crate) through: Index,
@@ -55,48 +56,49 @@ pub(crate) struct CompactionRequest {
     pub(crate) max_bytes: u64,
 }
 
-/// The work on a snapshot whose next step waits for the snapshot thread.
+/// A snapshot operation whose next step may have to wait for the snapshot thread.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum SnapshotOperation {
     Writing,
     Loading,
 }
 
-/// What the file thread is doing, and the work that waits for it.
+/// The file thread's current task and its queued work.
 #[derive(Debug, Default)]
 pub(crate) struct FileQueue {
     pub(super) reads: ReadQueue,
     spares_needed: usize,
-    /// Whether one of them is unfinished.
+    /// Whether a spare segment is partially created.
     spare_in_progress: bool,
-    /// When the next step of creating one may begin.
+    /// When the next step of creating a spare segment may start.
     next_spare_at: Time,
-    /// What to do with the snapshot that is being received, in order.
+    /// The queued operations on the snapshot that is being received, in order.
     receive_steps: VecDeque<FileWork>,
-    /// The next step of loading it.
+    /// The next step of loading a snapshot.
     load_step: Option<FileWork>,
     /// The snapshots to keep when the others are deleted.
     snapshots_to_keep: Option<Vec<SnapshotId>>,
     compaction: Option<CompactionRequest>,
-    /// Whether the space of the file system is to be measured.
+    /// Whether the file system's space should be measured.
     needs_space_check: bool,
-    /// Whether a finished segment may lack its outline.
+    /// Whether a finished segment may still need its outline, the summary that lets startup skip
+    /// reading it.
     needs_outline: bool,
-    /// Values that take long to drop.
+    /// Values that are expensive to drop.
     garbage: VecDeque<Box<dyn Any + Send>>,
-    /// The next step of writing a snapshot, and when it may begin.
+    /// The next step of writing a snapshot.
     write_step: Option<FileWork>,
     next_write_at: Time,
+    /// The operation that is waiting for the snapshot thread, if any.
     blocked_operation: Option<SnapshotOperation>,
-    /// Whose work was done last.
+    /// The class that was served last.
     last_class: WorkClass,
-    /// What the file thread is doing, and since when.
     current_task: Option<FileTask>,
     task_started_at: Time,
     last_ticket: u64,
 }
 
-/// What the file thread is doing.
+/// The kind of task that the file thread is running.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum FileTask {
     CreateSpare,
@@ -112,8 +114,8 @@ impl FileQueue {
         self.reads.push(read);
     }
 
-    /// Drops the read for the state machine, whose state was replaced. Returns whether there was
-    /// one. A read that the file thread has begun isn't affected.
+    /// Cancels the queued read for the state machine, whose state was replaced. Returns whether
+    /// there was one. A read that the file thread has already started isn't affected.
     pub(crate) fn cancel_apply_read(&mut self) -> bool {
         self.reads.for_machine.take().is_some()
     }
@@ -130,7 +132,7 @@ impl FileQueue {
         self.blocked_operation = operation;
     }
 
-    /// Has the finished segments outlined.
+    /// Requests outlines for the finished segments.
     pub(crate) const fn request_outlines(&mut self) {
         self.needs_outline = true;
     }
@@ -145,7 +147,7 @@ impl FileQueue {
         self.receive_steps.push_back(FileWork::StoreChunk { snapshot, offset, bytes });
     }
 
-    /// Deletes what was received of a snapshot.
+    /// Deletes a partially or fully received snapshot.
     pub(crate) fn discard_received(&mut self, snapshot: SnapshotId) {
         self.receive_steps.push_back(FileWork::DiscardReceived { snapshot });
     }
@@ -155,12 +157,11 @@ impl FileQueue {
         self.load_step = Some(FileWork::LoadReceived { snapshot, sink });
     }
 
-    /// Loads a kept snapshot into `sink`.
+    /// Loads a retained snapshot into `sink`.
     pub(crate) fn load_retained(&mut self, snapshot: SnapshotId, sink: Box<dyn SnapshotSink>) {
         self.load_step = Some(FileWork::LoadRetained { snapshot, sink });
     }
 
-    /// Writes a snapshot.
     pub(crate) fn write_snapshot(
         &mut self,
         header: SnapshotHeader,
@@ -171,17 +172,18 @@ impl FileQueue {
         self.next_write_at = now;
     }
 
-    /// Deletes all snapshots but these.
+    /// Deletes all snapshots except `snapshots`.
     pub(crate) fn retain_snapshots(&mut self, snapshots: Vec<SnapshotId>) {
         self.snapshots_to_keep = Some(snapshots);
     }
 
-    /// Removes segments of the log.
+    /// Queues the removal of log segments.
     pub(super) fn compact(&mut self, compaction: CompactionRequest) {
         self.compaction = Some(compaction);
     }
 
-    /// Removes the segments of a log that has restarted after a snapshot. Every removal does that.
+    /// Removes the old segments of a log that was reset after a snapshot. Any compaction removes
+    /// them.
     pub(super) fn remove_obsolete_segments(&mut self) {
         let (through, retain_after) = (Index::ZERO, Index::ZERO);
         self.compaction.get_or_insert(CompactionRequest {
@@ -195,7 +197,7 @@ impl FileQueue {
         self.needs_space_check = true;
     }
 
-    /// Drops a value that takes long to drop.
+    /// Queues a value that is expensive to drop.
     pub(super) fn defer_drop(&mut self, value: Box<dyn Any + Send>) {
         self.garbage.push_back(value);
     }
@@ -212,24 +214,23 @@ impl FileQueue {
         self.is_using_disk().then(|| now.since(self.task_started_at))
     }
 
-    /// Whether the file thread is busy with the disk. If freeing memory takes long, that isn't the
-    /// disk's fault.
+    /// Whether the current task does disk I/O. Slow deallocation must not count as a disk stall.
     fn is_using_disk(&self) -> bool {
         self.current_task.is_some_and(|task| task != FileTask::Free)
     }
 
-    /// Counts the time of the present task from now.
+    /// Measures the current task's duration from `now`.
     pub(super) const fn reset_timer(&mut self, now: Time) {
         self.task_started_at = now;
     }
 
-    /// When the file thread will have been busy with the disk for this long.
+    /// When the current disk task will have been running for `timeout`.
     pub(super) fn busy_deadline(&self, timeout: Duration) -> Option<Time> {
         self.is_using_disk().then(|| self.task_started_at + timeout)
     }
 
-    /// Whether the node or another one can't go on before the file thread does. A missing spare
-    /// segment holds up nothing: the log thread creates one itself if it needs one.
+    /// Whether this node or a peer is blocked on the file thread. A missing spare segment blocks
+    /// nothing, because the log thread creates a segment itself if it needs one.
     pub(super) fn is_blocking_progress(&self) -> bool {
         let is_task_awaited =
             matches!(self.current_task, Some(task) if task != FileTask::CreateSpare);
@@ -271,8 +272,8 @@ impl FileQueue {
         if let Some(read) = self.reads.for_machine.take() {
             return Some(self.start_read(read));
         }
-        // A peer or client that gets its answer may ask again at once, without end. So after each
-        // work for one group, the others have their turn.
+        // A peer or client may keep sending a new request as soon as it gets a response, so rotate
+        // to the next class after each task.
         (0..WorkClass::COUNT).find_map(|_| {
             self.last_class = self.last_class.next();
             match self.last_class {
@@ -331,7 +332,7 @@ impl FileQueue {
         self.write_step.take_if(|_| is_due).map(|step| (FileTask::Other, step))
     }
 
-    /// Whether the file thread does nothing and no work but reads and freeing waits for it.
+    /// Whether the file thread is idle and has no queued work other than reads and deallocations.
     pub(super) fn is_idle(&self) -> bool {
         self.current_task.is_none()
             && self.blocked_operation.is_none()
@@ -342,15 +343,16 @@ impl FileQueue {
             && self.compaction.is_none()
     }
 
-    /// A step of creating a spare segment is finished, and there are more. The log gets most of the
-    /// disk.
+    /// Finishes one step of creating a spare segment, and delays the next so that the log gets most
+    /// of the disk bandwidth.
     pub(super) fn continue_spare(&mut self, now: Time) {
         self.take_task();
         self.next_spare_at = now + now.since(self.task_started_at) * THROTTLE_FACTOR;
         self.spare_in_progress = true;
     }
 
-    /// A spare segment was created. If there was no space for it, none is tried for a while.
+    /// Finishes the creation of a spare segment. If there was no space for it, the next attempt is
+    /// delayed.
     pub(super) fn finish_spare(&mut self, now: Time, created: bool) {
         self.take_task();
         self.spare_in_progress = false;
@@ -361,7 +363,7 @@ impl FileQueue {
         }
     }
 
-    /// The read with this ticket is finished or has failed. Returns it.
+    /// Finishes the read with this ticket, whether it succeeded or failed, and returns it.
     pub(crate) fn finish_read(&mut self, ticket: u64) -> DiskRead {
         match self.take_task() {
             FileTask::Read(started_ticket, read) if started_ticket == ticket => read,
@@ -369,8 +371,8 @@ impl FileQueue {
         }
     }
 
-    /// A step of writing a snapshot is finished, and there are more. `is_throttled`: clients write, so
-    /// the log gets most of the disk.
+    /// Finishes one snapshot write step and queues the next. `is_throttled` is set while clients
+    /// are writing, so that the log gets most of the disk bandwidth.
     pub(crate) fn continue_writing(&mut self, now: Time, is_throttled: bool) {
         self.take_task();
         let elapsed = now.since(self.task_started_at);
@@ -378,21 +380,21 @@ impl FileQueue {
         self.write_step = Some(FileWork::ContinueSnapshot { budget: SNAPSHOT_STEP_BYTES });
     }
 
-    /// A step of loading a snapshot is finished, and there are more.
+    /// Finishes one snapshot load step and queues the next.
     pub(crate) fn continue_loading(&mut self) {
         self.take_task();
         self.load_step = Some(FileWork::ContinueLoad { budget: SNAPSHOT_STEP_BYTES });
     }
 
-    /// Segments were removed. `has_more`: others are left to remove.
+    /// Finishes one compaction step, and queues another if there are more segments to remove.
     pub(super) fn finish_compaction(&mut self, has_more: bool) {
         if let (FileTask::Compact(compaction), true) = (self.take_task(), has_more) {
             self.compaction.get_or_insert(compaction);
         }
     }
 
-    /// A snapshot was written or received. It is kept, although the core has chosen the snapshots
-    /// to keep without knowing of it.
+    /// Finishes writing or receiving a snapshot. The snapshot is exempted from a queued deletion,
+    /// because the core didn't know about it when it chose which snapshots to keep.
     pub(crate) fn finish_snapshot(&mut self, snapshot: SnapshotId) {
         self.take_task();
         if let Some(keep) = &mut self.snapshots_to_keep {
@@ -400,7 +402,7 @@ impl FileQueue {
         }
     }
 
-    /// Any other work is finished.
+    /// Finishes a task that needs no follow-up.
     pub(crate) fn finish_task(&mut self) {
         self.take_task();
     }

@@ -1,4 +1,4 @@
-//! Group commit: the writes that wait while the log thread syncs.
+//! Group commit: merges the writes that queue up while the log thread is syncing.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -10,19 +10,19 @@ use raft_model::{Batch, HardState, LogId, WriteSeq};
 pub(super) struct LogWrite {
     /// When this write is finished, it and all earlier ones are durable.
     pub(crate) seq: WriteSeq,
-    /// This is durable before any of the entries is written.
+    /// Made durable before any of the entries is written.
     pub(crate) hard_state: Option<HardState>,
     /// The last entry of earlier writes that remains in the log.
     pub(crate) prev: LogId,
-    /// Whether the log restarts after `keep`, an entry that it doesn't hold.
+    /// Whether the log is reset to start after `prev`, an entry that it doesn't contain.
     pub(crate) is_reset: bool,
-    /// The entries after `keep`. There are none in a reset, or if only the hard state is written.
+    /// The entries after `prev`. Empty for a reset, or if only the hard state is written.
     pub(crate) batches: Vec<Batch>,
 }
 
-/// The writes that the core has asked for and the log thread hasn't begun.
+/// The writes that the Raft core has requested and the log thread hasn't started.
 ///
-/// Each continues the one before it. If a write replaces entries of earlier ones, these are dropped
+/// Each write continues the previous one. Queued entries that a later write replaces are dropped
 /// and never written.
 #[derive(Debug, Default)]
 pub(super) struct GroupCommit {
@@ -30,7 +30,7 @@ pub(super) struct GroupCommit {
 }
 
 impl GroupCommit {
-    /// Adds a write after those that wait.
+    /// Appends a write to the queue.
     pub(super) fn push(&mut self, write: LogWrite) {
         if write.is_reset {
             self.discard_for_reset();
@@ -44,7 +44,7 @@ impl GroupCommit {
         self.writes.is_empty()
     }
 
-    /// The numbers of the first and the last write that wait.
+    /// The sequence numbers of the first and last queued writes.
     pub(super) fn seq_range(&self) -> Option<(WriteSeq, WriteSeq)> {
         Some((self.writes.front()?.seq, self.writes.back()?.seq))
     }
@@ -53,21 +53,21 @@ impl GroupCommit {
         self.writes.iter().any(|write| write.is_reset)
     }
 
-    /// Whether only entries wait: no term, no vote and no reset.
+    /// Whether the queue has only entries: no term, vote or reset.
     pub(super) fn has_only_entries(&self) -> bool {
         self.writes.iter().all(|write| write.hard_state.is_none() && !write.is_reset)
     }
 
-    /// The write before these was dropped, so the first one follows `prev` instead, unless it is a
-    /// reset.
+    /// Makes the first queued write follow `prev`, unless it is a reset. Called when the preceding
+    /// write was dropped.
     pub(super) fn set_prev(&mut self, prev: LogId) {
         if let Some(first) = self.writes.front_mut().filter(|first| !first.is_reset) {
             first.prev = prev;
         }
     }
 
-    /// Merges the first writes into one block of up to `max_bytes` and takes it. A single write may
-    /// be longer. A reset is never merged.
+    /// Removes the first writes and merges them into one block of up to `max_bytes`. A single write
+    /// may exceed that size. A reset is never merged.
     pub(super) fn pop_merged(&mut self, max_bytes: u64) -> Option<LogWrite> {
         let mut merged = self.writes.pop_front()?;
         let mut bytes = total_bytes(&merged.batches);
@@ -91,20 +91,20 @@ impl GroupCommit {
         Some(merged)
     }
 
-    /// Takes the latest hard state that waits, with the number of its write. The writes remain,
-    /// without their hard states.
+    /// Takes the latest queued hard state, with the sequence number of its write. The writes stay
+    /// queued without their hard states.
     pub(super) fn take_hard_state(&mut self) -> Option<(WriteSeq, HardState)> {
         let writes = self.writes.iter_mut();
         writes.filter_map(|write| Some((write.seq, write.hard_state.take()?))).last()
     }
 
-    /// Drops the writes that a reset makes useless. Only the latest hard state remains.
+    /// Drops the writes that a reset makes obsolete. Only the latest hard state remains.
     fn discard_for_reset(&mut self) {
         let Some(LogWrite { prev, is_reset, .. }) = self.writes.front() else { return };
         let (prev, is_reset) = (*prev, *is_reset);
         let latest = self.take_hard_state();
-        // The hard state needs an entry to follow. The log already holds the one that the first
-        // write follows. If that write is a reset, it has to remain, because it puts the entry
+        // The hard state write needs a `prev` entry. The log already contains the first write's
+        // `prev`, unless that write is a reset. The reset must then stay, because it puts the entry
         // there.
         self.writes.truncate(usize::from(is_reset));
         if let Some((seq, hard_state)) = latest {
@@ -113,7 +113,7 @@ impl GroupCommit {
         }
     }
 
-    /// Drops the entries above `prev`, because a new write replaces them.
+    /// Drops the entries after `prev`, because a new write replaces them.
     fn truncate(&mut self, prev: LogId) {
         for write in self.writes.iter_mut().rev() {
             while let Some(last) = write.batches.pop() {

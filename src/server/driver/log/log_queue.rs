@@ -1,4 +1,5 @@
-//! The work for the log thread: what it is writing, what waits for it, and for how long.
+//! The work queue of the log thread, which writes and syncs entries, the term and the vote. The
+//! queue also handles retries on a full disk, write pacing during snapshots, and shutdown.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -9,72 +10,75 @@ use raft_storage::{LogOutcome, LogReport, LogWork, MetadataUpdate};
 
 use super::group_commit::{GroupCommit, LogWrite};
 
-/// After this long without a write, the log thread records that everything is durable.
+/// After this long without a write, the log thread writes a mark to record that the whole log is
+/// durable.
 const IDLE_MARK_DELAY: Duration = Duration::from_millis(50);
 
 /// A write that takes longer causes a warning.
 pub(crate) const SLOW_SYNC_THRESHOLD: Duration = Duration::from_millis(100);
 
-/// If an operation on the disk takes this long, the process ends.
+/// The process exits if a disk operation takes this long.
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How long to wait before trying again to write to a full disk.
 const DISK_FULL_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// The quantile of write times covers this many of the latest writes.
+/// The number of recent writes that the latency percentile covers.
 const MAX_SYNC_SAMPLES: usize = 256;
 
-/// It covers none that is older than this. On a quiet cluster, newer writes would take minutes to replace it.
+/// The latency percentile ignores older samples. On a quiet cluster, new writes would take minutes
+/// to displace them.
 const SYNC_WINDOW: Duration = Duration::from_secs(20);
 
-/// How long [`WritePacing::Delay`] holds an entry back at most.
+/// The maximum time for which [`WritePacing::Delay`] delays an entry.
 const MAX_PACING_DELAY: Duration = Duration::from_millis(200);
 
 const EXPECT_IN_FLIGHT: &str = "the log thread reports only on work that it was given";
 
-/// The log thread does one piece of work at a time. Meanwhile further writes queue up, to be merged.
+/// The log thread runs one task at a time. Further writes queue up here in the meantime, and are
+/// merged.
 #[derive(Debug, Default)]
 pub(crate) struct LogQueue {
     group: GroupCommit,
-    /// The most bytes of one write.
+    /// The maximum size of a merged write.
     max_bytes: u64,
-    /// What the log thread is doing, and since when.
+    /// The log thread's current work and its start time.
     in_flight: Option<(LogWork, Time)>,
-    /// The empty list of an earlier write, kept for its capacity.
+    /// The emptied vector of an earlier write, kept to reuse its allocation.
     spare_batches: Vec<Batch>,
-    /// The latest write whose hard state the log thread was given, until the core knows that this
-    /// hard state is durable.
+    /// The latest write whose hard state was submitted to the log thread, until the core knows that
+    /// this hard state is durable.
     pending_hard_state_seq: Option<WriteSeq>,
-    /// When the log thread records that everything is durable.
+    /// When the log thread should record that the whole log is durable.
     mark_at: Option<Time>,
-    /// The work for which the disk had no space, and when to try again.
+    /// The work that failed because the disk was full, and when to retry it.
     pending_retry: Option<(LogWork, Time)>,
-    /// Since when the disk has had no space.
     disk_full_since: Option<Time>,
     pub(super) pacing: WritePacing,
-    /// When the queued writes are released, if some of them have been held back.
+    /// When the queued writes are released, if pacing is delaying any of them.
     release_at: Option<Time>,
-    /// The writes up to this one have waited long enough for the snapshot.
+    /// Writes up to this sequence number have already served their pacing delay.
     released_seq: Option<WriteSeq>,
     stop_state: StopState,
-    /// They go before all other work.
+    /// Data directory metadata to persist. It takes priority over all other work.
     memos: VecDeque<MetadataUpdate>,
-    /// When each of the latest writes ended, and how long it took.
+    /// The completion time and duration of each recent write.
     sync_samples: VecDeque<(Time, Duration)>,
 }
 
-/// Whether entries wait for a snapshot, which sets their pace.
+/// How log writes are throttled while a snapshot is being written.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) enum WritePacing {
     #[default]
     Off,
-    /// Each waits for at most [`MAX_PACING_DELAY`].
+    /// Each entry is delayed by at most [`MAX_PACING_DELAY`].
     Delay,
-    /// They would take the space that the snapshot needs, without which the log is never shortened.
+    /// Entries are blocked, because they would use the space that the snapshot needs. Without the
+    /// snapshot, the log could never be compacted.
     Block,
 }
 
-/// How far the shutdown of the log is.
+/// The progress of the log's shutdown.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum StopState {
     #[default]
@@ -85,12 +89,12 @@ enum StopState {
     Stopped,
 }
 
-/// What the log thread has finished.
+/// The kind of work that the log thread has completed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum LogCompletion {
     /// This write and all earlier ones are durable.
     Written(WriteSeq),
-    /// The same, and the log has restarted after a snapshot.
+    /// Like `Written`, and the log was reset after a snapshot.
     Reset(WriteSeq),
     /// Work other than a write.
     Other,
@@ -106,7 +110,8 @@ impl LogQueue {
     }
 
     pub(super) fn push(&mut self, write: LogWrite) {
-        // Otherwise new writes could delay the stop without end. These were never acknowledged.
+        // New writes could otherwise delay the shutdown indefinitely. They were never acknowledged,
+        // so they can be dropped.
         if self.stop_state == StopState::Draining {
             return;
         }
@@ -115,7 +120,7 @@ impl LogQueue {
     }
 
     pub(super) fn queue_memo(&mut self, memo: MetadataUpdate) {
-        // A slow disk gets only the latest of each kind.
+        // If the disk is slow, only the latest memo of each kind is written.
         let kind = mem::discriminant(&memo);
         match self.memos.iter_mut().find(|queued| mem::discriminant(*queued) == kind) {
             Some(queued) => *queued = memo,
@@ -150,7 +155,7 @@ impl LogQueue {
         Some(work)
     }
 
-    /// The log thread has finished its work.
+    /// Handles the completion of the in-flight work.
     pub(super) fn finish_work(
         &mut self,
         now: Time,
@@ -182,9 +187,9 @@ impl LogQueue {
         }
     }
 
-    /// The disk had no space for the log thread's work, which is tried again later. Term and vote
-    /// are durable even so: returns the latest write of which this is true, if the core doesn't
-    /// know it yet.
+    /// Schedules a retry of the in-flight work, which failed because the disk is full. The term and
+    /// vote are durable regardless. Returns the latest write whose hard state is durable, if the
+    /// core doesn't know that yet.
     pub(super) fn on_disk_full(&mut self, now: Time) -> Option<WriteSeq> {
         let (work, _) = self.in_flight.take().expect(EXPECT_IN_FLIGHT);
         self.pending_retry = Some((work, now + DISK_FULL_RETRY_DELAY));
@@ -193,12 +198,12 @@ impl LogQueue {
         self.pending_hard_state_seq.take()
     }
 
-    /// Whether writes wait for space on the disk.
+    /// Whether writes are waiting for disk space.
     pub(crate) const fn is_disk_full(&self) -> bool {
         self.disk_full_since.is_some()
     }
 
-    /// Closes the log after the writes that wait.
+    /// Closes the log after the queued writes.
     pub(super) fn stop(&mut self) {
         if self.stop_state == StopState::Running {
             self.stop_state = StopState::Requested;
@@ -214,12 +219,12 @@ impl LogQueue {
         self.in_flight.is_some() || self.mark_at.is_some()
     }
 
-    /// How long the log thread has been busy with its present work.
+    /// How long the in-flight work has been running.
     pub(super) fn busy_for(&self, now: Time) -> Option<Duration> {
         self.in_flight.as_ref().map(|(_, started_at)| now.since(*started_at))
     }
 
-    /// Counts the time of the present work from now.
+    /// Measures the in-flight work's duration from `now`.
     pub(super) fn reset_timer(&mut self, now: Time) {
         if let Some((_, started_at)) = &mut self.in_flight {
             *started_at = now;
@@ -232,7 +237,7 @@ impl LogQueue {
         full_for.into_iter().chain(self.busy_for(now)).max()
     }
 
-    /// Whether the log thread does nothing and nothing waits for it.
+    /// Whether the log thread is idle and no writes are queued.
     pub(super) fn is_idle(&self) -> bool {
         self.in_flight.is_none() && self.pending_retry.is_none() && self.group.is_empty()
     }
@@ -248,8 +253,8 @@ impl LogQueue {
         self.pending_retry.as_ref().map(|(_, retry_at)| *retry_at).or(next_work_at)
     }
 
-    /// The 99th percentile of the latest write times. Its rank is rounded down, so that a single slow write
-    /// among others never decides it.
+    /// The 99th percentile of recent write latencies. The rank is rounded down, so that a single
+    /// outlier never determines the result.
     pub(crate) fn sync_p99(&self, now: Time) -> Option<Duration> {
         let recent = self
             .sync_samples
@@ -261,9 +266,9 @@ impl LogQueue {
         Some(sorted[last * 99 / 100])
     }
 
-    /// Drops the entries that wait for space if the log is to restart after a snapshot, which
-    /// discards them. A restart needs no free space: it uses the reserve, and frees more than it
-    /// takes. The term and vote of the dropped write are already durable.
+    /// Drops the entries that are waiting for disk space if a queued reset would discard them. A
+    /// reset needs no free space: it uses the reserve, and frees more than it takes. The term and
+    /// vote of the dropped write are already durable.
     fn drop_obsolete_retry(&mut self) {
         if let Some((LogWork::Write { prev, .. }, _)) = &self.pending_retry
             && self.group.has_reset()
@@ -273,9 +278,9 @@ impl LogQueue {
         }
     }
 
-    /// The next work while the disk is full. Term and vote are written at once, since space is
-    /// reserved for them. The work that had no space is tried from time to time. A node that shuts
-    /// down drops it, since it was never acknowledged.
+    /// Returns the next work while the disk is full. The term and vote are written immediately,
+    /// since space is reserved for them. The failed work is retried periodically. A node that is
+    /// shutting down drops it, since it was never acknowledged.
     fn next_work_on_full_disk(
         &mut self,
         mut work: LogWork,
@@ -298,7 +303,7 @@ impl LogQueue {
         Some(work)
     }
 
-    /// Copies work, to try it again if the disk has no space for it.
+    /// Clones `work` so that it can be retried if the disk is full.
     fn clone_for_retry(&mut self, work: &LogWork) -> LogWork {
         let LogWork::Write { seq, hard_state, prev, batches } = work else { return work.clone() };
         let mut copies = mem::take(&mut self.spare_batches);
@@ -341,7 +346,8 @@ impl LogQueue {
                 return Some(LogWork::Reset { seq, hard_state, base: prev });
             }
             if hard_state.is_some() {
-                // Without one, a newer hard state may already have been written with earlier work.
+                // If this write has no hard state, a newer one may already have been written with
+                // earlier work.
                 self.pending_hard_state_seq = Some(seq);
             }
             return Some(LogWork::Write { seq, hard_state, prev, batches });
@@ -438,7 +444,7 @@ mod tests {
 
     #[test]
     fn pacing_releases_all_delayed_entries_and_delays_later_ones() {
-        // Each entry is a write of its own.
+        // The size limit makes each entry a separate write.
         let mut queue = LogQueue::new(1);
         queue.pacing = WritePacing::Delay;
         let entry_write = |seq| LogWrite { hard_state: None, ..write(seq, (1, seq), 1) };
@@ -474,7 +480,7 @@ mod tests {
         queue.push(write(1, (0, 1), 1));
         assert!(queue.next_work(now).is_some());
         queue.push(write(2, (1, 2), 2));
-        // The disk is full both before the reset is known and while it waits.
+        // The disk is full both before and after the reset is queued.
         queue.on_disk_full(now);
         queue.push(reset(3, (2, 90)));
         let Some(LogWork::Write { seq, hard_state, prev, batches }) = queue.next_work(now) else {
@@ -506,7 +512,7 @@ mod tests {
         queue.stop();
         let mut last_seq = WriteSeq(1);
         for next_seq in 2..10 {
-            // Whenever a write is finished, another one waits.
+            // Another write is queued whenever one completes.
             queue.push(write(next_seq, (1, next_seq), 1));
             let outcome =
                 LogOutcome::Written { seq: last_seq, bytes: 1, rotation: SegmentRotation::None };

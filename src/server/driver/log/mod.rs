@@ -1,7 +1,10 @@
-//! The log: its end in memory, and the work of the two threads that use the disk.
+//! The Raft log as the driver sees it: an in-memory cache of the latest entries, and the work
+//! queues of two disk threads. The *log thread* writes and syncs the log. The *file thread* does
+//! slow work that must not delay a commit.
 //!
-//! It guards durability: the core hears that a write is durable only after the log thread has synced it. Each thread
-//! has one piece of work at a time, and a stalled disk ends the node.
+//! This module ensures durability: the Raft core is notified that a write is durable only after the
+//! log thread has synced it. Each thread runs one task at a time, and the node exits if the disk
+//! stalls.
 
 mod archive;
 mod entry_cache;
@@ -93,13 +96,14 @@ impl Log {
     }
 }
 
-/// The entries in memory.
+/// The entry cache.
 impl Log {
     pub(crate) const fn cache(&self) -> &EntryCache {
         &self.cache
     }
 
-    /// Encodes an entry of this leader. One that was executed keeps the log time of its execution.
+    /// Appends an entry that this leader proposed. An executed write keeps the log time of its
+    /// execution.
     pub(crate) fn append(
         &mut self,
         now: Time,
@@ -117,10 +121,10 @@ impl Log {
         self.cache.seal();
     }
 
-    /// Replaces the entries after `keep` by those of the leader.
+    /// Replaces the entries after `keep` with the leader's entries.
     pub(crate) fn truncate_and_append(&mut self, keep: Index, batch: &Batch) {
-        // The entries lie in a buffer for reading, among heartbeats and free space. They may stay in
-        // memory for days, where only their own length is counted.
+        // Copy the entries out of the receive buffer, which also contains heartbeats and unused
+        // space. They may stay cached for days, and the cache accounts only for their own size.
         self.cache.truncate_and_append(keep, batch.deep_copy());
     }
 
@@ -129,7 +133,7 @@ impl Log {
         self.cache.release(index);
     }
 
-    /// Drops all entries from memory, since the log restarts after a snapshot.
+    /// Drops all entries from memory, because the log is reset after a snapshot.
     pub(crate) fn release_all(&mut self, outbox: &mut Outbox) {
         outbox.defer_drop(Box::new(mem::take(&mut self.cache)));
     }
@@ -149,12 +153,12 @@ impl Log {
         self.writes.push(LogWrite { seq, hard_state, prev: last_kept, is_reset, batches });
     }
 
-    /// Has the log thread store this for the next start.
+    /// Queues data directory metadata for the log thread to persist for the next start.
     pub(crate) fn queue_memo(&mut self, memo: MetadataUpdate) {
         self.writes.queue_memo(memo);
     }
 
-    /// Gives the log thread its next work, if it is idle. Returns whether it has got any.
+    /// Submits the next task to the log thread if it is idle. Returns whether a task was submitted.
     pub(crate) fn start_write(&mut self, consensus: &mut RaftHandle, pacing: WritePacing) -> bool {
         if consensus.is_closing_log() {
             self.writes.stop();
@@ -169,20 +173,23 @@ impl Log {
 
 /// Work for the file thread.
 impl Log {
-    /// Other parts queue their work for that thread here.
+    /// The file thread's queue, which other driver components also use.
     pub(crate) const fn files(&mut self) -> &mut FileQueue {
         &mut self.files
     }
 
-    /// Removes the segments up to `through`. Those after `retain_after` stay for members that lag, up to `max_bytes`.
+    /// Removes the segments up to `through`. Segments after `retain_after` are kept for lagging
+    /// members, up to `max_bytes`.
     pub(crate) fn compact(&mut self, through: Index, retain_after: Index, max_bytes: u64) {
-        // The archiver counts as a member that lags. Followers keep its entries, too, since they may soon lead.
+        // The archiver counts as a lagging member. Followers also keep the entries it needs, since
+        // they may soon become leader.
         let retain_after =
             self.archive.retain_after().map_or(retain_after, |last| retain_after.min(last));
         self.files.compact(CompactionRequest { through, retain_after, max_bytes });
     }
 
-    /// Gives the file thread its next work, if it is idle. Returns whether it has got any.
+    /// Submits the next task to the file thread if it is idle. Returns whether a task was
+    /// submitted.
     pub(crate) fn start_file_work(&mut self, outbox: &mut Outbox) -> bool {
         while let Some(value) = outbox.pop_garbage() {
             self.files.defer_drop(value);

@@ -1,4 +1,4 @@
-//! Notices a disk that is slow, stalled, full or damaged, and commits that don't come.
+//! Detects a slow, stalled, full or corrupt disk, and stalled commits.
 
 use std::mem;
 use std::time::Duration;
@@ -14,31 +14,33 @@ use crate::driver::consensus::{
     FatalError, HealthProblem, NodeEvent, Outbox, RaftHandle, earliest,
 };
 
-/// A leader's commits are stalled after this time without one, or after an election timeout if that is longer.
+/// Commits count as stalled once a leader has committed nothing for
+/// `max(COMMIT_STALL_TIMEOUT, election timeout)`.
 pub(crate) const COMMIT_STALL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// An operation that has taken this long is reported once, while it still runs. One of the log
-/// thread is reported after an election timeout, if that is shorter: a leader then gives up.
+/// A disk operation that has run this long is reported once, while it is still running. The log
+/// thread is reported after an election timeout if that is shorter, because a leader steps down at
+/// that point.
 const SLOW_DISK_THRESHOLD: Duration = Duration::from_secs(1);
 
-/// When the disk is checked next, and which of its problems were reported.
+/// Schedules disk checks, and tracks which problems have been reported.
 #[derive(Debug, Default)]
 pub(super) struct DiskMonitor {
-    /// How often the core is told that the log thread is busy.
+    /// How often the Raft core is notified that the log thread is busy.
     check_interval: Duration,
-    /// After what time a notice says that the log thread is busy.
+    /// How long the log thread may be busy before it is reported.
     slow_log_threshold: Duration,
     /// When the log thread is checked next.
     next_check_at: Option<Time>,
-    /// Whether a notice says that the log thread has been busy for long.
+    /// Whether the log thread's current task has been reported as slow.
     reported_slow_log: bool,
-    /// Whether a notice says that the disk is full.
+    /// Whether the disk has been reported as full.
     reported_full: bool,
-    /// Whether a notice says that the file thread has been busy for long.
+    /// Whether the file thread's current task has been reported as slow.
     reported_slow_files: bool,
     /// Whether the node couldn't read entries or a snapshot for a client or another node.
     has_read_error: bool,
-    /// Since when durable entries have waited without any commit.
+    /// The start of the period in which durable entries have been waiting without any commit.
     uncommitted_since: Option<Time>,
 }
 
@@ -51,7 +53,6 @@ impl DiskMonitor {
         }
     }
 
-    /// The log thread has new work.
     pub(super) fn on_log_work_started(&mut self, now: Time) {
         self.next_check_at = Some(now + self.check_interval);
     }
@@ -65,7 +66,7 @@ impl DiskMonitor {
         self.reported_slow_files = false;
     }
 
-    /// A write is durable, and the core knows that.
+    /// Called when a write is durable, after the core has been notified.
     pub(super) fn on_synced(&mut self, consensus: &mut RaftHandle, elapsed: Duration) {
         if elapsed >= SLOW_SYNC_THRESHOLD {
             consensus.emit_event(NodeEvent::SlowSync(elapsed));
@@ -84,12 +85,12 @@ impl DiskMonitor {
         }
     }
 
-    /// The node can't read data for a client or for a damaged node. It doesn't need the data
-    /// itself, and it may be one of the few nodes left, so it continues.
+    /// Handles a failed read on behalf of a client or a node under repair. This node doesn't need
+    /// the data itself, and may be one of the few nodes left, so it keeps running.
     ///
-    /// A leader transfers leadership, because other nodes get what they need from the leader. It
-    /// does so only once: the others may be damaged too, and a node that rebuilds its log needs a
-    /// leader that stays.
+    /// A leader transfers leadership, because other nodes fetch their data from the leader. It does
+    /// so only once: the other nodes may have corrupt data too, and a node that is rebuilding its
+    /// log needs a stable leader.
     pub(super) fn on_client_read_error(
         &mut self,
         consensus: &mut RaftHandle,
@@ -109,8 +110,8 @@ impl Log {
         self.check_file_thread(consensus.outbox());
     }
 
-    /// Tells the core how long the log thread has been busy, and ends the node if its disk is
-    /// stalled.
+    /// Reports to the core how long the log thread has been busy, and halts the node if the disk
+    /// has stalled.
     fn check_log_thread(&mut self, consensus: &mut RaftHandle) {
         let Some(elapsed) = self.writes.stalled_for(consensus.now()) else { return };
         if self.monitor.next_check_at.is_some_and(|at| at > consensus.now()) {
@@ -128,8 +129,8 @@ impl Log {
         }
     }
 
-    /// Ends the node if the file thread is stalled while its result is needed. Its work may take
-    /// long, but a disk that can't be read is no better than one that can't be written.
+    /// Halts the node if the file thread has stalled while its result is needed. Its tasks are
+    /// allowed to be slow, but an unreadable disk is no better than an unwritable one.
     fn check_file_thread(&mut self, outbox: &mut Outbox) {
         let Some(elapsed) = self.files.busy_for(outbox.now()) else { return };
         if elapsed >= STALL_TIMEOUT && self.files.is_blocking_progress() {
@@ -150,7 +151,7 @@ impl Log {
         earliest([self.monitor.next_check_at, file_check_at])
     }
 
-    /// Counts the time of the threads' present work from now.
+    /// Measures the duration of both threads' current tasks from `now`.
     pub(crate) fn reset_timers(&mut self, now: Time) {
         self.writes.reset_timer(now);
         self.files.reset_timer(now);
@@ -175,8 +176,9 @@ impl Log {
         Some(("disk_still", format!("the disk has been busy with one write for {elapsed:.1?}")))
     }
 
-    /// This leader has committed none of its durable entries for too long. Followers with full
-    /// or stuck disks still answer heartbeats, so it keeps leading.
+    /// Returns a health problem if this leader hasn't committed any of its durable entries for too
+    /// long. Followers with full or stalled disks still respond to heartbeats, so the leader
+    /// doesn't step down.
     pub(crate) fn commit_problem(
         &self,
         consensus: &RaftHandle,

@@ -1,4 +1,4 @@
-//! Reads from disk: what is to be read, who waits for it, and the queue for the file thread.
+//! The queue of log and snapshot reads for the file thread.
 
 use std::collections::VecDeque;
 
@@ -6,7 +6,7 @@ use raft_model::{Index, LogId, Member, SnapshotId};
 
 use crate::driver::consensus::ClientId;
 
-/// A read from disk, and who waits for it.
+/// A request to read from disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct DiskRead {
     pub(crate) requester: ReadRequester,
@@ -14,41 +14,42 @@ pub(crate) struct DiskRead {
     pub(crate) max_bytes: u64,
 }
 
-/// Who waits for a read.
+/// The recipient of a read's result.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum ReadRequester {
     /// This node's state machine, for committed entries.
     StateMachine,
-    /// A member, for entries or a chunk of a snapshot. The core gave the ticket.
+    /// A member, for entries or a snapshot chunk. The Raft core assigned the ticket to identify the
+    /// read.
     Peer { peer: Member, ticket: u64 },
-    /// A client that downloads a snapshot.
+    /// A client that is downloading a snapshot.
     Client { client: ClientId, request_id: u64 },
-    /// A damaged node that repairs its log.
+    /// An archiver, or a node that is repairing its log.
     LogFetch(LogFetch),
 }
 
-/// The request of an archiver, or of a node that has lost entries.
+/// A request for log entries from an archiver, or from a node that has lost entries.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct LogFetch {
     pub(crate) client: ClientId,
     pub(crate) request_id: u64,
-    /// The entry before the wanted ones.
+    /// The entry that precedes the requested entries.
     pub(crate) prev: LogId,
-    /// The node wants entries only from a log that holds this one.
+    /// If set, entries are returned only if the log contains this entry.
     pub(crate) until: Option<LogId>,
 }
 
-/// What to read.
+/// The data to read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum ReadSource {
-    /// Entries of the log.
+    /// Log entries.
     Entries { first: Index, last: Index },
-    /// A chunk of a snapshot's file.
+    /// A chunk of a snapshot file.
     Snapshot { id: SnapshotId, offset: u64 },
 }
 
 impl DiskRead {
-    /// The member that waits for this read.
+    /// The member that this read is for, if any.
     const fn peer(&self) -> Option<Member> {
         match self.requester {
             ReadRequester::Peer { peer, .. } => Some(peer),
@@ -61,7 +62,7 @@ impl DiskRead {
     }
 }
 
-/// The reads that wait for the file thread.
+/// The reads that are waiting for the file thread.
 #[derive(Debug, Default)]
 pub(crate) struct ReadQueue {
     pub(super) for_machine: Option<DiskRead>,
@@ -70,13 +71,13 @@ pub(crate) struct ReadQueue {
 }
 
 impl ReadQueue {
-    /// Adds a read. The state machine and each member wait only for their latest one.
+    /// Queues a read. Only the latest read is kept for the state machine and for each member.
     pub(super) fn push(&mut self, read: DiskRead) {
         match read.requester {
             ReadRequester::StateMachine => self.for_machine = Some(read),
             ReadRequester::Peer { peer, .. } => {
-                // A disputed snapshot is read late, when the member may already need entries
-                // instead. So a read of a snapshot replaces no read of entries.
+                // The read of a disputed snapshot is deferred, and the member may need entries
+                // instead by the time it is queued. So a snapshot read never replaces a log read.
                 let replaces =
                     |queued: &DiskRead| !read.is_snapshot_read() || queued.is_snapshot_read();
                 self.for_peers.retain(|queued| queued.peer() != Some(peer) || !replaces(queued));
@@ -92,17 +93,17 @@ impl ReadQueue {
         self.for_peers.retain(|read| read.peer() != Some(peer));
     }
 
-    /// How many reads of snapshots wait for clients.
+    /// The number of queued snapshot reads for clients.
     pub(crate) fn client_snapshot_reads(&self) -> usize {
         self.for_clients.iter().filter(|read| read.is_snapshot_read()).count()
     }
 
-    /// How many reads of the log wait for clients.
+    /// The number of queued log reads for clients.
     pub(super) fn client_log_reads(&self) -> usize {
         self.for_clients.len() - self.client_snapshot_reads()
     }
 
-    /// Whether the state machine or a member waits.
+    /// Whether the state machine or a member is waiting for a read.
     pub(super) fn is_blocking_cluster(&self) -> bool {
         self.for_machine.is_some() || !self.for_peers.is_empty()
     }

@@ -12,25 +12,27 @@ use crate::driver::consensus::RaftHandle;
 
 #[derive(Debug, Default)]
 pub(super) struct ReplicationBuffers {
-    /// The entries that were last read from disk for each member, during its present connection.
+    /// The entries last read from disk for each member during its current connection.
     from_disk: BTreeMap<Member, Batch>,
-    /// A buffer for the heads of frames.
+    /// A buffer for frame headers.
     header_buf: BytesMut,
 }
 
-/// What [`raft_consensus::Output::SendAppendEntries`] asks for: the entries of `span` for one member.
+/// The arguments of [`raft_consensus::Output::SendAppendEntries`]: send the entries in `range` to
+/// one member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct ReplicateRequest {
     pub(crate) to: Member,
     pub(crate) term: Term,
-    /// The entry before the span.
+    /// The entry that precedes `range`.
     pub(crate) prev: LogId,
     pub(crate) commit: Index,
     pub(crate) range: IndexRange,
 }
 
 impl Log {
-    /// Sends entries to a member. All receivers share the bytes of the entries; only the heads differ.
+    /// Sends entries to a member. All recipients share the entry buffers; only the frame headers
+    /// differ.
     pub(crate) fn replicate(&mut self, consensus: &mut RaftHandle, entries: ReplicateRequest) {
         let ReplicateRequest { to, term, prev, commit, range } = entries;
         if !consensus.peers().is_connected(to) {
@@ -44,8 +46,8 @@ impl Log {
         let is_available = self.cache.contains(range.first)
             || disk_batch.as_ref().is_some_and(|batch| batch.first().index == range.first);
         if !is_available {
-            // They were read for an earlier connection. On the new one, the core first asks which
-            // entries the member has.
+            // The entries were read for an earlier connection. On the new one, the core first
+            // probes the member's log.
             return;
         }
         let mut last_sent = prev;
@@ -67,7 +69,8 @@ impl Log {
         assert!(last_sent.index == range.last, "the entries of {range:?} are in memory");
     }
 
-    /// Keeps the entries that were read from disk for a member, and tells the core their lengths.
+    /// Stores the entries that were read from disk for a member, and reports their sizes to the
+    /// core.
     pub(super) fn on_peer_read_done(
         &mut self,
         consensus: &mut RaftHandle,

@@ -1,4 +1,4 @@
-//! What the log thread and the file thread report.
+//! Handles the completion reports of the log thread and the file thread.
 
 use std::time::Duration;
 
@@ -16,20 +16,21 @@ use crate::advice::format_with_advice;
 use crate::driver::clients::{Clients, RequestError};
 use crate::driver::consensus::{FatalError, NodeEvent, RaftHandle};
 
-/// A result of the file thread that another part waits for.
+/// A file thread result for another driver component to process.
 #[derive(Debug)]
 pub(crate) enum FileResult {
     /// Committed entries for the state machine.
     Entries(Batch),
-    /// The log doesn't hold the state machine's entries from this one on.
+    /// The log doesn't contain the entries that the state machine needs, starting at this index.
     EntriesMissing(Index),
     Space(DiskSpace),
     Snapshot(FileReport),
 }
 
 impl Log {
-    /// Tells the core which writes are durable. A machine on disk resumes without the finished segments, so it
-    /// `needs_outlines` of them.
+    /// Notifies the Raft core of the writes that are now durable. `needs_outlines` is set for an
+    /// on-disk state machine, which resumes from the outlines of finished segments instead of
+    /// reading them.
     pub(crate) fn on_write_done(
         &mut self,
         consensus: &mut RaftHandle,
@@ -47,7 +48,7 @@ impl Log {
                 self.files.request_outlines();
             }
         }
-        // Without the time in which the process was paused.
+        // Exclude any time for which the process was paused.
         let elapsed =
             self.writes.busy_for(consensus.now()).map_or(elapsed, |busy_for| busy_for.min(elapsed));
         let completion = self.writes.finish_work(consensus.now(), report, elapsed);
@@ -62,7 +63,7 @@ impl Log {
         self.monitor.on_log_work_finished();
     }
 
-    /// The disk had no space for the entries. Term and vote are durable.
+    /// Handles a write whose entries didn't fit on the disk. Its term and vote are durable.
     pub(crate) fn on_disk_full(&mut self, consensus: &mut RaftHandle, message: String) {
         if let Some(seq) = self.writes.on_disk_full(consensus.now()) {
             consensus.handle(Input::HardStatePersisted(seq));
@@ -149,7 +150,7 @@ impl Log {
         None
     }
 
-    /// The log doesn't hold the entries that were to be read.
+    /// Handles a read of entries that aren't in the log.
     fn on_entries_missing(
         &mut self,
         consensus: &mut RaftHandle,
@@ -164,8 +165,8 @@ impl Log {
             (ReadRequester::StateMachine, ReadSource::Entries { first, .. }) => {
                 return Some(FileResult::EntriesMissing(first));
             }
-            // The log was compacted or replaced meanwhile. Until the core hears that, it asks for no other
-            // entries for this member.
+            // The log was compacted or replaced during the read. The core requests no other entries
+            // for this member until it is notified.
             (ReadRequester::Peer { peer, ticket }, ReadSource::Entries { first, .. }) => {
                 consensus.handle(Input::LogRead { peer, ticket, first, entry_sizes: Vec::new() });
             }
@@ -197,9 +198,9 @@ impl Log {
     }
 }
 
-/// The node can't read data that its cluster needs, or the data is damaged. Nothing of it is
-/// used. The node ends and repairs itself at its next start. A leader first transfers
-/// leadership, which needs none of that data.
+/// Handles unreadable or corrupt data that the cluster needs. None of the data is used. The node
+/// exits, and repairs itself at its next start. A leader first transfers leadership, which doesn't
+/// require that data.
 fn fail_on_read_error(consensus: &mut RaftHandle, error: &StorageError) {
     if consensus.is_active_leader() {
         consensus.emit_event(NodeEvent::ReadFailed(error.to_string()));

@@ -1,8 +1,9 @@
-//! Records in the log how far the leader's wall clock is ahead of log time, so that readers can date
-//! each entry. Nothing in the node depends on these records.
+//! Records in the log the offset between the leader's wall clock and log time (the timestamp in
+//! each entry), so that readers of the log can compute each entry's wall-clock time. Nothing in the
+//! node depends on these records.
 //!
-//! The offset changes only with the leader, when log time stands still, or when the clock is set. So
-//! a record usually costs one entry in each term.
+//! The offset changes only when the leader changes, log time stops, or the wall clock is set. So
+//! recording it usually costs one entry per term.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -14,27 +15,29 @@ use super::Log;
 use crate::driver::consensus::RaftHandle;
 use crate::driver::service::MachineService;
 
-/// The feature level from which the log may have clock offsets.
+/// The minimum feature level for clock offsets in the log.
 const CLOCK_OFFSET_LEVEL: u32 = 11;
 
-/// A date may be wrong by this much before another offset is recorded.
+/// A new offset is recorded once the latest one is off by more than this.
 const MAX_DRIFT: Duration = Duration::from_millis(250);
 
-/// Offsets wait while the feature level is too low, which may be for good. Only the latest are kept.
+/// Offsets are queued while the feature level is too low, possibly forever, so only the latest are
+/// kept.
 const MAX_UNRECORDED: usize = 256;
 
 #[derive(Debug, Default)]
 pub(super) struct ClockOffsetTracker {
-    /// The monotonic clock and the wall clock at one moment.
+    /// A simultaneous reading of the monotonic clock and the wall clock.
     reading: Option<(Time, LogTime)>,
-    /// The last term in which this node has made an entry. The offsets belong to it.
+    /// The last term in which this node appended an entry. The offsets belong to this term.
     term: Term,
     latest: Option<ClockOffset>,
     unrecorded: VecDeque<ClockOffset>,
 }
 
 impl ClockOffsetTracker {
-    /// This node makes an entry now. If the latest offset would give it a wrong date, a new one begins.
+    /// Observes an entry that this node is appending, and queues a new offset if the latest one has
+    /// drifted too far.
     pub(super) fn observe(&mut self, entry: EntryHeader, now: Time) {
         let Some((read_at, wall_time)) = self.reading else { return };
         if entry.id.term != self.term {
@@ -59,12 +62,14 @@ impl ClockOffsetTracker {
 }
 
 impl Log {
-    /// Takes in what the wall clock shows at `now`. Without that, entries get no dates.
+    /// Sets the wall-clock time that corresponds to `now`. No offsets are recorded until this is
+    /// called.
     pub(crate) const fn set_wall_clock(&mut self, now: Time, wall_time: LogTime) {
         self.wall_clock.reading = Some((now, wall_time));
     }
 
-    /// Proposes the next offset that the log lacks. No job may hold the log. Returns whether there was one.
+    /// Proposes the next unrecorded offset, and returns whether it did. Must not be called while a
+    /// job blocks proposals.
     pub(crate) fn propose_clock_offset(
         &mut self,
         consensus: &mut RaftHandle,
@@ -83,7 +88,8 @@ impl Log {
         true
     }
 
-    /// Each checkpoint repeats the latest offset, because compaction removes the entry that had it.
+    /// Each checkpoint repeats the latest offset, because compaction removes the entry that
+    /// recorded it.
     pub(crate) fn offset_for_checkpoint(
         &self,
         consensus: &RaftHandle,

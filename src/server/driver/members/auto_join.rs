@@ -1,7 +1,8 @@
-//! The rules by which a leader makes an empty node a member without an operator (`AutoJoin`).
+//! The rules by which a leader adds an empty node to the cluster without an operator (`AutoJoin`).
 //!
-//! The change itself is an ordinary one, so safety doesn't depend on these rules. They keep the leader
-//! from beginning a change that can't end, and from replacing a member that still works.
+//! This is a normal membership change, so safety doesn't depend on these rules. They prevent the
+//! leader from starting a change that can't complete, and from replacing a member that is still
+//! running.
 
 use std::time::Duration;
 
@@ -13,11 +14,11 @@ use super::changes::target_with_current_addresses;
 use crate::driver::consensus::{INTERNAL_REQUEST_ID, NodeEvent, RaftHandle, TokenKind};
 use crate::identity::advice::{other_changing_member, unfinished_change_advice};
 
-/// How long a member must have been silent before another directory may take its place. A running node
-/// calls the leader at least every 2 s.
+/// How long a member must have been out of contact before a node with another data directory may
+/// replace it. A running node dials the leader at least every 2 s.
 const MIN_DOWNTIME: Duration = Duration::from_secs(3);
 
-/// A node with an empty directory that asks to become a member.
+/// A node with an empty data directory that requests to join the cluster.
 #[derive(Debug)]
 pub(crate) struct JoiningNode<'a> {
     pub(crate) member: Member,
@@ -26,7 +27,7 @@ pub(crate) struct JoiningNode<'a> {
     pub(crate) is_voter: bool,
 }
 
-/// Why an applicant isn't added now. It asks again with its next hello.
+/// Why a node can't join now. The node retries with its next hello.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub(crate) enum JoinError {
     #[error("the leader decides that, and this node doesn't lead")]
@@ -44,7 +45,7 @@ pub(crate) enum JoinError {
 }
 
 impl MembershipManager {
-    /// Begins the change that makes the applicant a member, in place of the one with its number.
+    /// Starts the membership change that adds `joiner`, replacing any member with the same node id.
     pub(crate) fn start_auto_join(
         &mut self,
         consensus: &mut RaftHandle,
@@ -54,11 +55,13 @@ impl MembershipManager {
         if consensus.raft().leadership_term().is_none() {
             return Err(JoinError::NotLeader);
         }
-        // The core measures silences up to the time of its last input.
+        // Advance the core's clock, since it measures the time since last contact only up to its
+        // latest input.
         consensus.handle(Input::ClockUpdate);
         let status = consensus.raft().status();
         let node = joiner.member.id;
-        // A change that concerns `node` itself can't end any more: the node has lost its directory again.
+        // Ignore a pending change for `node` itself. It can no longer complete, since the node has
+        // lost its directory again.
         if let Some(other) = other_changing_member(&status.configuration.1, node) {
             return Err(JoinError::ChangeInProgress(other));
         }
@@ -80,21 +83,23 @@ impl MembershipManager {
         Ok(())
     }
 
-    /// Whether this node leads, has long heard nobody with the number `node`, and commits without that member.
+    /// Whether this node is the leader, has had no recent contact with `node`, and can commit
+    /// without that member.
     pub(crate) fn is_member_expendable(&self, consensus: &mut RaftHandle, node: NodeId) -> bool {
         consensus.handle(Input::ClockUpdate);
         consensus.raft().has_quorum_without(node)
             && self.check_member_down(consensus, &consensus.raft().status(), node).is_ok()
     }
 
-    /// Checks that no member with the number `node` is running, as far as this leader can tell.
+    /// Checks that no member with the id `node` is running, as far as this leader can tell.
     fn check_member_down(
         &self,
         consensus: &RaftHandle,
         status: &Status,
         node: NodeId,
     ) -> Result<(), JoinError> {
-        // A member can't have been heard before this node led, or before it was added.
+        // There can't have been contact before this node became leader, or before the member was
+        // added.
         let observed_since = self.role_since().max(self.last_auto_join_at);
         let may_be_running = |member: Member| {
             let downtime =
@@ -133,13 +138,13 @@ fn check_majority_without(
     Ok(())
 }
 
-/// The members once the applicant is one of them.
+/// Returns the target membership with `joiner` added.
 fn target_members_with(
     consensus: &RaftHandle,
     joiner: &JoiningNode<'_>,
 ) -> Result<Vec<MemberInfo>, JoinError> {
     let Member { id, incarnation } = joiner.member;
-    // The applicant may have the former address of a member that has moved.
+    // The joining node may have the former address of a member that has moved.
     let target = target_with_current_addresses(consensus).into_iter();
     let (replaced, mut members): (Vec<_>, Vec<_>) = target.partition(|info| info.id == id);
     if let Some(other) = members.iter().find(|info| info.address == joiner.address) {
@@ -159,7 +164,7 @@ fn target_members_with(
     Ok(members)
 }
 
-/// How long ago the leader has heard a member, if it has in its term.
+/// The time since the leader's last contact with `member`, if there was any in its term.
 fn time_since_contact(status: &Status, member: Member) -> Option<Duration> {
     status.peers.iter().find(|peer| peer.member == member)?.since_last_contact
 }

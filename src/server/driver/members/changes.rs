@@ -1,5 +1,5 @@
-//! Membership changes: those that operators ask for, and those that a leader makes on its own when
-//! nodes arrive.
+//! Membership changes, both those that operators request and those that a leader makes to
+//! *reconcile* the configuration with the nodes that have connected.
 
 use std::time::Duration;
 
@@ -12,17 +12,19 @@ use crate::driver::clients::{Clients, RequestError};
 use crate::driver::consensus::{INTERNAL_REQUEST_ID, RaftHandle, TokenKind, Waiter};
 use crate::driver::replica::Replica;
 
-/// How long a leader waits before it checks again for members that have arrived.
+/// How long a leader waits before it reconciles the configuration again.
 const RECONCILE_INTERVAL: Duration = Duration::from_secs(1);
 
 impl MembershipManager {
-    /// Returns the token for an operator's change. The answer comes when the first configuration of the change is
-    /// committed. From then on the cluster completes the change under any leader, and the status shows its progress.
+    /// Registers an operator's membership change and returns its token. The response is sent when
+    /// the change's first configuration is committed. From then on the cluster completes the change
+    /// under any leader, and the status shows its progress.
     pub(crate) fn register_change(&mut self, waiter: Waiter) -> RequestToken {
         TokenKind::MembershipChange(self.pending_changes.insert(waiter)).to_token()
     }
 
-    /// The core has begun a change, or found it needless. Returns its client, unless it is the node's own.
+    /// Called when the core has started a change or found it unnecessary. Returns the waiting
+    /// client, or `None` if the node itself requested the change.
     pub(crate) fn on_change_accepted(&mut self, id: u64) -> Option<Waiter> {
         self.pending_changes.remove(id)
     }
@@ -44,18 +46,18 @@ impl MembershipManager {
         }
     }
 
-    /// A member may have arrived: the leader checks in this turn.
+    /// Schedules a reconciliation for the current iteration, because a member may have connected.
     pub(crate) fn schedule_reconcile(&mut self) {
         self.next_reconcile_at = Some(Time::ZERO);
     }
 
-    /// The leader checks again after a while.
+    /// Schedules a reconciliation after `RECONCILE_INTERVAL`.
     pub(crate) fn schedule_reconcile_later(&mut self, now: Time) {
         self.next_reconcile_at = Some(now + RECONCILE_INTERVAL);
     }
 
-    /// If members may have arrived, a leader changes the configuration for them and raises the
-    /// feature level if it can.
+    /// If a reconciliation is due, the leader updates the configuration for newly connected members
+    /// and raises the feature level if possible.
     pub(crate) fn reconcile_if_due(&mut self, consensus: &mut RaftHandle, replica: &Replica) {
         let is_due = self.next_reconcile_at.take_if(|at| *at <= consensus.now()).is_some();
         if is_due && consensus.is_leader() {
@@ -64,19 +66,19 @@ impl MembershipManager {
         }
     }
 
-    /// Changes the configuration for one member that has arrived: it fills the vacancy that is
-    /// meant for it, or its new address is recorded. A node that keeps its data in memory returns
-    /// with a new incarnation, which replaces the old one.
+    /// Updates the configuration for a newly connected member: the member fills the vacancy
+    /// reserved for its node id, or its new address is recorded. A node with in-memory storage
+    /// returns with a new incarnation, which replaces the old one.
     fn reconcile_configuration(&mut self, consensus: &mut RaftHandle) {
         let change = plan_vacancy_fill(consensus).or_else(|| plan_member_update(consensus));
         if let Some(input) = change {
             consensus.handle(input);
-            // There may be others.
+            // Other members may need an update too.
             self.schedule_reconcile_later(consensus.now());
         } else if running_nodes(consensus)
             .any(|(member, address)| has_replacement_at(consensus, member, address))
         {
-            // It may turn out to have returned.
+            // The member that is being replaced may turn out to have returned.
             self.schedule_reconcile_later(consensus.now());
         }
     }
@@ -112,7 +114,8 @@ fn plan_member_update(consensus: &RaftHandle) -> Option<Input> {
     has_changed.then_some(Input::ChangeMembership { token, expected_index, members })
 }
 
-/// The members after the change that is under way, if any, with the addresses from their hellos.
+/// The membership after any change in progress, with the addresses that the members advertised in
+/// their hellos.
 pub(super) fn target_with_current_addresses(consensus: &RaftHandle) -> Vec<MemberInfo> {
     let (_, configuration) = consensus.raft().configuration();
     let mut members = configuration.target_members();
@@ -124,26 +127,27 @@ pub(super) fn target_with_current_addresses(consensus: &RaftHandle) -> Vec<Membe
     members
 }
 
-/// This node and those that are connected to it, with their addresses.
+/// This node and its connected peers, with their addresses.
 fn running_nodes(consensus: &RaftHandle) -> impl Iterator<Item = (Member, &str)> {
     let local = (consensus.local_member(), consensus.metadata().address.as_str());
     consensus.peers().connected().chain([local])
 }
 
-/// Whether a member that is being replaced has its directory again, so that its successor will never
-/// catch up.
+/// Whether a member that is being replaced has its data directory back, so that its replacement
+/// will never catch up.
 fn has_returned(consensus: &RaftHandle, member: Member, address: &str) -> bool {
     if !has_replacement_at(consensus, member, address) {
         return false;
     }
-    // Its connection may be left over from before the loss, unless it has stored the replacement.
+    // Its connection may predate the data loss, unless it has stored the configuration entry that
+    // replaces it.
     let status = consensus.raft().status();
     let (index, _) = status.configuration;
     let has_stored = |peer: &PeerStatus| peer.member == member && peer.match_index >= index;
     member == consensus.local_member() || status.peers.iter().any(has_stored)
 }
 
-/// Whether a member is being replaced by a node with its number at this address.
+/// Whether `member` is being replaced by a node with the same id at `address`.
 fn has_replacement_at(consensus: &RaftHandle, member: Member, address: &str) -> bool {
     let (_, configuration) = consensus.raft().configuration();
     let is_leaving = |info: &MemberInfo| info.standing == MemberRole::Leaving;
@@ -154,7 +158,8 @@ fn has_replacement_at(consensus: &RaftHandle, member: Member, address: &str) -> 
         && configuration.members().iter().any(is_replacement)
 }
 
-/// Puts a running node in the place of the incarnation with its number, if that one is gone.
+/// Substitutes a running node for the old incarnation with the same node id, if that incarnation is
+/// gone.
 fn replace_incarnation(
     consensus: &RaftHandle,
     members: &mut [MemberInfo],
@@ -166,7 +171,7 @@ fn replace_incarnation(
             old != consensus.local_member() && !consensus.peers().is_connected(old)
         })
     };
-    // Two incarnations with this number mean that a replacement is under way already.
+    // Two incarnations with this id mean that a replacement is already in progress.
     let mut with_same_id = members.iter_mut().filter(|info| info.id == member.id);
     let Some(info) = with_same_id.next() else { return };
     let is_unique = with_same_id.next().is_none();

@@ -1,4 +1,5 @@
-//! Raises the cluster's *feature level*, which says what kinds of entries its log may have.
+//! Raises the cluster's *feature level*, which determines the kinds of entries that its log may
+//! contain.
 //!
 //! Each version of the program supports the levels up to some number. The leader raises the
 //! cluster's level, with an entry, once all members support the new one. So a cluster can be
@@ -34,7 +35,7 @@ impl FeatureLevels {
 }
 
 impl MembershipManager {
-    /// Refuses a command that needs a higher feature level than the one that this node has applied.
+    /// Rejects a command that needs a higher feature level than this node has applied.
     pub(crate) fn check_feature_level(
         &self,
         consensus: &RaftHandle,
@@ -59,8 +60,8 @@ impl MembershipManager {
         Err(RequestError::FeatureLevelTooLow { required, current, is_temporary })
     }
 
-    /// Records that all initial members support this level, as this node has seen in their
-    /// handshakes. If some are of a version before 0.5, the bootstrap entry doesn't say so.
+    /// Records that all initial members support `level`, as seen in their handshakes. The bootstrap
+    /// entry lacks this information if any of them runs a version before 0.5.
     pub(crate) fn record_initial_level(&mut self, level: u32) {
         self.levels.initial = self.levels.initial.max(level);
     }
@@ -72,8 +73,8 @@ impl MembershipManager {
         };
     }
 
-    /// The level that another node must support: the cluster's, or the one that it is about to begin
-    /// with.
+    /// The level that a peer must support: the cluster's current level, or the level that it is
+    /// about to start with.
     pub(crate) fn required_level(&self, replica: &Replica) -> u32 {
         replica.state().feature_level().max(self.levels.initial)
     }
@@ -114,8 +115,9 @@ impl MembershipManager {
         {
             return level;
         }
-        // It isn't connected. But an initial member supports the initial level, even one that was
-        // absent at the bootstrap: the handshake lets no node fill a vacancy that doesn't.
+        // The member isn't connected. But every initial member supports the initial level, even one
+        // that was absent at bootstrap: the handshake prevents a node without that level from
+        // filling a vacancy.
         let initial_members = consensus.bootstrap_entry().bootstrap().configuration.members();
         let is_initial = initial_members
             .iter()

@@ -1,4 +1,5 @@
-//! What the handshakes have shown about this node and the other members: see [`crate::identity`].
+//! Tracks the identity problems that handshakes have revealed about this node and its peers, such
+//! as lost data and duplicate node ids. See [`crate::identity`].
 
 use std::collections::BTreeMap;
 
@@ -11,14 +12,14 @@ use crate::driver::consensus::RaftHandle;
 use crate::identity::advice::{describe_quarantine, lost_member_advice};
 use crate::identity::conflicts::{IdConflictKind, IdConflicts};
 
-/// What `health` reports of it.
+/// The identity problems that `health` reports.
 #[derive(Debug, Default)]
 pub(super) struct IdentityProblems {
-    /// The members that were last seen without their data. Such a node may exit at the first refusal, so only the
-    /// one that has refused it can tell.
+    /// The members that were last seen without their data. Such a node may exit at its first
+    /// rejection, so only the node that rejected it can report the loss.
     lost_members: BTreeMap<Member, DataLoss>,
     duplicate_ids: IdConflicts,
-    /// This node's own doubts and forks.
+    /// This node's own problems under the rollback protocol: being in doubt, and forks.
     rollback_reasons: Vec<HealthReason>,
     quarantines: Vec<Quarantine>,
 }
@@ -30,7 +31,7 @@ pub(crate) enum DataLoss {
 }
 
 impl MembershipManager {
-    /// A second node uses the number of a member. Returns the health problem, if it is new.
+    /// Records that a second node is using a member's id. Returns the health problem if it is new.
     pub(crate) fn record_duplicate_id(
         &mut self,
         now: Time,
@@ -53,7 +54,7 @@ impl MembershipManager {
         &self.identity.quarantines
     }
 
-    /// A node without the data of the member `node` has used that number at this address.
+    /// Records that a node at `address` used the id `node` without having that member's data.
     pub(crate) fn record_data_loss(
         &mut self,
         consensus: &RaftHandle,
@@ -76,13 +77,13 @@ impl MembershipManager {
         self.identity.lost_members.remove(&member);
     }
 
-    /// What to do about the member `node`, which has lost its data.
+    /// The advice for the operator about the member `node`, which has lost its data.
     fn remedy_for(&self, consensus: &RaftHandle, node: NodeId) -> String {
         let lost: Vec<NodeId> = self.unreplaced_members(consensus).map(|(id, _)| id).collect();
         lost_member_advice(node, &lost, consensus.raft().configuration().1)
     }
 
-    /// The lost members whose replacement hasn't begun.
+    /// The members that have lost their data and whose replacement hasn't started.
     fn unreplaced_members(
         &self,
         consensus: &RaftHandle,
@@ -129,8 +130,8 @@ impl MembershipManager {
     }
 }
 
-/// Whether this node doesn't know its addition to be committed yet, or the member that it replaces
-/// still counts towards the quorum.
+/// Whether this node doesn't yet know that its addition is committed, or the member that it
+/// replaces still counts towards the quorum.
 pub(crate) fn is_still_joining(consensus: &RaftHandle) -> bool {
     let local_member = consensus.local_member();
     let (_, committed) = consensus.raft().committed_configuration();

@@ -1,4 +1,4 @@
-//! Which node leads, and transfers of leadership.
+//! Tracks the current leader, and handles leadership transfers.
 
 use std::mem;
 
@@ -12,19 +12,19 @@ use crate::driver::consensus::{
     INTERNAL_REQUEST_ID, PREFERRED_TRANSFER_ID, RaftHandle, TokenKind, Waiter,
 };
 
-/// The leader, as the driver last saw it, and the transfers that clients wait for.
+/// The leader as the driver last saw it, and the transfers that clients are waiting for.
 #[derive(Debug)]
 pub(super) struct LeadershipState {
     role: RoleKind,
     role_since: Time,
-    /// The leader that this node follows. Its peers were told.
+    /// The leader that this node follows and has announced to its peers.
     followed_leader: Option<Member>,
-    /// The last leader that this node knew, and how often that has changed.
+    /// The last known leader and its term.
     last_leader: Option<(Term, Member)>,
     leader_changes: u64,
     pending_transfers: WaiterMap,
-    /// The clients whose transfers are complete. They are answered as soon as the new leader is known,
-    /// or at their deadline.
+    /// The clients whose transfers have completed. They get a response as soon as the new leader is
+    /// known, or at their deadline.
     completed_transfers: Vec<Waiter>,
 }
 
@@ -66,8 +66,8 @@ impl MembershipManager {
         }
     }
 
-    /// Returns whether this node now follows another leader, or none. It tells all peers, since a node that was away
-    /// may not know that leader yet.
+    /// Refreshes the followed leader, and returns whether it changed. A new leader is announced to
+    /// all peers, since a node that was offline may not know it yet.
     pub(crate) fn update_leader(&mut self, consensus: &mut RaftHandle) -> bool {
         let (term, leader) = consensus.raft().term_and_leader();
         let current = leader.map(|leader| (term, leader));
@@ -83,16 +83,16 @@ impl MembershipManager {
         has_changed
     }
 
-    /// Tells `peer`, or all peers, which leader this node follows. A member that was away while
-    /// others joined finds the leader this way if the leader can't connect to it, because the
-    /// member has moved or accepts no connections.
+    /// Notifies `peer`, or all peers, of the leader that this node follows. This is how a member
+    /// that was offline while others joined finds the leader if the leader can't connect to it,
+    /// because the member has moved or accepts no connections.
     pub(super) fn announce_leader(&self, consensus: &mut RaftHandle, peer: Option<Member>) {
         if let Some(leader) = self.leadership.followed_leader {
             consensus.announce_leader(leader, peer);
         }
     }
 
-    /// Transfers leadership for a client.
+    /// Starts a leadership transfer that a client requested.
     pub(crate) fn start_transfer(
         &mut self,
         consensus: &mut RaftHandle,
@@ -104,7 +104,6 @@ impl MembershipManager {
         consensus.handle(Input::TransferLeadership { token, to, reason: "a client asked for it" });
     }
 
-    /// The core has completed a transfer.
     pub(crate) fn on_transfer_completed(&mut self, consensus: &mut RaftHandle, id: u64) {
         if id == INTERNAL_REQUEST_ID {
             return consensus.on_internal_transfer_finished(None);
@@ -137,7 +136,7 @@ impl MembershipManager {
         }
     }
 
-    /// Answers the clients of completed transfers once the new leader is known.
+    /// Responds to the clients of completed transfers once the new leader is known.
     pub(crate) fn respond_to_transfers(&mut self, consensus: &RaftHandle, clients: &mut Clients) {
         if self.leadership.completed_transfers.is_empty() {
             return;

@@ -1,7 +1,8 @@
-//! Who belongs to the cluster, who should lead it, and which feature level all support.
+//! Manages cluster membership, leadership transfers and the cluster's feature level.
 //!
-//! The core keeps each change safe. This part decides when to ask for one. It guards against changes that can't end,
-//! against replacing a member that still works, and against entries that some member couldn't read.
+//! The Raft core makes each change safe, and this module decides when to request one. It avoids
+//! membership changes that can't complete, replacing a member that is still running, and entries
+//! that some member couldn't decode.
 
 mod auto_join;
 mod changes;
@@ -28,11 +29,11 @@ pub(crate) struct MembershipManager {
     preference: LeaderPreference,
     levels: FeatureLevels,
     identity: IdentityProblems,
-    /// The clients whose membership changes the core hasn't answered yet.
+    /// The clients whose membership changes the core hasn't accepted or rejected yet.
     pending_changes: WaiterMap,
-    /// When to check whether members have arrived for which the configuration must change.
+    /// When to next check whether the configuration must be updated for newly connected members.
     next_reconcile_at: Option<Time>,
-    /// When this node has last added a node by `AutoJoin`.
+    /// When this node last added a node through `AutoJoin`.
     last_auto_join_at: Time,
 }
 
@@ -65,7 +66,8 @@ impl MembershipManager {
     }
 }
 
-/// The clients whose transfers, or whose membership changes, the core hasn't answered yet.
+/// Clients that are waiting for the core's response to a leadership transfer or a membership
+/// change.
 #[derive(Debug, Default)]
 struct WaiterMap {
     by_id: BTreeMap<u64, Waiter>,
@@ -73,7 +75,7 @@ struct WaiterMap {
 }
 
 impl WaiterMap {
-    /// Returns the number for the client's request, which is never that of the node's own.
+    /// Registers a client's request and returns its id, which is never `INTERNAL_REQUEST_ID`.
     fn insert(&mut self, waiter: Waiter) -> u64 {
         self.last_id += 1;
         self.by_id.insert(self.last_id, waiter);

@@ -1,12 +1,13 @@
-//! The preferred leader: a leader transfers leadership to a voter with a higher priority, once that has
-//! kept up for a while.
+//! Leader priorities: a leader transfers leadership to a voter with a higher priority once that
+//! voter has been caught up for a while.
 //!
-//! Each node takes only its own priority from raft.ini, and tells it to the others. So all compare the same
-//! numbers whatever their files say, and these transfers only ever lead upwards.
+//! Each node reads only its own priority from raft.ini, and sends it to its peers. All nodes
+//! therefore compare the same values even if their files differ, and these transfers always go to a
+//! higher priority.
 //!
-//! A *setback* is that a node loses leadership or fails to take it. Each makes the leader wait
-//! longer before it trusts that node again, so that a flapping node doesn't keep the cluster in
-//! elections.
+//! Losing leadership or failing to take it over counts as a *failure*. Each failure makes the
+//! leader wait longer before it transfers to that node again, so that a flapping node doesn't cause
+//! constant elections.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,53 +18,50 @@ use raft_model::{Member, NodeId, Time};
 use super::MembershipManager;
 use crate::driver::consensus::{PREFERRED_TRANSFER_ID, RaftHandle, TokenKind};
 
-/// For how many election timeouts a node must have kept up.
+/// How long a node must stay caught up before a transfer to it, in election timeouts.
 const STABLE_TIMEOUTS: u32 = 10;
 
-/// Each setback after the first doubles that time, at most this many times.
+/// Each failure after the first doubles the required time, at most this many times.
 const MAX_BACKOFF_EXPONENT: u32 = 6;
 
-/// After so many election timeouts without a setback, the earlier ones no longer count.
+/// A node's failure count resets after this many election timeouts without a failure.
 const FAILURE_RESET_TIMEOUTS: u32 = 2400;
 
-/// How often a leader checks in each election timeout.
+/// How many times per election timeout the leader checks the candidates.
 const CHECKS_PER_TIMEOUT: u32 = 4;
 
 #[derive(Debug, Default)]
 pub(super) struct LeaderPreference {
-    /// The priority of this node.
     local_priority: u16,
     /// The other nodes that have, or had, a priority.
     candidates: BTreeMap<NodeId, TransferCandidate>,
-    /// The last leader that this node knew.
     last_leader: Option<NodeId>,
     /// The target of the last transfer.
     last_target: Option<NodeId>,
-    /// When a leader that is outranked next checks who keeps up.
+    /// When an outranked leader next checks which candidates are caught up.
     next_check: Time,
 }
 
-/// Another node, as a candidate for a transfer.
+/// A peer that leadership could be transferred to.
 #[derive(Debug, Default)]
 struct TransferCandidate {
     priority: u16,
-    /// Since when it has kept up with this leader without a break. `None` while it lags, is disconnected,
-    /// or isn't watched.
+    /// The start of the period in which the peer has been continuously caught up with this leader.
+    /// `None` while it is lagging, disconnected, or not monitored.
     caught_up_since: Option<Time>,
-    /// The number of its setbacks, and the time of the last one.
     failures: u32,
     last_failure_at: Time,
 }
 
 impl TransferCandidate {
-    /// The setbacks that aren't forgiven.
+    /// The failure count, or 0 if it has expired.
     fn recent_failures(&self, now: Time, election_timeout: Duration) -> u32 {
         let has_expired =
             now.since(self.last_failure_at) >= election_timeout * FAILURE_RESET_TIMEOUTS;
         if has_expired { 0 } else { self.failures }
     }
 
-    /// Whether it has kept up for long enough to get leadership.
+    /// Whether the peer has been caught up for long enough to become leader.
     fn is_stable(&self, now: Time, election_timeout: Duration) -> bool {
         let failures = self.recent_failures(now, election_timeout);
         let exponent = failures.saturating_sub(1).min(MAX_BACKOFF_EXPONENT);
@@ -86,14 +84,14 @@ impl MembershipManager {
         }
     }
 
-    /// The connection to a member has ended, perhaps only between two checks.
+    /// Restarts a member's caught-up period when it disconnects, since it may reconnect before the
+    /// next check.
     pub(super) fn mark_unstable(&mut self, peer: Member) {
         if let Some(candidate) = self.preference.candidates.get_mut(&peer.id) {
             candidate.caught_up_since = None;
         }
     }
 
-    /// The preferred node hasn't taken over.
     pub(super) fn on_preferred_transfer_failed(&mut self, consensus: &RaftHandle) {
         if let Some(target) = self.preference.last_target {
             self.record_failure(consensus, target);
@@ -109,8 +107,8 @@ impl MembershipManager {
         candidate.caught_up_since = None;
     }
 
-    /// Counts a setback for the previous leader, if there is a new one. Followers do this too, so
-    /// that every later leader is slow to trust a node that keeps failing.
+    /// Records a failure for the previous leader if the leader has changed. Followers do this too,
+    /// so that every later leader backs off from a node that keeps failing.
     fn track_leader_change(&mut self, consensus: &RaftHandle) {
         let (_, Some(leader)) = consensus.raft().term_and_leader() else { return };
         if let Some(previous) = self.preference.last_leader
@@ -121,14 +119,14 @@ impl MembershipManager {
         self.preference.last_leader = Some(leader.id);
     }
 
-    /// Transfers leadership to the preferred node, if that is due.
+    /// Transfers leadership to the preferred leader if it is ready.
     pub(crate) fn check_preferred_leader(&mut self, consensus: &mut RaftHandle) {
         self.track_leader_change(consensus);
         let LeaderPreference { local_priority, candidates, next_check, .. } = &mut self.preference;
         let is_outranked =
             candidates.values().any(|candidate| candidate.priority > *local_priority);
         if consensus.raft().leadership_term().is_none() || !is_outranked {
-            // Nobody watches the others now, so their time begins again later.
+            // The candidates aren't monitored now, so their caught-up periods restart later.
             for candidate in candidates.values_mut() {
                 candidate.caught_up_since = None;
             }
@@ -166,7 +164,7 @@ impl MembershipManager {
         }
     }
 
-    /// The steady node with the highest priority, if that is above this node's own.
+    /// The stable candidate with the highest priority, if it outranks this node.
     fn preferred_leader(&self, consensus: &RaftHandle) -> Option<NodeId> {
         let LeaderPreference { local_priority, candidates, .. } = &self.preference;
         let stable = candidates.iter().filter(|(_, candidate)| {

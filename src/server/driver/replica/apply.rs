@@ -12,17 +12,19 @@ use crate::driver::consensus::{FatalError, Outbox, RaftHandle};
 use crate::driver::log::Log;
 use crate::driver::service::MachineState;
 
-/// What a change copies of a kept state in addition to its own bytes: the page of its key, and the
-/// tree's nodes above it.
+/// The copy-on-write cost of one change to a shared state, in addition to its own bytes: the page
+/// of its key, and the tree nodes above that page.
 const COPIED_BYTES_PER_CHANGE: u64 = 2048;
 
-/// An entry with more changes mostly adds elements to one collection, and they share their pages.
+/// The cap on the changes counted per entry. An entry with more changes usually adds elements to
+/// one collection, where they share pages.
 const MAX_COUNTED_CHANGES: usize = 2048;
 
-/// What entries would have copied if a snapshot or a scan had always kept an earlier state.
+/// An estimate of the bytes that copy-on-write would have copied if a snapshot or scan had always
+/// retained an earlier state.
 #[derive(Debug, Default)]
 pub(super) struct CopyEstimate {
-    /// Of all batches that have ended.
+    /// The total for all finished batches.
     bytes: u64,
     changes_in_batch: usize,
 }
@@ -43,20 +45,21 @@ impl Replica {
         self.copy_estimate.bytes
     }
 
-    /// The entries of `range` are committed.
+    /// Records that the entries in `range` are committed.
     pub(crate) fn on_committed(&mut self, outbox: &mut Outbox, range: IndexRange) {
         self.record_commit_times(outbox, range);
         self.apply_queue.commit(range);
     }
 
-    /// Whether the event loop may apply the next entry, and waits for no other thread.
+    /// Whether the event loop can apply the next entry without waiting for another thread.
     pub(crate) fn can_apply(&self) -> bool {
         !self.has_custom_machine()
             && !self.is_loading_in_place()
             && self.unprepared_entry().is_none()
     }
 
-    /// The next entries to apply. This also has those that are only on disk read for a later call.
+    /// Returns the next entries to apply. Also queues a read of entries that are only on disk, for
+    /// a later call to return.
     pub(crate) fn next_batch(&mut self, log: &mut Log, max_entries: usize) -> Option<Batch> {
         if let Some(read) = self.apply_queue.next_read(log.cache()) {
             log.files().queue_read(read);
@@ -68,10 +71,10 @@ impl Replica {
         self.apply_queue.on_fetched(batch);
     }
 
-    /// The log doesn't hold the entries that were to be read, from `first` on.
+    /// Handles a read that found the entries from `first` onwards missing from the log.
     pub(crate) fn on_entries_missing(&mut self, consensus: &mut RaftHandle, first: Index) {
         if first <= self.applied_index() {
-            // A snapshot was installed meanwhile, and the log has restarted after it.
+            // A snapshot was installed during the read, and the log was reset to start after it.
             return self.apply_queue.on_fetch_aborted();
         }
         let message = format!("entry {first} is committed, but the log doesn't hold it");
@@ -91,12 +94,13 @@ impl Replica {
         Ok((result, steps))
     }
 
-    /// Takes the state in which a job has left a program's own machine.
+    /// Adopts the state of a custom state machine after a job.
     pub(crate) fn set_machine(&mut self, MachineState(machine): MachineState) {
         self.machine = machine;
     }
 
-    /// Moves on after an entry that the event loop or a job has applied. Returns the write that waited for its index.
+    /// Advances past an entry that the event loop or a job has applied. Returns the write that was
+    /// waiting for its index.
     #[inline(always)]
     pub(crate) fn on_entry_applied(
         &mut self,
@@ -110,7 +114,7 @@ impl Replica {
         self.writes.on_applied(id)
     }
 
-    /// Returns how many bytes the batch may have copied.
+    /// Finishes an applied batch, and returns an estimate of the bytes that it copied.
     pub(crate) fn finish_batch(&mut self, batch: &Batch) -> u64 {
         let changes = mem::take(&mut self.copy_estimate.changes_in_batch);
         let copied_bytes = batch.bytes_len() as u64 + changes as u64 * COPIED_BYTES_PER_CHANGE;
@@ -118,7 +122,7 @@ impl Replica {
         copied_bytes
     }
 
-    /// Tells the core and the waiting reads how far the state has got.
+    /// Reports the applied index to the Raft core, and releases the reads that were waiting for it.
     pub(crate) fn notify_applied(&mut self, consensus: &mut RaftHandle) {
         self.clear_applied_heavy_entry();
         consensus.handle(Input::Applied(self.applied_index()));

@@ -1,4 +1,4 @@
-//! The committed entries on their way to the state machine, from memory or disk.
+//! Feeds committed entries to the state machine, from the entry cache or from disk.
 
 use std::collections::VecDeque;
 
@@ -23,7 +23,7 @@ pub(super) struct ApplyQueue {
     fetched: VecDeque<Batch>,
     /// Whether entries are being read from disk.
     is_reading: bool,
-    /// The last entry of the log when the node started, or the lowest that the log was cut to since.
+    /// The last log index at startup, or the lowest index that the log has been truncated to since.
     replay_end: Index,
 }
 
@@ -32,13 +32,13 @@ impl ApplyQueue {
         ApplyQueue { applied, committed: applied, replay_end, ..ApplyQueue::default() }
     }
 
-    /// The entries of `range` are committed.
+    /// Records that the entries in `range` are committed.
     pub(super) fn commit(&mut self, range: IndexRange) {
         assert!(range.first == self.committed.next(), "committed entries come in order");
         self.committed = range.last;
     }
 
-    /// The next entries to apply, at most `max_entries` of them, if they are in memory.
+    /// Returns up to `max_entries` entries to apply next, if they are in memory.
     pub(super) fn next_batch(&self, cache: &EntryCache, max_entries: usize) -> Option<Batch> {
         if self.applied == self.committed || max_entries == 0 {
             return None;
@@ -51,7 +51,7 @@ impl ApplyQueue {
         self.fetched.iter().find_map(|batch| batch.slice(first, last))
     }
 
-    /// The read that should begin now, if committed entries are only on disk.
+    /// Returns the disk read to start now, if some committed entries are only on disk.
     pub(super) fn next_read(&mut self, cache: &EntryCache) -> Option<DiskRead> {
         self.fetched.retain(|batch| batch.last().index > self.applied);
         if self.is_reading || self.fetched.len() >= MAX_FETCHED_BATCHES {
@@ -74,18 +74,19 @@ impl ApplyQueue {
         self.applied = index;
     }
 
-    /// Entries were read from disk.
+    /// Stores entries that were read from disk.
     pub(super) fn on_fetched(&mut self, batch: Batch) {
         self.is_reading = false;
         self.fetched.push_back(batch);
     }
 
-    /// The entries won't be read from disk, because the log no longer holds them.
+    /// Abandons the pending read, because the log no longer contains its entries.
     pub(super) fn on_fetch_aborted(&mut self) {
         self.is_reading = false;
     }
 
-    /// The state machine has got the state as of `index`. The entries up to there won't be applied.
+    /// Skips the entries up to `index`, because the state machine has received the state as of that
+    /// index.
     pub(super) fn skip_to(&mut self, index: Index) {
         assert!(index > self.applied, "the state never goes back");
         self.applied = index;
@@ -102,7 +103,7 @@ impl ApplyQueue {
         self.committed
     }
 
-    /// Whether the state machine can apply entries now, or a read of some has to begin.
+    /// Whether the state machine can apply entries now, or a disk read has to be started.
     pub(super) fn has_entries(&self, cache: &EntryCache) -> bool {
         let first = self.applied.next();
         self.applied < self.committed
@@ -115,12 +116,12 @@ impl ApplyQueue {
         self.replay_end
     }
 
-    /// Entries after `last` are no longer in the log, so the node needn't catch up with them.
+    /// Limits the replay to `last`, because later entries are no longer in the log.
     pub(super) fn clamp_replay_end(&mut self, last: Index) {
         self.replay_end = self.replay_end.min(last);
     }
 
-    /// Whether entries are left that were in the log when the node started.
+    /// Whether any entries that were in the log at startup are still unapplied.
     pub(super) fn is_replaying(&self) -> bool {
         self.applied < self.replay_end
     }

@@ -1,10 +1,11 @@
 //! Decides whether this node has a *backlog*: so much to apply that it couldn't serve clients as a leader.
 //!
-//! Entries differ too much in their cost to be counted for that. So a node has a backlog
+//! Entries vary too much in cost for their number to be a useful measure. Instead, a node has a
+//! backlog
 //!
-//! - during its *replay*: until it has applied the log that it found at its start,
+//! - during *replay*, until it has applied the log that it found at startup,
 //! - while it loads a snapshot in place of its data, and
-//! - while it *lags*: committed entries wait for longer than an election timeout to be applied.
+//! - while it *lags*: committed entries wait longer than an election timeout to be applied.
 
 use std::fmt;
 use std::time::Duration;
@@ -14,11 +15,11 @@ use raft_model::{AppendEntries, Index, Message, MessageBody, Time};
 use super::Replica;
 use crate::driver::consensus::{HealthProblem, NodeEvent, Outbox, RaftHandle};
 
-/// A replay that lasts longer is logged at this interval.
+/// The interval at which the progress of a long replay is logged.
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 
-/// A node that is behind the leader by more than both of these should get no new clients: reads at
-/// this node would wait for long.
+/// A node that is behind the leader by more than both limits shouldn't get new clients, because its
+/// reads would be slow.
 const MAX_LAG_ENTRIES: u64 = 1000;
 const MAX_LAG_TIME: Duration = Duration::from_secs(5);
 
@@ -28,7 +29,7 @@ pub(crate) fn entries_to_replay(applied: Index, last: Index) -> u64 {
     if last > Index(1) { last.0.saturating_sub(applied.0) } else { 0 }
 }
 
-/// How far the replay is.
+/// The progress of the log replay after startup.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct ReplayProgress {
     applied: u64,
@@ -43,15 +44,14 @@ impl fmt::Display for ReplayProgress {
 
 #[derive(Debug)]
 pub(super) struct BacklogTracker {
-    /// The last entry of the state that the node started with.
     applied_at_start: Index,
-    /// When the replay is logged next.
+    /// When the replay progress is logged next.
     next_report_at: Time,
-    /// Whether the replay still lasted at the last check.
+    /// Whether the replay was still running at the last check.
     was_replaying: bool,
-    /// The laps behind the node's own commit index, which ends where its log ends.
+    /// The lag behind the local commit index, which can't exceed the end of the local log.
     local_lag: LagTracker,
-    /// The laps behind the commit index that the leader has announced.
+    /// The lag behind the commit index that the leader has announced.
     leader_lag: LagTracker,
     /// The highest index that a leader has announced as committed.
     leader_commit: Index,
@@ -64,12 +64,13 @@ struct LagTracker {
     round: Option<CatchUpRound>,
 }
 
-/// A lap lasts until the node has applied what was committed when the lap began.
+/// A round lasts until the node has applied everything that was committed when the round started.
 #[derive(Clone, Copy, Debug)]
 struct CatchUpRound {
     target: Index,
     started_at: Time,
-    /// Whether the lap before took too long. The node then lags until it has finished a lap in time.
+    /// Whether the previous round took too long. The node then counts as lagging until it finishes
+    /// a round in time.
     previous_was_slow: bool,
 }
 
@@ -87,7 +88,7 @@ impl BacklogTracker {
 }
 
 impl LagTracker {
-    /// Begins the next lap if the present one is finished.
+    /// Starts the next round if the current one has finished.
     fn update(&mut self, applied: Index, commit: Index, now: Time, timeout: Duration) {
         if applied >= commit {
             self.round = None;
@@ -105,7 +106,7 @@ impl LagTracker {
 }
 
 impl Replica {
-    /// Notes how far the leader has committed, and that a follower has reads.
+    /// Records the leader's commit index, or a follower's read activity, from an inbound message.
     pub(crate) fn observe_message(&mut self, now: Time, message: &Message) {
         match &message.body {
             MessageBody::Heartbeat { commit, .. }
@@ -117,12 +118,12 @@ impl Replica {
         }
     }
 
-    /// Whether entries are left that were in the log when the node started.
+    /// Whether any entries that were in the log at startup are still unapplied.
     pub(crate) fn is_replaying(&self) -> bool {
         self.apply_queue.is_replaying()
     }
 
-    /// How far the replay is, while it lasts.
+    /// The progress of the replay, or `None` once it has finished.
     pub(crate) fn replay_progress(&self) -> Option<ReplayProgress> {
         let queue = &self.apply_queue;
         let entries = entries_to_replay(self.backlog.applied_at_start, queue.replay_end());
@@ -135,23 +136,27 @@ impl Replica {
         self.backlog.local_lag.is_lagging(consensus.now(), consensus.election_timeout())
     }
 
-    /// Whether this node lags behind another one that leads, also with entries that it hasn't received yet.
+    /// Whether this node is lagging behind the leader, counting entries that it hasn't received
+    /// yet.
     fn is_lagging_behind_leader(&self, consensus: &RaftHandle) -> bool {
         consensus.raft().leadership_term().is_none()
             && self.backlog.leader_lag.is_lagging(consensus.now(), consensus.election_timeout())
     }
 
-    /// Whether a linearizable read would wait long for this node to catch up with a leader that it knows.
+    /// Whether a linearizable read would wait a long time for this node to catch up with a known
+    /// leader.
     pub(super) fn is_far_behind_leader(&self, consensus: &RaftHandle) -> bool {
         let (_, leader) = consensus.raft().term_and_leader();
         let has_leader = leader.is_some_and(|leader| leader != consensus.local_member());
-        // A follower that is merely slow goes on answering: its client may reach no other node.
+        // A follower that is merely slow keeps serving reads, since its client may be unable to
+        // reach another node.
         let is_replay_slow =
             self.is_lagging_behind_leader(consensus) && self.replay_progress().is_some();
         has_leader && (consensus.raft().is_receiving_snapshot() || is_replay_slow)
     }
 
-    /// Tells the core whether there is a backlog, after a turn has applied what it could.
+    /// Notifies the Raft core of whether there is a backlog. Called after an iteration has applied
+    /// what it could.
     pub(crate) fn check_backlog(&mut self, consensus: &mut RaftHandle) {
         self.apply_queue.clamp_replay_end(consensus.raft().last_log_id().index);
         self.report_end_of_replay(consensus.outbox());
@@ -171,7 +176,7 @@ impl Replica {
         consensus.set_backlog(has_backlog);
     }
 
-    /// Logs how far the replay is, if that is due. A replay that waits for a leader isn't logged.
+    /// Logs the replay progress periodically. A replay that is waiting for a leader isn't logged.
     pub(crate) fn report_replay(&mut self, outbox: &mut Outbox) {
         if self.backlog.next_report_at <= outbox.now()
             && self.backlog.local_lag.round.is_some()
@@ -198,8 +203,8 @@ impl Replica {
         consensus.raft().commit_index().max(self.backlog.leader_commit)
     }
 
-    /// How many committed entries the node hasn't applied, and how much log time has passed since
-    /// the last one that it has. No time if that isn't known.
+    /// Returns the number of unapplied committed entries, and the log time elapsed since the last
+    /// applied entry (zero if unknown).
     pub(crate) fn apply_lag(&self, consensus: &RaftHandle) -> (u64, Duration) {
         let commit = self.highest_known_commit(consensus);
         let entries = commit.0.saturating_sub(self.state().applied().index.0);

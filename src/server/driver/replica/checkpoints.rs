@@ -1,10 +1,11 @@
 //! Checkpoints: entries at which all members compare their state hashes, and may take a snapshot.
 //!
-//! Like any entry, a checkpoint also moves log time on. So the leader proposes one when a key or
+//! Like any entry, a checkpoint also advances log time, so the leader proposes one when a key or
 //! session has expired.
 //!
-//! If the members report different hashes and none has a majority, that is a *dispute*. While it
-//! lasts, the node sends nobody a snapshot from that checkpoint on, since it may have the wrong state.
+//! If the members report different hashes and no hash has a majority, the state is *disputed*.
+//! During a dispute, the node doesn't send snapshots from that checkpoint onwards, since its own
+//! state may be the wrong one.
 
 use std::time::Duration;
 
@@ -22,28 +23,29 @@ use crate::driver::service::MachineService;
 /// A checkpoint is proposed after this many changes.
 const MAX_CHANGES: u64 = 1024;
 
-/// An entry counts as a further change for each so many bytes. A node whose log is too long needs a
-/// checkpoint soon, to take a snapshot there.
+/// An entry counts as one additional change per this many bytes. A node whose log is too long needs
+/// a checkpoint soon, so that it can take a snapshot.
 const BYTES_PER_CHANGE: usize = 8 << 10;
 
 /// A checkpoint is proposed when nothing has changed for this long.
 const IDLE_DELAY: Duration = Duration::from_secs(1);
 
-/// How often a leader checks whether something has expired, while nobody reads.
+/// How often a leader checks for expired keys and sessions while there are no reads.
 const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// For this long after a read, keys are deleted as soon as they expire: further reads would have to
-/// wait for that.
+/// For this long after a read, keys are deleted as soon as they expire, because further reads would
+/// have to wait for the deletion.
 const EAGER_EXPIRY_WINDOW: Duration = Duration::from_secs(1);
 
-/// When to propose the next checkpoint, and what the members have reported at the latest ones.
+/// Schedules the next checkpoint, and tracks the state hashes that members reported at recent ones.
 #[derive(Debug, Default)]
 pub(super) struct CheckpointTracker {
-    /// The latest reports of all members. During a dispute it also holds those of its first checkpoint.
+    /// The latest reports of all members. During a dispute, it also retains the reports of the
+    /// first disputed checkpoint.
     reports: DivergenceDetector,
     /// How many changes were applied since the last checkpoint.
     changes: u64,
-    /// When the last of them was applied; `None` if there was none.
+    /// When the last change was applied, or `None` if there was none since the last checkpoint.
     last_change_at: Option<Time>,
     /// Whether a checkpoint was proposed and isn't applied yet.
     is_proposed: bool,
@@ -58,7 +60,7 @@ pub(super) struct CheckpointTracker {
 }
 
 impl CheckpointTracker {
-    /// For a node that starts with this state.
+    /// Creates the tracker for a node that starts with the state in `machine`.
     pub(super) fn new(
         local_member: Member,
         machine: &dyn MachineService,
@@ -70,14 +72,13 @@ impl CheckpointTracker {
             checkpoints.record_local_report(local_member, report);
             reported = report.index;
         }
-        // A machine on disk may have resumed with changes that no checkpoint has followed.
+        // An on-disk state machine may have resumed with changes made after its last checkpoint.
         if reported < machine.common().applied().index {
             checkpoints.last_change_at = Some(now);
         }
         checkpoints
     }
 
-    /// Notes that an entry of this kind was applied.
     pub(super) fn on_entry_applied(&mut self, kind: EntryKind, now: Time) {
         if kind == EntryKind::CHECKPOINT {
             self.changes = 0;
@@ -91,23 +92,24 @@ impl CheckpointTracker {
         }
     }
 
-    /// Notes the length of an entry that was applied.
+    /// Records the size of an applied entry.
     pub(super) const fn record_entry_bytes(&mut self, bytes: usize) {
         self.changes += (bytes / BYTES_PER_CHANGE) as u64;
     }
 
-    /// A read has arrived, from a client or from a follower. It may have to wait for the deletion of
-    /// a key that has expired or soon will.
+    /// Records a read from a client or a follower. The read may have to wait for the deletion of a
+    /// key that has expired or soon will.
     pub(super) fn on_read(&mut self, now: Time) {
         self.last_read_at = Some(now);
     }
 
-    /// Until when expired keys are deleted at once, because of a read.
+    /// The end of the period after a read in which expired keys are deleted immediately.
     fn eager_expiry_until(&self) -> Option<Time> {
         self.last_read_at.map(|read_at| read_at + EAGER_EXPIRY_WINDOW)
     }
 
-    /// A snapshot is due. Returns the checkpoint to propose for it, unless another one is on its way.
+    /// Returns the checkpoint to propose for a snapshot, unless another checkpoint is already in
+    /// flight.
     fn propose_for_snapshot(&mut self) -> Option<Checkpoint> {
         if self.is_proposed {
             return None;
@@ -141,15 +143,15 @@ impl CheckpointTracker {
         is_due.then_some(Checkpoint { snapshot: false })
     }
 
-    /// The proposed checkpoint was refused, or its outcome is unknown. Another one is proposed
-    /// later.
+    /// Abandons a proposed checkpoint that was rejected or whose outcome is unknown. Another one is
+    /// proposed later.
     fn abandon_proposal(&mut self, now: Time) {
         self.is_proposed = false;
-        // The quiet time begins again, so that the next attempt doesn't follow at once.
+        // Restart the idle delay, so that the retry isn't immediate.
         if self.last_change_at.is_some() {
             self.last_change_at = Some(now);
         }
-        // For the same reason, the last read no longer makes expiry urgent.
+        // For the same reason, the last read no longer triggers eager expiry.
         self.last_read_at = None;
     }
 
@@ -165,13 +167,12 @@ impl CheckpointTracker {
         [idle_at, self.next_expiry_check, eager_expiry_at].into_iter().flatten().min()
     }
 
-    /// This node has reached a checkpoint.
     fn record_local_report(&mut self, local_member: Member, report: CheckpointReport) {
         self.latest_report = Some(report);
         self.reports.record_report(local_member, report);
     }
 
-    /// A snapshot has replaced the state of this node. Its earlier reports are about the old state.
+    /// Discards this node's earlier reports, which describe the state that the snapshot replaced.
     pub(super) fn on_snapshot_installed(&mut self, local_member: Member) {
         self.reports.remove_member(local_member);
         self.changes = 0;
@@ -201,13 +202,13 @@ impl CheckpointTracker {
             CheckpointVerdict::Undecided if dispute_start == Some(index) => None,
             CheckpointVerdict::Undecided | CheckpointVerdict::Differs { .. } => dispute_start,
         };
-        // The keeper holds on to the reports of that checkpoint, however old it gets.
+        // Retain the reports of that checkpoint, however old it gets.
         self.reports.pin(dispute_start);
         verdict
     }
 
-    /// The first checkpoint of the present dispute: since then the members have different states,
-    /// and none has a majority.
+    /// The first checkpoint of the current dispute. Since then the members have had different
+    /// states, none with a majority.
     const fn dispute_start(&self) -> Option<Index> {
         self.reports.pinned()
     }
@@ -257,7 +258,7 @@ impl Replica {
         self.checkpoints.latest_report
     }
 
-    /// This node has reached a checkpoint: it reports its state to all members.
+    /// Broadcasts this node's state hash at a checkpoint, and compares it with the other reports.
     pub(crate) fn on_checkpoint_applied(
         &mut self,
         consensus: &mut RaftHandle,
@@ -269,7 +270,7 @@ impl Replica {
         self.compare_states(consensus, report.index);
     }
 
-    /// A member has reported its state at a checkpoint.
+    /// Handles the state hash that a member reported for a checkpoint.
     pub(crate) fn handle_checkpoint_report(
         &mut self,
         consensus: &mut RaftHandle,
@@ -297,14 +298,14 @@ impl Replica {
         }
     }
 
-    /// The members have changed. A dispute ends if the member that reported another state was
-    /// removed.
+    /// Re-evaluates a dispute after a membership change. The dispute ends if the member that
+    /// reported a different state was removed.
     pub(crate) fn recheck_dispute(&mut self, consensus: &mut RaftHandle) {
         // Among the new members, a majority may agree at the dispute's last checkpoint.
         if self.checkpoints.dispute_start().is_some() {
             self.compare_states(consensus, self.checkpoints.last_disputed);
         }
-        // If not, its first checkpoint shows whether the contradicting member is gone.
+        // If not, the dispute's first checkpoint shows whether the diverging member is gone.
         if let Some(index) = self.checkpoints.dispute_start() {
             self.compare_states(consensus, index);
         }

@@ -1,8 +1,10 @@
-//! Applies a *heavy* entry on the executor thread: one with very many effects, as of a long `RPUSH`.
+//! Applies *heavy* entries on the executor thread. A heavy entry has a very large number of
+//! effects, as a long `RPUSH` does.
 //!
-//! All followers get to such an entry at the same moment. If it held their event loops, on a busy machine for
-//! longer than an election timeout, the leader would hear no quorum and step down. So a job applies the entry to a
-//! clone of the state. The event loop then adopts that clone, as a leader does after it has executed a command.
+//! All followers reach such an entry at the same time. If it blocked their event loops for longer
+//! than an election timeout, as it could on a busy host, the leader would lose its quorum and step
+//! down. So a job applies the entry to a clone of the state. The event loop then adopts that clone,
+//! as a leader does after executing a command.
 
 use raft_model::{Batch, EntryRef, LogId};
 
@@ -10,26 +12,28 @@ use super::Replica;
 use crate::driver::consensus::Outbox;
 use crate::driver::service::ExecutionResult;
 
-/// So many effects take 10 to 50 ms. Fewer aren't worth the pages that a clone must copy.
+/// Applying this many effects takes 10 to 50 ms. Fewer effects don't justify the pages that a clone
+/// must copy.
 const HEAVY_EFFECTS_THRESHOLD: usize = 16_384;
 
-/// The same for a node that [treats all data as large](Replica::treat_data_as_large).
+/// The threshold on a node that [treats all data as large](Replica::treat_data_as_large).
 const LOW_EFFECTS_THRESHOLD: usize = 3;
 
-/// Hardly any effect is shorter. So the length of most entries shows that they aren't heavy.
+/// Almost no effect is smaller than this, so most entries can be ruled out by their size alone.
 const MIN_EFFECT_BYTES: usize = 8;
 
 /// The next entry to apply, if it is heavy.
 #[derive(Debug)]
 pub(super) struct HeavyEntry {
-    /// It has only this entry. The prepared store takes all bytes at its addresses for a part of the entry, so
-    /// its memory must not be reused before the entry is applied.
+    /// Contains only this entry. The prepared store treats any bytes in this address range as part
+    /// of the entry, so the memory must not be reused before the entry is applied.
     batch: Batch,
     is_prepared: bool,
 }
 
 impl Replica {
-    /// Lets the next entry wait for a job if it is heavy, and returns whether it does. It is one of `entries`.
+    /// Defers the next entry to a job if it is heavy, and returns whether it was deferred.
+    /// `entries` must contain `entry`.
     #[inline]
     pub(crate) fn defer_if_heavy(&mut self, entry: EntryRef<'_>, entries: &Batch) -> bool {
         let min_effects = if self.treats_data_as_large() {
@@ -51,12 +55,13 @@ impl Replica {
         true
     }
 
-    /// The entry whose job hasn't ended yet. Nothing is applied meanwhile.
+    /// The heavy entry whose job hasn't finished yet. Nothing is applied until it does.
     pub(crate) fn unprepared_entry(&self) -> Option<&Batch> {
         self.heavy_entry.as_ref().filter(|heavy| !heavy.is_prepared).map(|heavy| &heavy.batch)
     }
 
-    /// The job for this entry has ended. Without a result, the event loop applies the effects itself.
+    /// Handles the end of the job for the entry `id`. If there is no result, the event loop applies
+    /// the effects itself.
     pub(crate) fn on_entry_prepared(
         &mut self,
         outbox: &mut Outbox,
@@ -75,7 +80,7 @@ impl Replica {
         }
     }
 
-    /// Lets go of the heavy entry once it is applied, or a snapshot covers it.
+    /// Releases the heavy entry once it is applied or covered by a snapshot.
     pub(super) fn clear_applied_heavy_entry(&mut self) {
         let applied = self.applied_index();
         self.heavy_entry.take_if(|heavy| heavy.batch.first().index <= applied);

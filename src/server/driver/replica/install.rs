@@ -1,4 +1,4 @@
-//! Replaces the state by that of a snapshot.
+//! Replaces the replica's state with the state from a snapshot.
 
 use raft_model::{Index, SnapshotId};
 use raft_state::machine::checkpoint::CheckpointReport;
@@ -10,7 +10,7 @@ use crate::driver::log::FileQueue;
 use crate::driver::service::MachineState;
 
 impl Replica {
-    /// The entries up to `index` won't be applied, since a snapshot covers them.
+    /// Skips the entries up to `index`, because a snapshot covers them.
     pub(crate) fn skip_to(
         &mut self,
         consensus: &RaftHandle,
@@ -31,19 +31,20 @@ impl Replica {
         }
     }
 
-    /// Makes room for a snapshot that is loaded in place.
+    /// Drops the data to free memory for a snapshot that is loaded in place.
     pub(crate) fn drop_data(&mut self, outbox: &mut Outbox, snapshot: SnapshotId) {
-        // The users stay: without them, the node would admit everybody.
+        // Keep the users: without them, the node would admit every client.
         let without_data = self.machine.machine_type().without_data(self.state().clone());
         self.replace_state(outbox, without_data);
         self.is_loading_in_place = true;
-        // The event blames a lack of memory.
+        // The event reports a lack of memory, whereas a custom state machine is always loaded in
+        // place.
         if !self.has_custom_machine() {
             outbox.emit_event(NodeEvent::LoadingInPlace(snapshot));
         }
     }
 
-    /// Serves the state of the snapshot from now on.
+    /// Switches to the state that was loaded from a snapshot.
     pub(crate) fn install_snapshot(&mut self, consensus: &mut RaftHandle, loaded: MachineState) {
         self.replace_state(consensus.outbox(), loaded);
         self.is_loading_in_place = false;

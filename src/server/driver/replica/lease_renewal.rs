@@ -1,5 +1,5 @@
-//! Renews every lease of etcd's clients after a restart of the cluster, as etcd does. Log time stood still
-//! meanwhile, but clients back off during an outage, and may need more time to return than was left.
+//! Renews all etcd leases after a cluster restart, as etcd does. Log time doesn't advance during
+//! the outage, but clients back off, and may need longer than their remaining TTL to reconnect.
 
 use raft_model::{EntryKind, Index, Time};
 use raft_state::machine::sessions::SessionDeadline;
@@ -7,22 +7,22 @@ use raft_state::machine::sessions::SessionDeadline;
 use super::Replica;
 use crate::driver::consensus::RaftHandle;
 
-/// How many sessions are looked at before the leader waits until their renewals are applied.
+/// How many sessions the leader visits before it waits for their renewals to be applied.
 const SESSIONS_PER_ROUND: usize = 1024;
 
-/// How many election timeouts a leader gets for all renewals.
+/// The time allowed for a leader to renew all leases, in election timeouts.
 const RENEWAL_TIMEOUTS: u32 = 4;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) enum LeaseRenewal {
-    /// This node has known no working leader since its start. If it becomes leader, it renews the
+    /// This node hasn't seen a working leader since startup. If it becomes leader, it renews the
     /// leases.
     #[default]
     Pending,
-    /// Another leader may be renewing the leases until then. If it fails earlier, its successor
-    /// must do so.
+    /// Another leader may be renewing the leases. If it fails before `until`, its successor must
+    /// renew them.
     AwaitingLeader { until: Time },
-    /// This node renews them, in rounds.
+    /// This node is renewing the leases in rounds.
     Running(RenewalProgress),
     /// The leases are renewed, or the cluster has run without this node.
     Done,
@@ -32,9 +32,9 @@ pub(super) enum LeaseRenewal {
 pub(super) struct RenewalProgress {
     /// A lease that was active after this entry needs no renewal.
     start_index: Index,
-    /// The last session that was looked at. Sessions are visited in the order in which they expire.
+    /// The last session visited. Sessions are visited in order of expiry.
     cursor: SessionDeadline,
-    /// The last renewal of the previous round. The next round begins when it is applied.
+    /// The last renewal of the previous round. The next round starts once it is applied.
     last_proposed: Index,
 }
 
@@ -54,7 +54,7 @@ impl Replica {
             return false;
         }
         let applied = self.state().applied();
-        // Only an applied entry of its own term shows a leader that it knows all leases.
+        // A leader is sure to know all leases only after it has applied an entry of its own term.
         if consensus.leader_term() != Some(applied.term) || !can_propose {
             return false;
         }
@@ -73,9 +73,10 @@ impl Replica {
         self.renew_next_leases(consensus, progress)
     }
 
-    /// On a follower: gives the leader some time for the renewals, and then takes them as done.
+    /// On a follower, gives the leader time to renew the leases, and then assumes that it has done
+    /// so.
     fn await_leader_renewal(&mut self, consensus: &RaftHandle) {
-        // The leader can't begin before an entry of its term is committed.
+        // The leader can't start until an entry of its term is committed.
         let (term, _) = consensus.raft().term_and_leader();
         if self.state().applied().term != term {
             return;

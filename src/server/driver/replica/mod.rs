@@ -1,7 +1,9 @@
-//! The state machine, and the writes and reads that wait until it has applied an entry.
+//! The local replica: the state machine, and the writes and reads that are waiting for it to apply
+//! an entry.
 //!
-//! It guards linearizability: committed entries are applied once and in order, a write is done only if its own entry
-//! was applied, and a read waits for its read index. No other part can change the data.
+//! This module ensures linearizability: committed entries are applied exactly once and in order, a
+//! write succeeds only if its own entry was applied, and a read waits for its read index. No other
+//! driver component can modify the data.
 
 mod apply;
 mod apply_queue;
@@ -86,12 +88,12 @@ impl Replica {
         &*self.machine
     }
 
-    /// The part of the replicated state that every machine has.
+    /// The part of the replicated state that is common to all state machines.
     pub(crate) fn state(&self) -> &CommonState {
         self.machine.common()
     }
 
-    /// The machine's scans and watches, which can't change its state.
+    /// The state machine's scans and watches, which can't modify its state.
     pub(crate) fn streams(&mut self) -> &mut dyn StreamService {
         &mut *self.machine
     }
@@ -104,14 +106,14 @@ impl Replica {
         self.machine.as_custom().is_some_and(|machine| machine.is_on_disk())
     }
 
-    /// The event for a program's own machine that has been `busy_for` in a method.
+    /// Builds the event for a custom state machine that has been busy in `method`.
     pub(crate) fn slow_machine_event(&self, method: &'static str, busy_for: Duration) -> NodeEvent {
         let machine = self.machine_name.expect("only a program's own machine has methods");
         NodeEvent::SlowStateMachine { machine, busy_for, method }
     }
 
-    /// Whether the node has dropped its data to load a snapshot. Its sessions, users and applied index
-    /// are still those of before.
+    /// Whether the node has dropped its data to load a snapshot. Its sessions, users and applied
+    /// index keep their previous values until the load completes.
     pub(crate) const fn is_loading_in_place(&self) -> bool {
         self.is_loading_in_place
     }
@@ -135,12 +137,12 @@ impl Replica {
         self.machine.defragment(after, bytes)
     }
 
-    /// Whether a scan or the job of a heavy entry reads a clone of the state.
+    /// Whether a scan or the job for a heavy entry is reading a clone of the state.
     pub(crate) fn has_state_clones(&self) -> bool {
         self.machine.usage().has_views || self.heavy_entry.is_some()
     }
 
-    /// Whether entries or reads are left that exceeded this turn's budgets.
+    /// Whether entries or reads remain that exceeded this iteration's budgets.
     pub(crate) fn has_pending_work(&self, log: &Log) -> bool {
         (self.apply_queue.has_entries(log.cache()) && self.can_apply()) || self.reads.has_ready()
     }

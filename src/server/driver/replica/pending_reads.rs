@@ -1,4 +1,4 @@
-//! Clients' reads, from the request until they can be answered.
+//! Tracks client reads from their arrival until they are ready to be served.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -8,40 +8,42 @@ use raft_wire::Consistency;
 
 use crate::driver::clients::ClientRead;
 
-/// The most reads that wait for the core or for the state machine.
+/// The maximum number of reads that may wait for the Raft core or the state machine.
 const MAX_WAITING_READS: usize = 1 << 16;
 
-/// The reads that aren't answered yet.
+/// The reads that haven't been served yet.
 ///
-/// All reads that arrive in one turn form a group, which is one read to the core. Those that the
-/// leader's lease may answer form a group of their own, so that they don't wait for the others.
+/// All reads that arrive in one event loop iteration form a group, which the core treats as a
+/// single read. Lease reads form a separate group, so that they don't wait for the other reads.
 #[derive(Debug, Default)]
 pub(super) struct PendingReads {
-    /// The reads of this turn. The core doesn't know of them yet.
+    /// The reads of the current iteration, not yet submitted to the core.
     open_group: Vec<ClientRead>,
-    /// The same, for reads by lease.
+    /// Like `open_group`, for lease reads.
     open_lease_group: Vec<ClientRead>,
-    /// Groups that wait for the core, each with its number, in ascending order.
+    /// Groups that are waiting for their read index, in ascending order of group id.
     unconfirmed: VecDeque<(u64, Vec<ClientRead>)>,
     next_group_id: u64,
-    /// Groups that wait until the state machine has applied the index.
+    /// Groups that are waiting for the state machine to apply their read index.
     confirmed: VecDeque<(Index, Vec<ClientRead>)>,
-    /// Reads that the state machine can answer now.
+    /// Reads that the state machine can serve now.
     ready: VecDeque<ClientRead>,
-    /// Reads that wait until an entry has deleted the keys that have expired.
+    /// Reads that are waiting for an entry to delete expired keys.
     deferred: Vec<ClientRead>,
-    /// Empty lists, kept for their capacity.
+    /// Empty vectors, kept to reuse their allocations.
     spare_groups: Vec<Vec<ClientRead>>,
-    /// How many reads wait for the core, the state machine, or the deletion of expired keys.
+    /// The number of reads that are waiting for the core, the state machine, or the deletion of
+    /// expired keys.
     waiting_count: usize,
-    /// The length of all queries that are waiting or answerable.
+    /// The total size of all waiting and ready queries.
     query_bytes: usize,
-    /// No read that waits has an earlier deadline.
+    /// A lower bound on the deadlines of the waiting reads.
     earliest_deadline: Option<Time>,
 }
 
 impl PendingReads {
-    /// Adds a read to the group of this turn. Returns it if too many reads wait.
+    /// Adds a read to the current iteration's group. Returns it as an error if too many reads are
+    /// waiting.
     pub(super) fn add(&mut self, read: ClientRead) -> Result<(), ClientRead> {
         let read = self.admit(read)?;
         let by_lease = read.consistency == Consistency::Lease;
@@ -49,15 +51,15 @@ impl PendingReads {
         Ok(())
     }
 
-    /// Holds a read whose answer would show an expired key, until [`PendingReads::release_deferred`]. Returns it if
-    /// too many reads wait.
+    /// Defers a read that would observe an expired key until [`PendingReads::release_deferred`].
+    /// Returns it as an error if too many reads are waiting.
     pub(super) fn defer(&mut self, read: ClientRead) -> Result<(), ClientRead> {
         let read = self.admit(read)?;
         self.deferred.push(read);
         Ok(())
     }
 
-    /// Counts a read that has to wait. Returns it as an error if too many reads wait.
+    /// Accounts for a read that has to wait. Returns it as an error if too many reads are waiting.
     fn admit(&mut self, read: ClientRead) -> Result<ClientRead, ClientRead> {
         if self.waiting_count >= MAX_WAITING_READS {
             return Err(read);
@@ -69,8 +71,8 @@ impl PendingReads {
         Ok(read)
     }
 
-    /// Closes a group of reads that have arrived since the last call. Returns its number and
-    /// whether a lease may answer it. `None` if there are no reads.
+    /// Closes a group of reads that arrived since the last call. Returns the group id and whether
+    /// they are lease reads, or `None` if there are no reads.
     pub(super) fn close_group(&mut self) -> Option<(u64, bool)> {
         let by_lease = !self.open_lease_group.is_empty();
         let open_group = if by_lease { &mut self.open_lease_group } else { &mut self.open_group };
@@ -83,13 +85,13 @@ impl PendingReads {
         Some((self.next_group_id - 1, by_lease))
     }
 
-    /// The group can be answered once the state machine has applied `index`.
+    /// Sets a group's read index. The group is ready once the state machine has applied `index`.
     pub(super) fn confirm(&mut self, group_id: u64, index: Index) {
         let group = self.take_group(group_id);
         self.confirmed.push_back((index, group));
     }
 
-    /// The core has refused the group. Returns its reads.
+    /// Removes a group that the core rejected, and returns its reads.
     pub(super) fn reject(&mut self, group_id: u64) -> Vec<ClientRead> {
         let group = self.take_group(group_id);
         self.waiting_count -= group.len();
@@ -97,7 +99,7 @@ impl PendingReads {
         group
     }
 
-    /// The state machine has applied all entries up to `applied`.
+    /// Marks the groups whose read index is at most `applied` as ready.
     pub(super) fn on_applied(&mut self, applied: Index) {
         while let Some((read_index, _)) = self.confirmed.front()
             && *read_index <= applied
@@ -111,8 +113,8 @@ impl PendingReads {
         }
     }
 
-    /// Entries were applied. `next_expiry` is the earliest end of a key that is left. The held reads
-    /// that began before it can be answered.
+    /// Marks the deferred reads that started before `next_expiry`, the earliest expiry of any
+    /// remaining key, as ready. Called after entries are applied.
     pub(super) fn release_deferred(&mut self, next_expiry: Option<LogTime>) {
         let is_ready = |read: &&ClientRead| next_expiry.is_none() || read.log_time < next_expiry;
         let count = self.deferred.iter().take_while(is_ready).count();
@@ -120,7 +122,8 @@ impl PendingReads {
         self.ready.extend(self.deferred.drain(..count));
     }
 
-    /// Takes the held reads, because the leader that was to delete the keys is lost.
+    /// Takes the deferred reads. Called on the loss of the leader that would have deleted the
+    /// expired keys.
     pub(super) fn take_deferred(&mut self) -> Vec<ClientRead> {
         let deferred = mem::take(&mut self.deferred);
         self.waiting_count -= deferred.len();
@@ -128,9 +131,9 @@ impl PendingReads {
         deferred
     }
 
-    /// Takes the reads that wait for their read index, or until that is applied.
+    /// Takes the reads that are waiting for their read index to be confirmed or applied.
     pub(super) fn take_waiting(&mut self) -> Vec<ClientRead> {
-        // The emptied groups stay, since the core still answers each.
+        // The emptied groups stay queued, since the core will still respond to each.
         let unconfirmed = self.unconfirmed.iter_mut().flat_map(|(_, group)| group.drain(..));
         let confirmed = self.confirmed.drain(..).flat_map(|(_, group)| group);
         let reads: Vec<ClientRead> = confirmed.chain(unconfirmed).collect();
@@ -139,7 +142,7 @@ impl PendingReads {
         reads
     }
 
-    /// Adds a read that the state machine can answer now.
+    /// Adds a read that the state machine can serve now.
     pub(super) fn push_ready(&mut self, read: ClientRead) {
         self.query_bytes += read.query.len();
         self.ready.push_back(read);
@@ -151,7 +154,7 @@ impl PendingReads {
         Some(read)
     }
 
-    /// The length of all queries that aren't answered yet.
+    /// The total size of all queries that haven't been served yet.
     pub(super) const fn query_bytes(&self) -> usize {
         self.query_bytes
     }
@@ -186,7 +189,7 @@ impl PendingReads {
         self.earliest_deadline
     }
 
-    /// How many reads aren't answered yet.
+    /// The number of reads that haven't been served yet.
     pub(super) fn pending_count(&self) -> usize {
         self.waiting_count + self.ready.len()
     }

@@ -1,4 +1,4 @@
-//! The queue of entries whose clients wait for their outcomes.
+//! Tracks appended entries whose clients are waiting for the outcome.
 
 use std::collections::VecDeque;
 
@@ -22,16 +22,16 @@ pub(crate) enum DecidedWrite {
     Replaced(Waiter),
 }
 
-/// Entries are applied in the order of their indexes, so this is a queue.
+/// The pending writes in index order, which is the order in which they are applied.
 #[derive(Debug, Default)]
 pub(super) struct PendingWrites {
     pending: VecDeque<PendingEntry>,
-    /// No pending entry has an earlier deadline.
+    /// A lower bound on the deadlines of the pending entries.
     earliest_deadline: Option<Time>,
 }
 
 impl PendingWrites {
-    /// The proposal has become the entry `id`.
+    /// Registers the client whose proposal was appended as the entry `id`.
     pub(super) fn push(&mut self, id: LogId, waiter: Waiter) {
         if let Some(last) = self.pending.back() {
             assert!(last.id.index < id.index, "{id} was appended after {}", last.id);
@@ -41,7 +41,7 @@ impl PendingWrites {
         self.pending.push_back(PendingEntry { id, waiter });
     }
 
-    /// The arrival of each request that waits for an entry of `range`.
+    /// The arrival time of each request that is waiting for an entry in `range`.
     pub(super) fn arrival_times(&self, range: IndexRange) -> impl Iterator<Item = Time> {
         let first = self.pending.partition_point(|pending| pending.id.index < range.first);
         let entries = self.pending.range(first..);
@@ -49,8 +49,8 @@ impl PendingWrites {
         entries.map(|pending| pending.waiter.received_at)
     }
 
-    /// The entry `id` was applied. Returns the outcome for the client that waits for this index.
-    /// Its entry was applied only if the term is the same, too.
+    /// Returns the outcome for the client that is waiting at the index of the applied entry `id`.
+    /// The client's own entry was applied only if the term matches too.
     pub(super) fn on_applied(&mut self, id: LogId) -> Option<DecidedWrite> {
         while let Some(front) = self.pending.front()
             && front.id.index <= id.index
@@ -67,8 +67,8 @@ impl PendingWrites {
         None
     }
 
-    /// This node now leads the term `leader_term`, or none. Takes the last client that waits for an entry
-    /// of another term above `commit_index`: its outcome is unknown.
+    /// Takes the last client whose outcome is unknown: its entry is above `commit_index`, and isn't
+    /// from `leader_term`, the term in which this node is now leader, if any.
     pub(super) fn pop_undecided(
         &mut self,
         commit_index: Index,
@@ -81,8 +81,8 @@ impl PendingWrites {
         self.pending.pop_back().map(|pending| pending.waiter)
     }
 
-    /// A snapshot has replaced the entries up to `index`, which this node won't apply. Takes the
-    /// clients that wait for one of them.
+    /// Takes the clients that are waiting for entries up to `index`. A snapshot has replaced those
+    /// entries, so this node won't apply them.
     pub(super) fn take_through(&mut self, index: Index) -> Vec<Waiter> {
         let count = self.pending.iter().take_while(|pending| pending.id.index <= index).count();
         self.pending.drain(..count).map(|pending| pending.waiter).collect()

@@ -1,4 +1,4 @@
-//! Answers a query from the present state.
+//! Runs a query against the current state and encodes the reply.
 
 use bytes::BytesMut;
 use raft_model::DecodeError;
@@ -11,14 +11,15 @@ use crate::driver::clients::{ClientRead, Clients, RequestError};
 use crate::driver::consensus::RaftHandle;
 
 impl Replica {
-    /// Whether the executor answers a query.
+    /// Whether the executor handles this query.
     pub(crate) fn is_executed_read(&self, query: &[u8]) -> bool {
         self.machine
             .executor()
             .is_some_and(|executor| executor.needs_execution(query) || executor.is_slow(query))
     }
 
-    /// Sends the answer of a job, or else asks the state machine. Returns the length of the reply.
+    /// Sends the response that a job produced, or queries the state machine if there is none.
+    /// Returns the size of the reply.
     pub(crate) fn reply_to_query(
         &self,
         consensus: &RaftHandle,
@@ -58,7 +59,8 @@ impl Replica {
                     out.truncate(frame_start);
                     RequestError::ResponseTooNew.encode(read.request_id, out);
                 }
-                // These answers are short enough to be made first. The buffer must not keep their memory.
+                // These responses are small enough to build before checking their size. Reallocate
+                // so that the buffer doesn't retain the memory.
                 Ok(()) if out.len() - body_start > max_bytes => {
                     *out = BytesMut::from(&out[..frame_start]);
                     RequestError::ReplyMemoryExhausted.encode(read.request_id, out);
@@ -81,7 +83,7 @@ impl Replica {
     }
 }
 
-/// The refusal of a query for which the state machine has returned this error.
+/// Converts a state machine's query error into the error for the client.
 fn map_query_error(error: Error) -> RequestError {
     match error.downcast::<DecodeError>() {
         Ok(error) => RequestError::Malformed { subject: "query", error: *error },

@@ -1,8 +1,10 @@
-//! When a read may be answered.
+//! Decides when a read may be served.
 //!
-//! Unless it is stale, it waits until the core has confirmed its read index, and the machine has applied that. If it
-//! then meets a key that has expired since the last entry, it is *held* until the next one deletes or hides the key. A
-//! node can't hide it without an entry: the next leader's log time may be a little earlier, and show the key again.
+//! Unless it is a stale read, it waits until the Raft core has confirmed its read index and the
+//! state machine has applied that index. If it then encounters a key that has expired since the
+//! last entry, it is *deferred* until the next entry deletes or hides the key. A node can't hide
+//! the key without an entry: the next leader's log time may be slightly earlier, which would make
+//! the key visible again.
 
 use std::collections::VecDeque;
 
@@ -14,7 +16,7 @@ use super::Replica;
 use crate::driver::clients::{ClientRead, Clients, RequestError};
 use crate::driver::consensus::{ClientId, RaftHandle, TokenKind};
 
-/// The most bytes of unanswered queries. A single query may be longer.
+/// The maximum total size of the pending queries. A single query may exceed it.
 const MAX_PENDING_QUERY_BYTES: usize = 64 << 20;
 
 impl Replica {
@@ -29,7 +31,7 @@ impl Replica {
             return Err(RequestError::busy(consensus));
         }
         match read.consistency {
-            // Another node can answer sooner.
+            // Another node can respond sooner.
             _ if self.is_loading_in_place => Err(RequestError::LoadingSnapshot),
             Consistency::Stale => {
                 self.reads.push_ready(read);
@@ -46,7 +48,8 @@ impl Replica {
         }
     }
 
-    /// Asks the core for one read index for the reads of this turn. Returns whether there were any.
+    /// Requests one read index from the core for this iteration's reads. Returns whether there were
+    /// any.
     pub(crate) fn request_read_index(&mut self, consensus: &mut RaftHandle) -> bool {
         let Some((group_id, allow_lease)) = self.reads.close_group() else { return false };
         consensus.handle(Input::Read { token: TokenKind::Read(group_id).to_token(), allow_lease });
@@ -58,7 +61,7 @@ impl Replica {
         self.reads.on_applied(self.applied_index());
     }
 
-    /// The state has got up to `applied`.
+    /// Releases the reads that can be served now that the entries up to `applied` are applied.
     pub(super) fn release_reads(&mut self, applied: Index) {
         self.reads.on_applied(applied);
         self.reads.release_deferred(self.machine.next_key_expiry());
@@ -68,7 +71,7 @@ impl Replica {
         self.reads.pop_ready()
     }
 
-    /// A client has read some of its replies, so its streams and these parked reads can go on.
+    /// Resumes a client's streams and parked reads after it has consumed some of its replies.
     pub(crate) fn resume_client(
         &mut self,
         clients: &Clients,
@@ -81,13 +84,14 @@ impl Replica {
         self.machine.resume_client(client, clients);
     }
 
-    /// Whether the answer might show a key that had expired by `log_time`, and must not.
+    /// Whether the read might observe a key that had expired by `log_time`, and isn't allowed to.
     pub(crate) fn must_defer_read(&self, read: &ClientRead, log_time: LogTime) -> bool {
         read.consistency != Consistency::Stale
             && self.machine.might_read_expired(&read.query, log_time)
     }
 
-    /// Holds a read whose answer would show an expired key, until an entry has deleted or hidden it.
+    /// Defers a read that would observe an expired key until an entry has deleted or hidden the
+    /// key.
     pub(crate) fn defer_read(
         &mut self,
         consensus: &RaftHandle,
@@ -104,13 +108,13 @@ impl Replica {
         self.reads.pending_count()
     }
 
-    /// The length of all unanswered queries, also of the parked ones.
+    /// The total size of all pending queries, including parked ones.
     pub(crate) const fn query_bytes(&self, clients: &Clients) -> usize {
         self.reads.query_bytes() + clients.parked_bytes()
     }
 }
 
-/// Reads that get no answer.
+/// Rejecting reads.
 impl Replica {
     pub(crate) fn reject_reads(
         &mut self,
@@ -123,15 +127,15 @@ impl Replica {
         }
     }
 
-    /// Refuses the held reads, because the leader is lost that was to delete the keys. Clients can
-    /// repeat them at another node.
+    /// Rejects the deferred reads on the loss of the leader that would have deleted the expired
+    /// keys. Clients can retry on another node.
     pub(crate) fn reject_deferred_reads(&mut self, consensus: &RaftHandle, clients: &mut Clients) {
         for read in self.reads.take_deferred() {
             clients.reject_read(&read, &RequestError::leadership_lost(consensus));
         }
     }
 
-    /// Sends the waiting reads to the leader once this node is far from it.
+    /// Redirects the waiting reads to the leader if this node is far behind it.
     pub(crate) fn redirect_waiting_reads(&mut self, consensus: &RaftHandle, clients: &mut Clients) {
         if self.is_far_behind_leader(consensus) {
             for read in self.reads.take_waiting() {
@@ -158,7 +162,7 @@ impl Replica {
     }
 }
 
-/// Refuses a read that the leader can answer much sooner.
+/// The error for a read that the leader can serve much sooner.
 fn catching_up_error(consensus: &RaftHandle) -> RequestError {
     RequestError::CatchingUp.with_leader(consensus.leader_hint())
 }

@@ -1,4 +1,4 @@
-//! Which state machine a request is for.
+//! Determines which state machine a request targets.
 
 use raft_state::machine::command::Envelope;
 use raft_state::machine::custom::{describe_machine, split_name, split_term_fence};
@@ -10,7 +10,7 @@ use super::Replica;
 use crate::driver::clients::RequestError;
 
 impl Replica {
-    /// Refuses a request for another machine than this one.
+    /// Rejects a request that targets a different state machine.
     pub(crate) fn check_request_target(&self, request: &RequestBody) -> Result<(), RequestError> {
         match request_target(request) {
             RequestTarget::Machine(wanted) if wanted != self.machine_name => {
@@ -26,7 +26,7 @@ impl Replica {
 enum RequestTarget<'a> {
     /// Every node understands the request.
     AnyMachine,
-    /// The machine of this name. `None` is the key-value store.
+    /// The state machine with this name. `None` is the key-value store.
     Machine(Option<&'a str>),
 }
 
@@ -51,7 +51,7 @@ fn request_target(request: &RequestBody) -> RequestTarget<'_> {
     };
     match split_name(payload) {
         Ok((name, _)) => RequestTarget::Machine(name),
-        // The check of the request's content refuses it.
+        // The request is rejected later, when its content is validated.
         Err(_) => RequestTarget::AnyMachine,
     }
 }

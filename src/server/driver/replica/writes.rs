@@ -1,4 +1,4 @@
-//! Which commands the machine takes, and the clients that wait for their entries.
+//! Validates client commands, and tracks the clients that are waiting for their entries to commit.
 
 use std::time::Duration;
 
@@ -11,11 +11,11 @@ use super::Replica;
 use crate::driver::clients::{Clients, RequestError};
 use crate::driver::consensus::{NodeEvent, Outbox, RaftHandle, Waiter};
 
-/// A write that isn't committed sooner is reported.
+/// A write that takes this long to commit is reported.
 const SLOW_COMMIT_THRESHOLD: Duration = Duration::from_millis(250);
 
 impl Replica {
-    /// The kind of entry for a client's command, and the feature level that the cluster needs for it.
+    /// Validates a client's command. Returns its entry kind and the feature level that it requires.
     pub(crate) fn classify_command(
         &self,
         consensus: &RaftHandle,
@@ -29,12 +29,13 @@ impl Replica {
         Ok((EntryKind::COMMAND, self.machine.validate_command(command, consensus.limits())?))
     }
 
-    /// Whether the machine executes this command or query, instead of applying or answering it directly.
+    /// Whether this command or query goes through the executor instead of being applied or served
+    /// directly.
     pub(crate) fn needs_execution(&self, request: &[u8]) -> bool {
         self.machine.executor().is_some_and(|executor| executor.needs_execution(request))
     }
 
-    /// The client's write has become the entry `id`.
+    /// Registers the client whose write was appended as the entry `id`.
     #[inline]
     pub(crate) fn register_waiter(&mut self, id: LogId, waiter: Waiter) {
         self.writes.push(id, waiter);
@@ -44,7 +45,7 @@ impl Replica {
         self.writes.pending_count()
     }
 
-    /// How long it took from a client's write until its entry was committed.
+    /// The latency from the arrival of a write to the commit of its entry.
     pub(crate) const fn commit_times(&self) -> &Histogram {
         &self.commit_times
     }
@@ -67,7 +68,8 @@ impl Replica {
         }
     }
 
-    /// Answers the uncommitted writes of terms that this node no longer leads. Another leader may still commit them.
+    /// Reports an unknown outcome for the uncommitted writes of terms in which this node is no
+    /// longer leader. Another leader may still commit them.
     pub(crate) fn abandon_writes(&mut self, consensus: &RaftHandle, clients: &mut Clients) {
         while let Some(waiter) =
             self.writes.pop_undecided(self.commit_index(), consensus.leader_term())

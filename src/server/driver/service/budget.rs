@@ -1,35 +1,42 @@
-//! How much memory and space a piece of work may take. The part `capacity` computes these.
+//! The memory and disk budgets of jobs and requests. The driver's `capacity` module computes them.
 
-/// The memory that a piece of work may take.
+/// The memory that a job or request may use.
 #[derive(Clone, Copy, Debug)]
 pub struct MemoryBudget {
     pub bytes: usize,
-    /// The part of it that other replies don't hold, and so may stay with the reply.
+    /// The part of `bytes` that other replies aren't using, and that the reply may therefore
+    /// retain.
     pub(crate) free_bytes: usize,
-    /// Whether a request that doesn't fit may get more later, so that it mustn't be refused for good.
+    /// Whether the budget may be larger later, so a request that doesn't fit must not be rejected
+    /// permanently.
     pub can_grow: bool,
 }
 
 impl MemoryBudget {
-    /// Whether a reply of this size must wait until earlier ones are read.
+    /// Whether a reply of this size must wait until earlier replies have been read.
     pub const fn must_defer_reply(self, reply_bytes: usize) -> bool {
         self.free_bytes < self.bytes && self.free_bytes < reply_bytes
     }
 
-    /// What is left once earlier requests of the job hold so much.
+    /// The remaining budget once the job's earlier requests use `used_bytes`.
     pub const fn reduced_by(self, used_bytes: usize) -> MemoryBudget {
         MemoryBudget { bytes: self.bytes - used_bytes, ..self }
     }
 }
 
-/// By how much each kind of write may still grow the data. Above its limit this is negative: otherwise a push could
-/// take what a deletion in the same job has freed, and so use up a reserve bit by bit.
+/// How many bytes each kind of write may still add to the data. A value is negative above its
+/// limit. Otherwise a push could reuse what a deletion in the same job freed, and gradually exhaust
+/// a reserve.
 #[derive(Clone, Copy, Debug)]
 pub struct WriteHeadroom {
+    /// The headroom for any write.
     pub for_all: i64,
+    /// The headroom for writes with which workers record their jobs.
     pub for_records: i64,
+    /// The headroom for writes that take locks.
     pub for_locks: i64,
+    /// The headroom for writes that consume queues.
     pub for_consumers: i64,
-    /// Whether the volume sets `for_all`, and not the memory.
+    /// Whether `for_all` is limited by the volume rather than by memory.
     pub is_volume_limited: bool,
 }

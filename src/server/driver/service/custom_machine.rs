@@ -1,4 +1,4 @@
-//! Adapts a program's own [`Machine`] to the [`MachineService`] that the driver runs.
+//! Adapts an application's custom [`Machine`] to the [`MachineService`] that the driver runs.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -24,26 +24,27 @@ use super::{MachineService, StateGrowth, StateUsage};
 use crate::driver::clients::{AuthorizeError, RequestError, Requester};
 use crate::driver::consensus::{FatalError, NodeLimits};
 
-/// What only the service of a program's own machine has. The event loop must leave `apply`, `commit`, `image` and
-/// the machine's queries to the executor thread.
+/// The additional operations of a custom state machine. The event loop must leave `apply`,
+/// `commit`, `snapshot_image` and the state machine's queries to the executor thread.
 pub trait CustomMachineService: MachineService {
-    /// A copy of the sessions, users and settings that refers to the same machine. Once it has applied an entry, it
-    /// must replace the original.
+    /// Returns a copy of the sessions, users and settings that refers to the same state machine.
+    /// Once the copy has applied an entry, it must replace the original.
     fn clone_handle(&self) -> Box<dyn CustomMachineService>;
     fn is_on_disk(&self) -> bool;
     fn is_hashing(&self) -> bool;
     fn needs_commit(&self) -> bool;
-    /// Ends the batch, if one is open.
+    /// Commits the open batch, if there is one.
     fn commit(&mut self) -> Result<(), FatalError>;
     fn check_failure(&self) -> Result<(), FatalError>;
 }
 
 pub(super) struct MachineAdapter<M> {
     state: ReplicatedState<CustomMachine<M>>,
-    /// What the machine's bookmark holds: the state at the last commit, or the default after a `clear`.
+    /// The content of the state machine's bookmark: the state at the last commit, or the default
+    /// after a `clear`.
     committed: CommonState,
     last_checkpoint: Option<CheckpointReport>,
-    /// The answer to the last entry.
+    /// The response to the last applied entry.
     last_response: BytesMut,
 }
 
@@ -53,7 +54,6 @@ impl<M: Machine> MachineAdapter<M> {
         MachineAdapter { state, committed, last_checkpoint: None, last_response: BytesMut::new() }
     }
 
-    /// For the state of a snapshot.
     pub(super) fn from_snapshot(
         mut state: ReplicatedState<CustomMachine<M>>,
     ) -> Result<MachineAdapter<M>, Error> {
@@ -62,7 +62,6 @@ impl<M: Machine> MachineAdapter<M> {
         Ok(MachineAdapter { last_checkpoint: Some(report), ..MachineAdapter::new(state) })
     }
 
-    /// For the state of a bookmark.
     pub(super) fn from_bookmark(
         mut state: ReplicatedState<CustomMachine<M>>,
         last_checkpoint: Option<CheckpointReport>,
@@ -124,7 +123,7 @@ impl<M: Machine> CustomMachineService for MachineAdapter<M> {
     }
 }
 
-/// Such a machine has neither scans nor watches.
+/// A custom state machine has neither scans nor watches.
 impl<M> StreamService for MachineAdapter<M> {}
 
 impl<M: Machine> MachineService for MachineAdapter<M> {
@@ -157,8 +156,9 @@ impl<M: Machine> MachineService for MachineAdapter<M> {
     }
 
     fn snapshot_image(&self, hash: u128) -> SnapshotImage {
-        // Before the node serves, a restore may be uncommitted, and a snapshot must not begin within a batch.
-        // The first job repeats this commit, which does no harm. A failure shows in the image's chunks.
+        // Before the node starts serving, a restore may be uncommitted, and a snapshot must not
+        // start within a batch. The first job repeats this commit, which is harmless. A failure
+        // surfaces in the image's chunks.
         let _ = self.clone_handle().commit();
         self.state.image_with_hash(hash)
     }
@@ -188,7 +188,7 @@ impl<M: Machine> MachineService for MachineAdapter<M> {
         CustomMachine::<M>::may_grow(command).then(StateGrowth::default)
     }
 
-    /// For permissions, the whole machine counts as one key, which is its name.
+    /// For authorization, the whole state machine counts as a single key: its name.
     fn authorize(
         &self,
         requester: &Requester,
@@ -197,8 +197,8 @@ impl<M: Machine> MachineService for MachineAdapter<M> {
         let RequestBody::Write(command) = request else {
             return requester.check_key(AccessRight::Read, M::NAME.as_bytes());
         };
-        // Even a command that only closes a session needs this right, since that can change the
-        // machine.
+        // Even a command that only closes a session needs write permission, since it can modify the
+        // state machine.
         requester.check_key(AccessRight::Write, M::NAME.as_bytes())?;
         match Envelope::decode(command)?.session_name() {
             Some(name) => requester.check_session_name(name, &self.state),
@@ -209,8 +209,9 @@ impl<M: Machine> MachineService for MachineAdapter<M> {
     fn apply(&mut self, entry: EntryRef<'_>) -> Result<(ApplyResult, usize), FatalError> {
         self.last_response.clear();
         let id = entry.id();
-        // `decode` takes no machine, so it needs a guard of its own. If panics abort, nothing is caught, and
-        // `applying` lets the panic hook name the entry.
+        // `decode` doesn't go through the state machine instance, so it needs its own panic guard.
+        // If panics abort, nothing is caught, and `daemon::with_apply_context` lets the panic hook
+        // name the entry.
         let apply = || {
             catch_panic("decode a command", || Ok(self.state.apply(entry, &mut self.last_response)))
         };
@@ -229,7 +230,8 @@ impl<M: Machine> MachineService for MachineAdapter<M> {
             }
             Err(machine_error) => FatalError::Panic(format!("entry {id}: {machine_error}")),
         };
-        // The machine has got the earlier entries of this batch. Another job would give them to it again.
+        // The state machine has already received the earlier entries of this batch. Another job
+        // would apply them again.
         self.shared().retire();
         Err(fatal_error)
     }
@@ -257,7 +259,7 @@ impl<M: Machine> MachineService for MachineAdapter<M> {
     fn advance_to(mut self: Box<Self>, index: Index, time: LogTime) -> Box<dyn MachineService> {
         self.state.common.applied.index = index;
         self.state.common.log_time = time;
-        // A snapshot is written at the new index. If the hash fails, so does that.
+        // A snapshot is written at the new index. If hashing fails, that snapshot fails too.
         let hash = self.state.try_state_hash().ok();
         self.last_checkpoint = hash.map(|hash| CheckpointReport { index, hash });
         self

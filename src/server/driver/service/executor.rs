@@ -1,5 +1,5 @@
-//! The interface between the driver and a state machine that *executes* requests on another thread,
-//! such as the commands of Redis. The part `execution` says when the driver uses it.
+//! The interface between the driver and a state machine that *executes* requests, such as Redis
+//! commands, on another thread. The `execution` module describes when the driver uses it.
 
 use std::any::Any;
 use std::fmt::Debug;
@@ -17,51 +17,54 @@ use crate::driver::consensus::{Job, Stopwatch};
 /// A state machine that executes some requests. The leader runs such a write once, and only its
 /// effects become an entry.
 pub trait Executor {
-    /// Whether a command or query is one that it executes.
+    /// Whether this command or query must be executed.
     fn needs_execution(&self, request: &[u8]) -> bool;
 
-    /// Whether a query of another kind is too much work for the event loop at present.
+    /// Whether a query that needs no execution is currently too expensive for the event loop.
     fn is_slow(&self, query: &[u8]) -> bool;
 
-    /// Answers a read on the event loop, if that is little work.
+    /// Serves a read on the event loop if it is cheap.
     fn try_read(&self, read: &ExecutorRead) -> Result<ReadOutput, TryReadError>;
 
-    /// The job that answers a long read from the present state, in which no key has expired.
+    /// Creates a job that serves a slow read from the current state, in which no key has expired.
     fn read_job(&self, read: ExecutorRead) -> Job;
 
-    /// The job that executes these writes, on the present state with the uncommitted entries on top.
+    /// Creates a job that executes writes on the current state with the uncommitted entries applied
+    /// on top.
     fn write_job(&self, writes: ExecutorWrites) -> Job;
 
-    /// Whether the next entry has at least so many effects, and a job could spare the event loop that work.
+    /// Whether the next entry has at least `min_effects` effects, and a job could take that work
+    /// off the event loop.
     fn is_heavy(&self, entry: EntryRef<'_>, min_effects: usize) -> bool;
 
-    /// The job that applies the next entry to a clone of the state. The batch has only that entry.
+    /// Creates a job that applies the next entry to a clone of the state. The batch contains only
+    /// that entry.
     fn heavy_entry_job(&self, entry: Batch) -> Job;
 
-    /// The digest of the script with the longest run since the last call, and the time of that run.
-    /// It is called only while no job is running.
+    /// Returns the digest and run time of the slowest script since the last call. Called only while
+    /// no job is running.
     fn take_slowest_script(&self) -> Option<(String, Duration)> {
         None
     }
 
-    /// The memory of the process for scripts. This, too, is called only while no job is running.
+    /// The memory used by the script interpreter process. Called only while no job is running.
     fn interpreter_bytes(&self) -> u64;
 }
 
-/// A read that may be answered from the present state.
+/// A read that may be served from the current state.
 pub struct ExecutorRead {
     pub request: ExecutorRequest,
-    /// The time by which keys count as expired.
+    /// The log time against which key expiry is evaluated.
     pub log_time: LogTime,
-    /// How long ago this node heard a leader. The reply tells that.
+    /// The time since this node's last contact with a leader, which the reply includes.
     pub staleness: Option<Duration>,
     pub max_script_time: Duration,
     pub memory_budget: MemoryBudget,
-    /// The used and the available bytes of memory, as monitors are told them.
+    /// The used and available memory in bytes, as reported to monitoring.
     pub memory_gauge: (u64, Option<u64>),
 }
 
-/// The reply to a read.
+/// The result of an executed read.
 #[derive(Debug)]
 pub struct ReadOutput {
     pub reply: ReadReply,
@@ -72,11 +75,11 @@ pub struct ReadOutput {
 #[derive(Debug)]
 pub enum ReadReply {
     Frames(BytesMut),
-    /// An answer that is encoded while its client reads it.
+    /// A response that is encoded incrementally as the client reads it.
     Streaming(StreamingResponse),
 }
 
-/// An answer, with what each of its frames tells of the read.
+/// A large response, with the read metadata that each of its frames carries.
 #[derive(Debug)]
 pub struct StreamingResponse {
     pub read_index: Index,
@@ -85,62 +88,66 @@ pub struct StreamingResponse {
     pub parts: Box<dyn ResponseParts>,
 }
 
-/// What is left of an answer.
+/// The parts of a response that haven't been encoded yet.
 pub trait ResponseParts: Debug + Send {
-    /// Appends the next part. It fits into a frame. Returns how many elements it had to find in the store.
+    /// Appends the next part, which fits into one frame. Returns the number of elements looked up
+    /// in the store.
     fn encode_next(&mut self, out: &mut BytesMut) -> usize;
 
-    /// The length of the parts that are still to come.
+    /// The total size of the remaining parts.
     fn remaining_bytes(&self) -> usize;
 
-    /// The memory that it takes beside the values that it shares with the store. It stays the same to the end.
+    /// The memory used, excluding values shared with the store. It is constant for the lifetime of
+    /// the response.
     fn owned_bytes(&self) -> usize;
 
-    /// How much of the store it keeps alive, even if the store replaces or deletes that.
+    /// How much store data the response keeps alive, even if the store replaces or deletes that
+    /// data.
     fn shared_bytes(&self) -> usize {
         self.remaining_bytes()
     }
 }
 
-/// Why a read has no answer yet.
+/// Why a read couldn't be served immediately.
 pub enum TryReadError {
-    /// It has met an expired key, and must wait for the entry that deletes it.
+    /// The read encountered an expired key, and must wait for the entry that deletes it.
     ExpiredKey,
-    /// It is too much work for the event loop, and needs a job.
+    /// The read is too expensive for the event loop, and needs a job.
     TooSlow,
 }
 
-/// A client's request.
+/// A client request as it is passed to the executor.
 pub struct ExecutorRequest {
-    /// The client's number for it.
+    /// The id that the client assigned to the request.
     pub id: u64,
     pub bytes: Bytes,
     /// `None` if the node ignores permissions.
     pub identity: Option<ClientIdentity>,
 }
 
-/// Requests that are to become the entries from `first` on.
+/// The input of a write job: requests that will become the entries starting at `first_entry`.
 pub struct ExecutorWrites {
-    /// The entries between the present state and `first`.
+    /// The entries between the applied state and `first_entry`.
     pub uncommitted: Vec<Batch>,
     pub first_entry: LogId,
-    /// The log time that the new entries get.
+    /// The log time of the new entries.
     pub log_time: LogTime,
     pub requests: Vec<ExecutorRequest>,
     pub max_value_bytes: u64,
     pub max_script_time: Duration,
-    /// How much more memory the data may take.
+    /// How much the data may still grow.
     pub headroom: WriteHeadroom,
-    /// How much memory the job may take, for all requests together.
+    /// The memory that the job may use for all requests together.
     pub memory_budget: MemoryBudget,
-    /// The job keeps here which of the requests it is executing.
+    /// The position in `requests` of the request that is being executed. The job updates it.
     pub position: Arc<AtomicUsize>,
 }
 
 /// The result of one request.
 #[derive(Debug)]
 pub enum ExecutionResult {
-    /// The next entry. Once it is applied, the client gets `reply`, or else the state machine's answer.
+    /// The next entry. Once it is applied, the client receives `reply`, or the state machine's
+    /// response if that is `None`.
     Entry {
         kind: EntryKind,
         payload: Bytes,
@@ -156,11 +163,12 @@ pub enum ExecutionResult {
     Read(ReadOutput),
     /// The state after a heavy entry.
     Prepared(Box<dyn Any + Send>),
-    /// A write that gets no entry.
+    /// A write that was rejected without producing an entry.
     Rejected(RequestError),
 }
 
-/// A job with the results of its first requests. It may leave the others to the next job.
+/// Creates a job that returns results for a prefix of its requests. It may leave the rest to the
+/// next job.
 pub fn executor_job(
     work: impl FnOnce(Stopwatch<'_>) -> Vec<ExecutionResult> + Send + 'static,
 ) -> Job {

@@ -1,4 +1,5 @@
-//! Where a node gets its state from: an empty machine, a snapshot, or the bookmark of a machine on disk.
+//! Creates a node's state from an empty state machine, from a snapshot, or from the *bookmark* that
+//! an on-disk state machine stores to resume from.
 
 use std::any::Any;
 use std::fmt;
@@ -17,21 +18,21 @@ use raft_wire::DescribeFn;
 use super::custom_machine::MachineAdapter;
 use super::{DynLoader, MachineState, StoreFactory, StoreLoader};
 
-/// Which state machine a node runs. For a program's own one, this holds the machine itself.
+/// The state machine that a node runs. For a custom state machine, this also holds the instance.
 #[derive(Clone)]
 pub struct MachineType {
     /// `None` for the key-value store.
     pub name: Option<&'static str>,
-    /// What the trace shows of its commands and queries.
+    /// Formats the state machine's commands and queries for the trace.
     pub(crate) describe: DescribeFn,
     source: MachineSource,
 }
 
 #[derive(Clone)]
 enum MachineSource {
-    /// The node makes as many stores as it needs.
+    /// The key-value store. The node creates as many instances as it needs.
     Store { without_data: fn(CommonState) -> MachineState, loader: fn() -> Box<dyn DynLoader> },
-    /// The program has given it one machine.
+    /// A custom state machine. The application provides a single instance.
     Custom(Arc<dyn MachineInstance>),
 }
 
@@ -49,11 +50,11 @@ impl MachineType {
         MachineType { name: None, describe, source }
     }
 
-    /// A program's own machine, for one node.
+    /// Wraps a custom state machine for use by one node.
     ///
     /// # Panics
     ///
-    /// If it has a name that no machine can have.
+    /// Panics if the state machine's name is invalid.
     #[must_use]
     pub fn custom<M: machine::Machine>(machine: M) -> MachineType {
         let name = M::NAME;
@@ -61,7 +62,7 @@ impl MachineType {
         MachineType::from_shared(Arc::new(SharedMachine::new(machine)))
     }
 
-    /// The same for a machine that `Default` makes.
+    /// Like `custom`, for a state machine that is created with `Default`.
     #[must_use]
     pub fn of<M: StateMachine>() -> MachineType {
         MachineType::custom(StateMachineAdapter::<M>::default())
@@ -75,13 +76,14 @@ impl MachineType {
         }
     }
 
-    /// The state before the first entry. A program's own machine must be empty already.
+    /// The state before the first entry. A custom state machine must already be empty.
     #[must_use]
     pub fn empty(&self) -> MachineState {
         self.without_data(CommonState::default())
     }
 
-    /// A state with only these sessions, users and settings. It doesn't call a program's own machine.
+    /// Returns a state with only the given sessions, users and settings, without calling a custom
+    /// state machine.
     pub(crate) fn without_data(&self, common: CommonState) -> MachineState {
         match &self.source {
             MachineSource::Store { without_data, .. } => without_data(common),
@@ -89,7 +91,8 @@ impl MachineType {
         }
     }
 
-    /// Loads a snapshot: into a new store, or in place of the state of a program's own machine.
+    /// Returns a snapshot loader, which fills a new store or replaces a custom state machine's
+    /// state in place.
     pub(super) fn loader(&self) -> Box<dyn DynLoader> {
         match &self.source {
             MachineSource::Store { loader, .. } => loader(),
@@ -105,7 +108,7 @@ impl MachineType {
         }
     }
 
-    /// Shows a program's own machine to a test, while no job works on it.
+    /// Lets a test inspect a custom state machine while no job is using it.
     pub fn inspect<M: machine::Machine, T>(&self, f: impl FnOnce(&M) -> T) -> Result<T, Error> {
         let instance: Arc<dyn Any> = self.instance().ok_or("the node runs the store")?;
         let shared: &SharedMachine<M> =
@@ -120,23 +123,24 @@ impl fmt::Debug for MachineType {
     }
 }
 
-/// A program's own machine, without its type.
+/// A type-erased custom state machine.
 pub trait MachineInstance: Any + Send + Sync {
     fn without_data(self: Arc<Self>, common: CommonState) -> MachineState;
     fn loader(self: Arc<Self>) -> Box<dyn DynLoader>;
-    /// Empties the machine, and returns its hash.
+    /// Clears the state machine, and returns its hash.
     fn clear(self: Arc<Self>) -> Result<u128, Error>;
-    /// `None` for a machine in memory.
+    /// `None` for an in-memory state machine.
     fn bookmark(&self) -> Result<Option<Bookmark>, MachineError>;
     /// From now on, each commit updates a bookmark for this data directory.
     fn enable_bookmark(&self, owner: Incarnation);
-    /// The state that the machine has on disk.
+    /// Resumes from the state that the state machine has on disk.
     fn resume(
         self: Arc<Self>,
         bookmark: Bookmark,
         seal: &BookmarkManifest,
     ) -> Result<MachineState, Error>;
-    /// Makes the next start rebuild the machine. It can't be used any more.
+    /// Forces a rebuild of the state machine at the next start. The instance is unusable
+    /// afterwards.
     fn revoke_bookmark(&self) -> Result<(), MachineError>;
 }
 
@@ -188,9 +192,10 @@ impl<M: machine::Machine> MachineInstance for SharedMachine<M> {
     }
 }
 
-/// Loads a snapshot into a program's own machine.
+/// Loads a snapshot into a custom state machine.
 struct InPlaceLoader<M> {
-    /// The machine, until the first bytes arrive. The event loop makes the loader, and must not wait for `clear`.
+    /// The state machine to clear when the first bytes arrive. The event loop creates the loader,
+    /// and must not block on `clear`.
     pending_clear: Option<Arc<SharedMachine<M>>>,
     loader: ImageLoader<CustomMachine<M>>,
 }

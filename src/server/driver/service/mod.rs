@@ -1,6 +1,8 @@
-//! A state machine as the driver sees it. This folder has only interfaces and adapters, and no state of the driver.
+//! The driver's interface to a state machine. This module contains only traits and adapters, and no
+//! driver state.
 //!
-//! The key-value store implements all of it, in `kv_server`. A program's own machine gets it from [`custom_machine`].
+//! The key-value store implements the whole interface in `kv_server`. [`custom_machine`] adapts a
+//! custom state machine to it.
 
 mod budget;
 mod custom_machine;
@@ -38,9 +40,9 @@ use super::consensus::{FatalError, NodeLimits};
 /// A state machine with its sessions and users.
 pub trait MachineService: StreamService + Any + Send {
     fn machine_type(&self) -> MachineType;
-    /// The store itself, for a caller that knows its type.
+    /// The store itself, for a caller that downcasts it.
     fn as_any(&self) -> &dyn Any;
-    /// `None` for the store.
+    /// `None` for the key-value store.
     fn as_custom(&self) -> Option<&dyn CustomMachineService> {
         None
     }
@@ -49,23 +51,26 @@ pub trait MachineService: StreamService + Any + Send {
         let index = self.common().applied().index;
         (index > Index::ZERO).then(|| CheckpointReport { index, hash: self.state_hash() })
     }
-    /// The state that every machine has: sessions, users, settings, and the last applied entry.
+    /// The state common to all state machines: sessions, users, settings, and the last applied
+    /// entry.
     fn common(&self) -> &CommonState;
-    /// The state hash. A program's own machine may panic here, unless it was just loaded or is at a checkpoint.
+    /// The state hash. A custom state machine may panic here, unless it was just loaded or is at a
+    /// checkpoint.
     fn state_hash(&self) -> u128;
-    /// The state hash after any entry.
+    /// Like `state_hash`, but can be called after any entry.
     fn try_state_hash(&mut self) -> Result<u128, Error> {
         Ok(self.state_hash())
     }
-    /// The content of a snapshot. `hash` is the present state hash, which may be slow to compute.
+    /// Returns the content for a snapshot. `hash` is the current state hash, which may be slow to
+    /// compute.
     fn snapshot_image(&self, hash: u128) -> SnapshotImage;
-    /// The earliest log time at which something expires.
+    /// The earliest log time at which a key or session expires.
     fn earliest_expiry(&self) -> Option<LogTime>;
     fn usage(&self) -> StateUsage;
 
-    /// Checks a command before it is proposed. Returns the feature level that it needs.
+    /// Validates a command before it is proposed. Returns the feature level that it requires.
     fn validate_command(&self, command: &[u8], limits: &NodeLimits) -> Result<u32, RequestError>;
-    /// How a command may make the state larger; `None` if it can't.
+    /// How a command may grow the state, or `None` if it can't.
     fn growth(&self, command: &[u8]) -> Option<StateGrowth>;
     /// Checks that a user may make a request: a command, a query or a watch.
     fn authorize(&self, requester: &Requester, request: &RequestBody)
@@ -73,9 +78,9 @@ pub trait MachineService: StreamService + Any + Send {
 
     /// Applies the next entry. Also returns how many steps that took.
     fn apply(&mut self, entry: EntryRef<'_>) -> Result<(ApplyResult, usize), FatalError>;
-    /// The answer to the last entry. Empty if it wasn't a command.
+    /// The response to the last applied entry. Empty if the entry wasn't a command.
     fn last_response(&self) -> &[u8];
-    /// Appends the answer to a query of this user to `out`.
+    /// Runs a query as `user`, and appends the response to `out`.
     fn query(&self, user: Option<&str>, query: &[u8], out: &mut BytesMut) -> Result<(), Error>;
     /// Swaps states with `loaded`, a service of the same type that was loaded from a snapshot.
     fn install(&mut self, loaded: &mut dyn Any);
@@ -83,7 +88,7 @@ pub trait MachineService: StreamService + Any + Send {
     /// It keeps no history.
     fn advance_to(self: Box<Self>, index: Index, time: LogTime) -> Box<dyn MachineService>;
 
-    /// Applies entries before the node serves.
+    /// Applies entries before the node starts serving.
     fn replay(&mut self, entries: &Batch) -> Result<(), FatalError> {
         for entry in entries.iter() {
             self.apply(entry)?;
@@ -91,12 +96,13 @@ pub trait MachineService: StreamService + Any + Send {
         Ok(())
     }
 
-    /// What executes requests before they become entries, if the machine has such requests.
+    /// The executor, if this state machine executes requests before they become entries.
     fn executor(&self) -> Option<&dyn Executor> {
         None
     }
 
-    /// Takes what a job has prepared for its entry: the last one of the log, or the next to apply.
+    /// Stores the state that a job prepared for an entry, which is either the last in the log or
+    /// the next to apply.
     fn set_prepared(&mut self, _: LogId, _prepared: Box<dyn Any + Send>) {}
 
     /// The earliest log time from which reads may have to wait for an entry.
@@ -104,35 +110,37 @@ pub trait MachineService: StreamService + Any + Send {
         None
     }
 
-    /// Whether the answer to a query might show something that had expired by `now`.
+    /// Whether a query might observe something that had expired by `now`.
     fn might_read_expired(&self, _query: &[u8], _now: LogTime) -> bool {
         false
     }
 
-    /// The feature level that a client needs to read an answer.
+    /// The feature level that a client needs to decode a response.
     fn response_feature_level(&self, _response: &[u8]) -> u32 {
         0
     }
 
-    /// Defragments about `bytes` of memory after this position. Returns where to go on.
+    /// Defragments about `bytes` of memory after the given position. Returns the position to resume
+    /// from.
     fn defragment(&mut self, _after: &[u8], _bytes: usize) -> Option<Vec<u8>> {
         None
     }
 }
 
-/// How large a state is.
+/// The memory and disk usage of a state.
 #[derive(Clone, Copy, Default)]
 pub struct StateUsage {
     pub keys: u64,
-    /// The bytes of the data itself.
+    /// The size of the data itself.
     pub bytes: u64,
-    /// What the structures around the data take.
+    /// The overhead of the data structures.
     pub overhead_bytes: u64,
-    /// What a program's own machine keeps on disk. It counts for snapshots, but takes no memory.
+    /// The size of a custom state machine's data on disk. It counts towards the snapshot size, but
+    /// uses no memory.
     pub disk_bytes: u64,
-    /// What the applied entries take that are kept for watches.
+    /// The size of the applied entries that are retained for watches.
     pub history_bytes: u64,
-    /// Whether scans keep earlier states.
+    /// Whether scans are retaining earlier states.
     pub has_views: bool,
 }
 
@@ -142,23 +150,23 @@ impl StateUsage {
     }
 }
 
-/// How a command may make the state larger.
+/// How a command may grow the state.
 #[derive(Clone, Copy, Default)]
 pub struct StateGrowth {
-    /// It only replaces values by others of the same length.
+    /// The command only replaces values with values of the same size.
     pub is_same_size: bool,
-    /// It may use the memory that is reserved for locks and leases.
+    /// The command may use the memory that is reserved for locks and leases.
     pub uses_lock_reserve: bool,
 }
 
-/// The service of the key-value store, which this crate doesn't know.
+/// Creates the service for the key-value store, which is implemented outside this crate.
 pub trait StoreFactory: 'static {
     type Store: NativeMachine + Default;
 
     fn new_service(state: ReplicatedState<Self::Store>) -> Box<dyn MachineService>;
 }
 
-/// A [`ImageLoader`] of snapshots without its type parameter.
+/// A type-erased snapshot [`ImageLoader`].
 pub trait DynLoader: Send {
     fn load_chunk(&mut self, bytes: &[u8]) -> Result<(), Error>;
     fn finish(self: Box<Self>) -> Result<MachineState, Error>;
@@ -181,14 +189,15 @@ impl<S: StoreFactory> DynLoader for StoreLoader<S> {
 pub struct MachineState(pub(crate) Box<dyn MachineService>);
 
 impl MachineState {
-    /// The same state as of a later index. It has no history before that.
+    /// Returns the same state as of a later index, without any history before that index.
     pub(crate) fn advance_to(self, index: Index) -> MachineState {
         assert!(index > self.0.common().applied().index, "the state never goes back");
         let time = self.0.common().log_time();
         MachineState(self.0.advance_to(index, time))
     }
 
-    /// The same state at a later log time. That stops where something expires, which takes an entry.
+    /// Returns the same state at a later log time. The time stops short of the next expiry, since
+    /// expiry requires an entry.
     pub(crate) fn advance_time_to(self, time: LogTime) -> MachineState {
         let common = self.0.common();
         let index = common.applied().index;
@@ -212,7 +221,7 @@ impl fmt::Debug for dyn DynLoader {
 }
 
 impl fmt::Debug for dyn MachineService {
-    /// Leaves out the state, which may be large.
+    /// Omits the state, which may be large.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:?} at {}", self.machine_type().name, self.common().applied())
     }

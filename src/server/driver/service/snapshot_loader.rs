@@ -1,5 +1,5 @@
-//! Loads snapshots. It connects `machine`, which knows what the content means, and `storage`,
-//! which knows how snapshot files are written and read.
+//! Loads snapshots. This module connects `machine`, which decodes the content, with `storage`,
+//! which reads and writes snapshot files.
 
 use std::any::Any;
 use std::io;
@@ -16,21 +16,22 @@ use raft_storage::{PayloadError, SnapshotSink};
 use super::machine_type::MachineType;
 use super::{DynLoader, MachineState};
 
-/// How many chunks may wait for the loading thread. That is more than `storage` reads at a time.
+/// The capacity of the loader thread's channel. It exceeds the number of chunks that `storage`
+/// reads at a time.
 const MAX_QUEUED_CHUNKS: usize = 32;
 
-/// A state machine that is being loaded from a snapshot.
+/// A snapshot sink that loads a state machine.
 #[derive(Debug)]
 pub enum SnapshotLoader {
-    /// There is more to load.
+    /// Loading is in progress on the calling thread.
     Inline(Box<dyn DynLoader>),
-    /// There is more to load, and a thread of its own loads it.
+    /// Loading is in progress on a dedicated thread.
     Background(LoaderThread),
     /// The state machine is complete.
     Loaded(MachineState),
     /// The snapshot is verified, but not loaded.
     VerifyOnly,
-    /// The snapshot isn't even read.
+    /// The snapshot's payload isn't read.
     Skipped,
     /// The snapshot can't be loaded.
     Failed,
@@ -42,16 +43,17 @@ impl SnapshotLoader {
         Box::new(SnapshotLoader::Inline(machine_type.loader()))
     }
 
-    /// The same, but a thread of its own loads each chunk while the next ones are read and
-    /// verified. This is for the start of a node, when nothing else needs the processor.
+    /// Like `sink`, but a dedicated thread loads each chunk while the next ones are read and
+    /// verified. This is meant for startup, when nothing else needs the CPU.
     pub(crate) fn background_sink(machine_type: &MachineType) -> Box<dyn SnapshotSink> {
-        // The thread of a dropped sink works on for a while. The next sink would share a program's machine with it.
+        // A dropped sink's thread keeps running for a while, and would share a custom state machine
+        // with the next sink.
         if machine_type.instance().is_some() {
             return SnapshotLoader::sink(machine_type);
         }
         match LoaderThread::spawn(machine_type) {
             Ok(thread) => Box::new(SnapshotLoader::Background(thread)),
-            // If the system can't create another thread, the calling one loads the snapshot.
+            // If the thread can't be spawned, load the snapshot on the calling thread.
             Err(_) => SnapshotLoader::sink(machine_type),
         }
     }
@@ -79,8 +81,8 @@ impl SnapshotLoader {
     }
 }
 
-/// Checks that a snapshot that should end with the entry `last` at this log time contains that
-/// state. The node that wrote the snapshot may have been faulty.
+/// Checks that a loaded state ends at the entry `last` and the log time `time`, as its snapshot
+/// claims. The node that wrote the snapshot may have been faulty.
 pub fn check_last_applied(
     machine: &MachineState,
     last: LogId,
@@ -143,7 +145,7 @@ impl SnapshotSink for SnapshotLoader {
 #[derive(Debug)]
 pub struct LoaderThread {
     chunk_tx: SyncSender<Vec<u8>>,
-    /// The buffers of loaded chunks, to be used again.
+    /// Returns the buffers of loaded chunks for reuse.
     recycle_rx: Receiver<Vec<u8>>,
     thread: JoinHandle<Result<MachineState, PayloadError>>,
 }
@@ -164,7 +166,7 @@ impl LoaderThread {
         let mut chunk = self.recycle_rx.try_recv().unwrap_or_default();
         chunk.clear();
         chunk.extend_from_slice(payload);
-        // If the thread has ended, it has found an error, which `finish` returns.
+        // If the thread has exited, it hit an error, which `finish` returns.
         let _ = self.chunk_tx.send(chunk);
     }
 
@@ -182,7 +184,7 @@ fn load_chunks(
 ) -> Result<MachineState, Error> {
     for chunk in chunk_rx {
         loader.load_chunk(&chunk)?;
-        // The other side is gone if the read of the file has failed.
+        // The receiver is gone if reading the file failed.
         let _ = recycle_tx.send(chunk);
     }
     loader.finish()

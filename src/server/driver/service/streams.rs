@@ -1,4 +1,4 @@
-//! What a machine with scans and watches does for the driver, and what it gets from it.
+//! The interface between the driver and a state machine that supports scans and watches.
 
 use std::any::Any;
 use std::time::Duration;
@@ -10,18 +10,18 @@ use raft_wire::{GateAnnouncement, GateRoster};
 use crate::driver::clients::{ClientRead, Clients, RequestError};
 use crate::driver::consensus::{ClientId, RaftHandle};
 
-/// Scans and watches: the requests with many replies. The defaults are for a machine that has none,
-/// and so never gets such a request.
+/// Scans and watches: the requests that produce a stream of replies. The default methods are for a
+/// state machine that supports neither, and so never receives such a request.
 pub trait StreamService {
-    /// Begins a watch. If the node `is_cut_off` from its leader, it may miss changes.
+    /// Starts a watch. If the node is isolated from its leader, it may miss changes.
     fn start_watch(&mut self, _: &mut StreamContext<'_>, _: ClientWatch, _is_isolated: bool) {}
 
-    /// Checks the query of a scan.
+    /// Validates the query of a scan.
     fn validate_scan(&self, _query: &[u8]) -> Result<(), RequestError> {
         Ok(())
     }
 
-    /// Answers a confirmed scan with its first page. Returns how much work that was, in bytes of a reply.
+    /// Sends the first page of a confirmed scan. Returns the cost, expressed in reply bytes.
     fn start_scan(
         &mut self,
         _: &mut StreamContext<'_>,
@@ -31,39 +31,40 @@ pub trait StreamService {
         0
     }
 
-    /// Whether a query asks for the values of all keys.
+    /// Whether a query requests the values of all keys.
     fn reads_all_keys(&self, _query: &[u8]) -> bool {
         false
     }
 
-    /// Whether a watch asks for the changes of all keys.
+    /// Whether a watch requests the changes to all keys.
     fn watches_all_keys(&self, _keys: &[u8]) -> bool {
         false
     }
 
-    /// Tells the watches about entries that were just applied.
+    /// Notifies the watches of entries that were just applied.
     fn on_applied(&mut self, _: &mut StreamContext<'_>, _: &Batch) {}
 
-    /// Ends the streams that the present users and roles don't permit.
+    /// Closes the streams that the current users and roles no longer permit.
     fn recheck_permissions(&mut self, _: &mut StreamContext<'_>) {}
 
-    /// A turn begins. Scans may take `spare_memory` for the states that they read.
+    /// Starts an event loop iteration. Scans may use `spare_memory` for the states that they
+    /// retain.
     fn tick(&mut self, _: &mut StreamContext<'_>, _is_isolated: bool, _spare_memory: u64) {}
 
-    /// Produces replies, as far as this turn allows. Returns whether there were any.
+    /// Produces replies within this iteration's budget. Returns whether there were any.
     fn produce_replies(&mut self, _: &mut StreamContext<'_>) -> bool {
         false
     }
 
-    /// When there is something to do: `now` if this turn has left work.
+    /// When there is work to do next: `now` if this iteration left work unfinished.
     fn deadline(&self, _: &Clients, _now: Time) -> Option<Time> {
         None
     }
 
-    /// A client has read some of its replies.
+    /// Resumes a client's streams after it has consumed some of its replies.
     fn resume_client(&mut self, _: ClientId, _: &Clients) {}
 
-    /// Takes the announcement of a gate, and returns the gates of its group.
+    /// Records a gate's announcement, and returns the gates in its group.
     fn handle_gate_announcement(
         &mut self,
         context: &mut StreamContext<'_>,
@@ -73,10 +74,10 @@ pub trait StreamService {
         GateRoster { is_complete: context.is_active_leader, gates: Vec::new() }
     }
 
-    /// A client has disconnected.
+    /// Drops the streams of a client that has disconnected.
     fn on_client_disconnected(&mut self, _: &mut StreamContext<'_>, _: ClientId) {}
 
-    /// Ends all streams for this reason.
+    /// Closes all streams with the given error.
     fn close_all(&mut self, _: &mut StreamContext<'_>, _: &RequestError) {}
 }
 
@@ -84,22 +85,23 @@ pub trait StreamService {
 pub struct ClientWatch {
     pub client: ClientId,
     pub request_id: u64,
-    /// The first entry whose changes it wants; `None` for the next one.
+    /// The first entry whose changes are requested, or `None` for the next entry.
     pub start_index: Option<Index>,
     pub keys: Bytes,
 }
 
-/// What streams use of the driver.
+/// The driver state that scans and watches can access.
 pub struct StreamContext<'a> {
     pub now: Time,
     pub clients: &'a mut Clients,
     /// How many bytes of applied entries are kept for watches.
     pub history_bytes: usize,
-    /// How much memory changes have copied so far, if an earlier state was always kept.
+    /// The bytes that copy-on-write would have copied so far if an earlier state had always been
+    /// retained.
     pub copied_bytes: u64,
-    /// Whether this node leads, and isn't shutting down.
+    /// Whether this node is the leader and isn't shutting down.
     pub is_active_leader: bool,
-    /// Whether this node lets everybody do everything, whatever the permissions are.
+    /// Whether this node allows every request regardless of permissions.
     pub ignores_permissions: bool,
     pub election_timeout: Duration,
     consensus: &'a mut RaftHandle,
@@ -124,7 +126,8 @@ impl<'a> StreamContext<'a> {
         }
     }
 
-    /// This node's address in the configuration, if it leads. It is empty for a leader that was removed.
+    /// This node's address in the configuration, if it is the leader. It is empty for a leader that
+    /// was removed.
     pub fn address_if_leader(&self) -> Option<&str> {
         self.consensus.raft().leadership_term()?;
         let (_, configuration) = self.consensus.raft().configuration();
@@ -135,7 +138,7 @@ impl<'a> StreamContext<'a> {
         )
     }
 
-    /// Lets the file thread drop something large.
+    /// Drops a large value on the file thread instead of the event loop.
     pub fn defer_drop(&mut self, value: impl Any + Send) {
         self.consensus.outbox().defer_drop(Box::new(value));
     }

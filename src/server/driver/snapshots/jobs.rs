@@ -1,7 +1,9 @@
-//! What the snapshot thread does: it reads the chunks of a program's own machine, and restores one.
+//! The jobs of the snapshot thread: dumping a custom state machine's snapshot chunks, and restoring
+//! it from a snapshot.
 //!
-//! Either may take any time, so the file thread must not wait for it. The payload passes between the two threads
-//! through a channel. They [take turns](super::thread), so the channel holds at most one step.
+//! Either may take arbitrarily long, so the file thread must not wait for it. The payload passes
+//! between the two threads through a channel. The threads [alternate](super::thread), so the
+//! channel holds at most one step.
 
 use std::sync::mpsc::{Receiver, Sender, channel};
 
@@ -15,9 +17,9 @@ use crate::driver::service::{MachineType, SnapshotLoader};
 
 #[derive(Debug)]
 pub(crate) enum SnapshotReport {
-    /// The file thread can write another step. The dump comes back unless that is its last one.
+    /// The file thread can write another step. The dump is returned unless this was its last step.
     DumpProgress(Option<SnapshotDump>),
-    /// The machine has taken all that the file thread has read so far.
+    /// The state machine has consumed everything that the file thread has read so far.
     RestoreProgress(SnapshotRestore),
     Restored {
         header: Box<SnapshotHeader>,
@@ -26,7 +28,7 @@ pub(crate) enum SnapshotReport {
     RestoreFailed(PayloadError),
 }
 
-/// An image on its way to the file thread.
+/// Streams a snapshot image to the file thread.
 #[derive(Debug)]
 pub(crate) struct SnapshotDump {
     image: Box<SnapshotImage>,
@@ -39,7 +41,7 @@ struct DumpStep {
     outcome: Option<DumpOutcome>,
 }
 
-/// What an image says of itself after its last byte.
+/// The status of an image after its last byte was read.
 #[derive(Debug)]
 struct DumpOutcome {
     is_valid: bool,
@@ -47,7 +49,7 @@ struct DumpOutcome {
 }
 
 impl SnapshotDump {
-    /// Also returns the file thread's end of the channel.
+    /// Creates a dump, and the source from which the file thread reads it.
     pub(super) fn start(image: SnapshotImage) -> (SnapshotDump, Box<dyn SnapshotSource>) {
         let (sender, receiver) = channel();
         let dump = SnapshotDump { image: Box::new(image), step_tx: sender };
@@ -93,7 +95,7 @@ impl SnapshotSource for DumpSource {
     }
 }
 
-/// A snapshot on its way from the file thread into the machine.
+/// Streams a snapshot from the file thread into the state machine.
 #[derive(Debug)]
 pub(crate) struct SnapshotRestore {
     payload_rx: Receiver<Vec<u8>>,
@@ -101,7 +103,7 @@ pub(crate) struct SnapshotRestore {
 }
 
 impl SnapshotRestore {
-    /// Also returns the file thread's end of the channel.
+    /// Creates a restore, and the sink into which the file thread writes.
     pub(super) fn start(machine_type: &MachineType) -> (SnapshotRestore, Box<dyn SnapshotSink>) {
         let (sender, payload_rx) = channel();
         (
@@ -117,7 +119,8 @@ impl SnapshotRestore {
         })
     }
 
-    /// For when the file thread has read and verified the whole file.
+    /// Creates the job that completes the restore once the file thread has read and verified the
+    /// whole file.
     pub(super) fn into_final_job(mut self, header: SnapshotHeader) -> Job {
         new_job(move || {
             self.feed_sink()?;

@@ -1,7 +1,8 @@
 //! Taking, sending and receiving snapshots.
 //!
-//! It guards that a snapshot never contradicts the log or the cluster. One is written only when the log is durable up
-//! to its last entry, sent only while its state is undisputed, and installed only when it is verified and durable.
+//! This module ensures that a snapshot never contradicts the log or the cluster. A snapshot is
+//! written only when the log is durable up to its last entry, sent only while its state hash is
+//! undisputed among the members, and installed only when it is verified and durable.
 
 mod jobs;
 mod log_budget;
@@ -37,25 +38,25 @@ use super::service::MachineState;
 #[derive(Debug, Default)]
 pub(crate) struct SnapshotManager {
     schedule: SnapshotSchedule,
-    /// A snapshot that isn't written before the log is durable up to its last entry.
+    /// A snapshot that is waiting for the log to be durable up to its last entry.
     pending: Option<PendingSnapshot>,
-    /// The value of [`Replica::copied_bytes`] when the last one was begun.
+    /// The value of [`Replica::copied_bytes`] when the last snapshot started.
     copied_bytes_at_start: u64,
     /// A received snapshot that the core may install.
     received: Option<ReceivedSnapshot>,
     in_place_load: Option<InPlaceLoad>,
     thread: SnapshotThread,
-    /// The reads for members that wait until a dispute about the snapshot's state has ended.
+    /// Chunk reads for members, deferred until a dispute about the snapshot's state is resolved.
     deferred_reads: BTreeMap<Member, (SnapshotId, DiskRead)>,
-    /// The chunk that was last read for each member, during its present connection.
+    /// The chunk last read for each member during its current connection.
     chunks: BTreeMap<Member, InstallSnapshot>,
     pinned: Option<PinnedSnapshot>,
-    /// Until when a member that was sent a chunk counts as catching up.
+    /// The end of the period in which a member that was sent a chunk counts as catching up.
     catch_up_until: Time,
 }
 
 impl SnapshotManager {
-    /// `retained` are the undamaged snapshots, the newest first.
+    /// `retained` lists the intact snapshots, newest first.
     pub(crate) fn new(
         consensus: &RaftHandle,
         replica: &Replica,
@@ -81,7 +82,7 @@ impl SnapshotManager {
         })
     }
 
-    /// Lets go of the log and the snapshot that were kept for a transfer that has ended.
+    /// Releases the log entries and the snapshot that were retained for a finished transfer.
     pub(crate) fn release_unneeded(&mut self, consensus: &mut RaftHandle, files: &mut FileQueue) {
         self.expire_catch_up(consensus);
         self.unpin_if_needed(consensus, files);
@@ -92,7 +93,8 @@ impl SnapshotManager {
         earliest([self.schedule.deadline(), pinned_until, self.log_delayed_until(consensus)])
     }
 
-    /// Takes a report of the file thread. Returns the state, if a load in place has ended.
+    /// Handles a report from the file thread. Returns the loaded state if an in-place load has
+    /// finished.
     pub(crate) fn on_file_report(
         &mut self,
         consensus: &mut RaftHandle,
@@ -153,7 +155,7 @@ impl SnapshotManager {
     }
 }
 
-/// What counts towards the next snapshot.
+/// Inputs to the snapshot schedule.
 impl SnapshotManager {
     #[inline]
     pub(crate) fn record_entry(&mut self, entry: EntryRef<'_>, steps: usize, log_time: LogTime) {
@@ -165,7 +167,7 @@ impl SnapshotManager {
         self.schedule.record_log_write(report);
     }
 
-    /// The core has found that a kept snapshot is gone.
+    /// Called when the core finds that a retained snapshot is missing.
     pub(crate) const fn on_snapshot_lost(&mut self) {
         self.schedule.on_snapshot_lost();
     }
@@ -180,8 +182,8 @@ impl SnapshotManager {
         }
     }
 
-    /// Counts the entries that a machine on disk has applied between the newest snapshot and this start. Otherwise
-    /// frequent restarts would put the next snapshot off for ever.
+    /// Accounts for the entries that an on-disk state machine applied between the newest snapshot
+    /// and this startup. Otherwise frequent restarts would postpone the next snapshot forever.
     fn record_resumed_log(&mut self, consensus: &RaftHandle, replica: &Replica) {
         let (snapshot_index, _) = self.newest();
         let resumed_entries = replica.state().applied().index.0.saturating_sub(snapshot_index.0);

@@ -1,7 +1,8 @@
-//! Shares disk and memory between the log and the snapshot that is being written.
+//! Shares disk bandwidth and memory between the log and the snapshot that is being written.
 //!
-//! The log isn't shortened before the snapshot is complete, so it may grow only by an *allowance*
-//! meanwhile. It gets a part of that at once, and earns the rest with the steps of the snapshot:
+//! The log can't be compacted until the snapshot is complete, so its growth is limited to a budget
+//! in the meantime. It receives part of that budget as initial credit, and earns the rest with each
+//! snapshot step:
 //!
 //! | The log has used | The snapshot | The log |
 //! |---|---|---|
@@ -9,12 +10,12 @@
 //! | more | doesn't pause | is written |
 //! | more than it has earned | doesn't pause | waits for the next steps |
 //!
-//! One long write can put the log in debt for many steps. So the log lets its entries go after a
-//! [short time](crate::driver::log::WritePacing), and the debt slows the following ones down.
+//! One large write can put the log in debt for many steps. So the log releases its entries after a
+//! [short delay](crate::driver::log::WritePacing), and the debt slows down later entries.
 //!
-//! Writes also cost memory: they copy the pages that the snapshot has yet to write, and each step frees
-//! only the pages that it has written. While those copies show in the size of the process, writes have to
-//! earn them in the same way.
+//! Writes also cost memory: copy-on-write duplicates the pages that the snapshot has yet to write,
+//! and each step frees only the pages that it has written. While these copies increase the size of
+//! the process, writes must earn credit for them in the same way.
 
 use std::iter;
 use std::time::Duration;
@@ -23,31 +24,32 @@ use raft_model::Time;
 
 use crate::driver::log::SNAPSHOT_STEP_BYTES;
 
-/// The log gets this part of its allowance at once.
+/// The log's initial credit is `budget / INITIAL_CREDIT_DIVISOR`.
 const INITIAL_CREDIT_DIVISOR: u64 = 4;
 
-/// The log doesn't wait for a step that takes longer. Otherwise it wouldn't notice that the disk is
-/// stalled.
+/// The log doesn't wait longer than this for a step. Otherwise it wouldn't detect a stalled disk.
 const MAX_STEP_WAIT: Duration = Duration::from_millis(250);
 
-/// Writes get the copies of so many steps at once, and never owe more. A follower that no majority waits for
-/// slows nobody down, and would pay for all that as soon as it is needed.
+/// The initial copy credit and the maximum copy debt, in steps. A follower that the quorum doesn't
+/// wait for can't slow down clients, so without the cap it would have to repay a large debt as soon
+/// as it is needed.
 const COPY_BURST_STEPS: u64 = 16;
 
-/// A step earns copies of at least this part of its length, so that a full node still takes writes.
+/// Each step earns a copy credit of at least `step size / MIN_COPY_CREDIT_DIVISOR`, so that a full
+/// node still accepts writes.
 const MIN_COPY_CREDIT_DIVISOR: u64 = 4;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SnapshotPacer {
-    /// About how many steps write the file.
+    /// The estimated number of steps needed to write the file.
     write_steps: u64,
     log_credit: ByteCredit,
     copy_limit: CopyLimit,
-    /// When the last step ended; `None` before the first one, which itself waits for the log.
+    /// When the last step finished. `None` before the first step, which itself waits for the log.
     last_step_at: Option<Time>,
 }
 
-/// Bytes that the steps of the snapshot earn, and writes use.
+/// A byte balance that snapshot steps earn and writes spend.
 #[derive(Clone, Copy, Debug)]
 struct ByteCredit {
     bytes_per_step: u64,
@@ -59,7 +61,7 @@ struct ByteCredit {
 enum CopyLimit {
     Unlimited,
     Limited(ByteCredit),
-    /// The snapshot has let go of the state, so writes copy nothing.
+    /// The snapshot has released the state, so writes no longer copy anything.
     StateReleased,
 }
 
@@ -70,7 +72,8 @@ impl ByteCredit {
 }
 
 impl SnapshotPacer {
-    /// For a snapshot of about `snapshot_bytes`. If it gets longer, the log continues to earn.
+    /// Creates a pacer for a snapshot of about `snapshot_bytes`. If the snapshot is larger, the log
+    /// keeps earning credit.
     pub(super) fn new(log_growth_budget: u64, snapshot_bytes: u64) -> SnapshotPacer {
         let write_steps = snapshot_bytes.div_ceil(SNAPSHOT_STEP_BYTES).max(1);
         let earned_bytes = log_growth_budget / INITIAL_CREDIT_DIVISOR;
@@ -85,8 +88,8 @@ impl SnapshotPacer {
         }
     }
 
-    /// Spreads the memory that is still free over the steps. With plenty of it, writes may copy as much
-    /// as the snapshot writes. A limit that is in force stays.
+    /// Spreads the free memory over the steps. With enough free memory, writes may copy as much as
+    /// the snapshot writes. An existing limit is left unchanged.
     pub(super) fn limit_copies(&mut self, free_bytes: u64) {
         if let CopyLimit::Unlimited = self.copy_limit {
             let share = free_bytes / self.write_steps;
@@ -133,7 +136,7 @@ impl SnapshotPacer {
         self.credits().all(|credit| credit.used_bytes <= credit.earned_bytes / 2)
     }
 
-    /// Until when the log waits, unless a step ends before.
+    /// The time until which log writes are delayed, unless a step finishes first.
     pub(super) fn log_delayed_until(&self, now: Time) -> Option<Time> {
         let until = self.last_step_at? + MAX_STEP_WAIT;
         let is_in_debt = self.credits().any(|credit| credit.used_bytes > credit.earned_bytes);

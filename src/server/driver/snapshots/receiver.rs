@@ -1,12 +1,12 @@
 //! Loads a received snapshot, in one of two ways:
 //!
-//! - *Beside* the present state, if both fit into memory. The file thread loads the snapshot while it
-//!   verifies it. When the core installs it, the event loop swaps the two states.
-//! - *In place*. The file thread only verifies the snapshot. When the core installs it, the node drops
-//!   its data and reads the file again. Meanwhile it stores entries and votes, but applies nothing and
-//!   answers no read. The snapshot is durable before the data is dropped, so a crash loses nothing.
-//!   A program gives its node only one machine, which is always loaded this way, by the
-//!   [snapshot thread](super::thread).
+//! - *Alongside* the current state, if both fit in memory. The file thread loads the snapshot while
+//!   verifying it. When the Raft core installs it, the event loop swaps the two states.
+//! - *In place*. The file thread only verifies the snapshot. When the core installs it, the node
+//!   drops its data and reads the file again. During the load it stores entries and votes, but
+//!   applies nothing and serves no reads. The snapshot is durable before the data is dropped, so a
+//!   crash loses nothing. A custom state machine has only one instance, so it is always loaded this
+//!   way, by the [snapshot thread](super::thread).
 
 use raft_consensus::Input;
 use raft_model::SnapshotId;
@@ -24,7 +24,7 @@ use crate::driver::service::{MachineState, SnapshotLoader, check_last_applied};
 #[derive(Debug)]
 pub(super) struct ReceivedSnapshot {
     id: SnapshotId,
-    /// Its state, if that was loaded beside the present one.
+    /// The snapshot's state, if it was loaded alongside the current state.
     machine: Option<MachineState>,
 }
 
@@ -33,12 +33,13 @@ pub(super) struct ReceivedSnapshot {
 pub(super) struct InPlaceLoad {
     id: SnapshotId,
     has_started: bool,
-    /// A newer snapshot that has arrived meanwhile. The file thread reads one at a time.
+    /// A newer snapshot that arrived during the load. The file thread reads one snapshot at a time.
     next: Option<SnapshotId>,
 }
 
 impl SnapshotManager {
-    /// Verifies a snapshot that was received completely.
+    /// Verifies a fully received snapshot, and also loads it if it fits in memory alongside the
+    /// current state.
     pub(crate) fn load_received(
         &mut self,
         files: &mut FileQueue,
@@ -58,7 +59,7 @@ impl SnapshotManager {
         files.load_received(snapshot, sink);
     }
 
-    /// A received snapshot is verified. The core decides whether to install it.
+    /// Passes a received and verified snapshot to the core, which decides whether to install it.
     pub(super) fn on_received(
         &mut self,
         consensus: &mut RaftHandle,
@@ -81,7 +82,8 @@ impl SnapshotManager {
         consensus.handle(Input::SnapshotLoaded { snapshot: id, configuration, log_time });
     }
 
-    /// The core installs the received snapshot. Returns its state, unless that has yet to be loaded in place.
+    /// Installs the received snapshot at the core's request. Returns its state, or `None` if it
+    /// must be loaded in place.
     pub(crate) fn install(
         &mut self,
         consensus: &mut RaftHandle,
@@ -97,16 +99,17 @@ impl SnapshotManager {
         received.machine
     }
 
-    /// The core has decided by now. If it hasn't installed the received snapshot, it never will.
+    /// Drops a received snapshot after the core's decision. If the core hasn't installed it by now,
+    /// it never will.
     pub(crate) fn drop_uninstalled(&mut self, outbox: &mut Outbox) {
         if let Some(received) = self.received.take() {
             outbox.defer_drop(Box::new(received));
         }
     }
 
-    /// Begins to load once the old data and log are freed, since the file thread won't do that during the load.
-    /// A snapshot that is being written still holds the data. So would a job, so the executor must be idle.
-    /// The log goes when its reset is durable.
+    /// Starts the load once the old data and log have been freed, since the file thread won't free
+    /// them during the load. A snapshot that is being written still references the data. So would a
+    /// job, so the executor must be idle. The log is removed once its reset is durable.
     pub(crate) fn start_in_place_load(
         &mut self,
         consensus: &RaftHandle,
@@ -132,14 +135,16 @@ impl SnapshotManager {
         }
     }
 
-    /// The replica has the snapshot's state. Returns a newer snapshot that has arrived during the load.
+    /// Called once the replica has the snapshot's state. Returns any newer snapshot that arrived
+    /// during the load.
     pub(crate) fn on_installed(&mut self, replica: &Replica) -> Option<SnapshotId> {
         self.schedule.on_installed(replica.state().log_time(), replica.machine().usage());
         self.in_place_load.take()?.next
     }
 }
 
-/// The state that was loaded in place. If it isn't the one that `header` promises, the node ends.
+/// Returns the state that was loaded in place. Halts the node if the state doesn't match the
+/// snapshot's header.
 pub(super) fn validate_loaded_state(
     outbox: &mut Outbox,
     header: &SnapshotHeader,

@@ -1,4 +1,4 @@
-//! Clients that ask for a new snapshot, or download one.
+//! Handles client requests to take or download a snapshot.
 
 use std::time::Duration;
 
@@ -10,13 +10,14 @@ use crate::driver::consensus::{RaftHandle, Waiter};
 use crate::driver::log::{DiskRead, FileQueue, Log, ReadRequester, ReadSource};
 use crate::driver::replica::Replica;
 
-/// The most reads of snapshots that may wait for clients.
+/// The maximum number of queued snapshot reads for clients.
 const MAX_QUEUED_READS: usize = 64;
 
-/// A client that hasn't read a chunk for this long has given up its download.
+/// A download counts as abandoned if the client hasn't read a chunk for this long.
 const DOWNLOAD_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A snapshot that a client downloads. Its file stays even if newer snapshots replace it.
+/// A snapshot that a client is downloading. Its file is retained even if newer snapshots replace
+/// it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PinnedSnapshot {
     pub(super) id: SnapshotId,
@@ -40,13 +41,13 @@ impl SnapshotManager {
         Ok(())
     }
 
-    /// Refuses the clients whose snapshots wait for the log, because the disk has no space for it.
+    /// Rejects the clients whose snapshots depend on log writes for which the disk has no space.
     pub(crate) fn reject_on_disk_full(&mut self, consensus: &RaftHandle, clients: &mut Clients) {
         let waiters = self.schedule.take_unserved(consensus.raft().durable_index());
         clients.reject_all(waiters, &RequestError::DiskFullBeforeSnapshot);
     }
 
-    /// Refuses the clients that wait for another checkpoint, because this node no longer leads.
+    /// Rejects the clients that need another checkpoint, because this node is no longer the leader.
     pub(crate) fn reject_on_leadership_loss(
         &mut self,
         consensus: &RaftHandle,
@@ -82,7 +83,7 @@ impl SnapshotManager {
         if files.reads().client_snapshot_reads() >= MAX_QUEUED_READS {
             return Err(RequestError::busy(consensus));
         }
-        // Only one is pinned, so that downloads take a bounded space.
+        // Only one snapshot is pinned, which bounds the disk space that downloads use.
         if is_pinned || self.pinned.is_none() {
             let expires_at = consensus.now() + DOWNLOAD_IDLE_TIMEOUT;
             self.pinned = Some(PinnedSnapshot { id: snapshot, expires_at });

@@ -1,9 +1,10 @@
-//! The snapshots of this node: when the next one is due, which one is being written, which ones are
-//! kept, and which clients wait for one.
+//! Decides when the next snapshot is due, and tracks the snapshot in progress, the retained
+//! snapshots, and the clients that are waiting for one.
 //!
-//! An *interval* is the log between two snapshots. It is *bounded* with `LogRatio = auto`, and on a
-//! volume that is too small for another ratio. Then the log also [keeps pace](super::pacer)
-//! with the snapshot that is being written, and each node enforces the bound by itself.
+//! An *interval* is the log between two snapshots. It is *bounded* with `LogRatio = auto`, or if
+//! the volume is too small for the configured ratio. In that case log writes are also
+//! [paced](super::pacer) while a snapshot is being written, and each node enforces the bound
+//! independently.
 
 use std::time::Duration;
 
@@ -20,80 +21,81 @@ use crate::driver::service::StateUsage;
 /// How long to wait before taking another snapshot if the disk had no space for the last one.
 const DISK_FULL_RETRY_DELAY: Duration = Duration::from_secs(10);
 
-/// With `LogRatio = auto`, an interval is this part of a snapshot. So three snapshots and three
-/// intervals take 4.5 times the data.
+/// With `LogRatio = auto`, `interval = snapshot size / AUTO_INTERVAL_DIVISOR`. Three snapshots and
+/// three intervals then take 4.5 times the size of the data.
 const AUTO_INTERVAL_DIVISOR: u64 = 2;
 
-/// With `LogRatio = auto`, an interval also ends after so many steps of the state machine: one for
-/// each so many bytes of `MinLogSize`, and one for each so many bytes of the last snapshot.
+/// With `LogRatio = auto`, an interval also ends after this many state machine steps: `MinLogSize /
+/// MIN_LOG_BYTES_PER_STEP + last snapshot size / SNAPSHOT_BYTES_PER_STEP`.
 const MIN_LOG_BYTES_PER_STEP: u64 = 64;
 const SNAPSHOT_BYTES_PER_STEP: u64 = 512;
 
-/// While a snapshot is written, the log may grow by at least this part of an interval.
+/// While a snapshot is being written, the log may grow by at least `interval / MIN_GROWTH_DIVISOR`.
 const MIN_GROWTH_DIVISOR: u64 = 8;
 
-/// With `LogRatio = auto`, the log may be this many times as long as a snapshot while a member
-/// catches up by one. The member then needs to receive only a small part of what clients write.
+/// With `LogRatio = auto`, the log may grow to this multiple of the snapshot size while a member
+/// catches up from a snapshot. The member then needs to receive only a small fraction of what
+/// clients write.
 const CATCH_UP_RATIO: u64 = 8;
 
-/// Snapshots are replaced when the data has shrunk by this part, and by `MinLogSize`.
+/// Snapshots are replaced once the data has shrunk by
+/// `max(previous size / SHRINK_DIVISOR, MinLogSize)`.
 const SHRINK_DIVISOR: u64 = 4;
 
-/// When a leader has all members take a snapshot.
+/// The settings that determine when a leader triggers a snapshot on all members.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct SnapshotPolicy {
-    /// The size of the log after the last snapshot is no reason for another one below this many
-    /// bytes.
+    /// The minimum log growth since the last snapshot before the log size triggers another.
     pub min_log_bytes: u64,
-    /// A snapshot is due when the log after the last one is this many times as long as that
-    /// snapshot. 0 stands for `LogRatio = auto`.
+    /// A snapshot is due when the log has grown by this multiple of the last snapshot's size. 0
+    /// means `LogRatio = auto`.
     pub log_ratio: u64,
     /// A snapshot is due when the last one is this old by log time, if something has changed since.
     pub max_age: Duration,
-    /// The most bytes of log that are kept for a member that lags.
+    /// The maximum log size that is retained for a lagging member.
     pub max_lag_bytes: u64,
 }
 
-/// When the next snapshot is due, and the ones that exist.
+/// Tracks the existing snapshots, and decides when the next one is due.
 #[derive(Debug, Default)]
 pub(crate) struct SnapshotSchedule {
     policy: SnapshotPolicy,
-    /// What the volume has room for, once it is measured.
+    /// The log space available on the volume, once it has been measured.
     pub(super) budget: Option<LogBudget>,
     data_sizes: DataSizes,
     /// The durable and verified snapshots, the newest first.
     retained: Vec<RetainedSnapshot>,
-    /// What the log has grown by since the last checkpoint at which a snapshot was due: the entries
-    /// and the log's overhead.
+    /// The log growth, in entries and overhead, since the last checkpoint at which a snapshot was
+    /// due.
     appended_bytes: u64,
-    /// The bytes that the log has left unused at the ends of segments since then.
+    /// The bytes left unused at the ends of segments in the current interval.
     unused_bytes: u64,
-    /// The steps that the state machine has made since then. A restart has to repeat them.
+    /// The state machine steps in the current interval. A restart has to repeat them.
     steps: u64,
-    /// The log time of that checkpoint, or of the first entry.
+    /// The log time of the checkpoint that started the current interval, or of the first entry.
     interval_start: Option<LogTime>,
-    /// Whether one of those entries has changed the state.
+    /// Whether any entry in the current interval has changed the state.
     has_changed: bool,
-    /// Whether a kept snapshot was lost and no other one has been begun since.
+    /// Whether a retained snapshot was lost and no new one has been started since.
     has_lost_snapshot: bool,
     /// The snapshot that is being taken.
     active: Option<ActiveSnapshot>,
-    /// Set while one is being taken, if intervals are bounded.
+    /// Set while a snapshot is being taken, if intervals are bounded.
     pub(super) pacer: Option<SnapshotPacer>,
     /// When to try again, if the last snapshot was postponed, or the disk had no space for it.
     retry_at: Option<Time>,
-    /// The clients that wait for a snapshot. Each comes with the last index of the log when it
-    /// asked: every write that was acknowledged before is at or below that index.
+    /// The clients that are waiting for a snapshot, each with the last log index at the time of its
+    /// request. Every write that was acknowledged before the request is at or below that index.
     waiters: Vec<(Index, Waiter)>,
 }
 
-/// The size of the data at several times, with the overhead of its structures in memory.
+/// The size of the data, including in-memory overhead, at several points in time.
 #[derive(Clone, Copy, Debug, Default)]
 struct DataSizes {
     current: u64,
-    /// Only the present keys and values, which every snapshot has to hold.
+    /// The size of the current keys and values alone, which every snapshot must contain.
     current_payload: u64,
-    /// At the checkpoints of the snapshot that was begun last, and of the two kept ones.
+    /// The sizes at the checkpoints of the last started snapshot and of the two retained snapshots.
     at_last_start: u64,
     at_newest: u64,
     at_older: u64,
@@ -126,7 +128,7 @@ impl SnapshotSchedule {
         SnapshotSchedule { policy, retained, interval_start, ..SnapshotSchedule::default() }
     }
 
-    /// `usage` is that of the state in the newest snapshot.
+    /// Sets the data sizes from the usage of the state in the newest snapshot.
     pub(super) fn with_usage(self, usage: StateUsage) -> SnapshotSchedule {
         SnapshotSchedule { data_sizes: DataSizes::from_usage(usage), ..self }
     }
@@ -144,30 +146,30 @@ impl SnapshotSchedule {
         self.retained.iter().any(|retained| retained.id == id)
     }
 
-    /// An entry of this length was applied.
+    /// Records an applied entry of the given size.
     pub(super) fn record_entry(&mut self, bytes: usize, changes_state: bool, log_time: LogTime) {
         self.appended_bytes += bytes as u64;
         self.has_changed |= changes_state;
         self.interval_start.get_or_insert(log_time);
     }
 
-    /// A machine on disk has resumed, so many bytes of log after the newest snapshot.
+    /// Records that an on-disk state machine resumed `log_bytes` after the newest snapshot.
     pub(super) fn record_resumed_log(&mut self, log_bytes: u64, log_time: LogTime) {
         self.appended_bytes += log_bytes;
         self.has_changed = true;
         self.interval_start.get_or_insert(log_time);
-        // Its size at that snapshot is unknown. Assume that it has grown.
+        // The data size at that snapshot is unknown. Assume that it has grown since.
         self.data_sizes.at_newest = self.data_sizes.current.min(self.newest_snapshot_bytes());
     }
 
-    /// A kept snapshot was lost. If none is being taken, another one is due.
+    /// Makes a new snapshot due after a retained one was lost, unless one is already in progress.
     pub(super) const fn on_snapshot_lost(&mut self) {
         self.has_lost_snapshot = self.active.is_none();
     }
 
-    /// A client waits for a snapshot that contains every write acknowledged before this request.
-    /// `last` is the last index of the leader's log. A later checkpoint that this leader proposes
-    /// is committed only after all those writes.
+    /// Registers a client that needs a snapshot with every write acknowledged before its request.
+    /// `last` is the last index of the leader's log. Any later checkpoint that this leader proposes
+    /// commits only after all those writes.
     pub(super) fn add_waiter(&mut self, waiter: Waiter, last: Index) {
         self.waiters.push((last, waiter));
     }
@@ -181,8 +183,8 @@ impl SnapshotSchedule {
         self.data_sizes.current_payload = usage.bytes;
     }
 
-    /// Counts what the log has grown by beyond its entries. This is most of its growth if clients
-    /// send small writes one at a time.
+    /// Records the log's growth beyond its entries. This overhead dominates if clients send small
+    /// writes one at a time.
     pub(super) fn record_log_write(&mut self, report: &LogReport) {
         self.appended_bytes += report.overhead_bytes;
         self.unused_bytes += report.unused_bytes;
@@ -192,8 +194,8 @@ impl SnapshotSchedule {
         }
     }
 
-    /// Whether a snapshot is due, by the rules or because one was lost or a client waits for one.
-    /// There is only one at a time.
+    /// Whether a snapshot is due: by policy, because one was lost, or because a client is waiting.
+    /// Only one snapshot is taken at a time.
     pub(crate) fn is_due(&self, log_time: LogTime) -> bool {
         let is_log_long =
             self.log_bytes() >= self.interval_bytes() || self.steps >= self.interval_steps();
@@ -203,28 +205,29 @@ impl SnapshotSchedule {
         self.active.is_none() && (is_needed || is_log_long || is_old || self.has_shrunk())
     }
 
-    /// Whether the leader should have asked for a snapshot by now. It may have other settings or a
-    /// larger volume, or this node was still writing the last snapshot when it asked.
+    /// Whether the leader should have requested a snapshot by now. The leader may have different
+    /// settings or a larger volume, or its request arrived while this node was still writing the
+    /// previous snapshot.
     pub(super) fn is_overdue(&self) -> bool {
         let Some(budget) = self.budget.filter(|_| self.is_bounded()) else { return false };
         self.log_bytes() >= self.interval_bytes().saturating_add(budget.unpersisted_bytes)
             || self.steps / 2 >= self.interval_steps()
     }
 
-    /// The size of the data in memory, and in a machine's own files.
+    /// The size of the data in memory and in a custom state machine's files.
     pub(crate) const fn data_bytes(&self) -> u64 {
         self.data_sizes.current
     }
 
-    /// About how long a snapshot of the present state would be: as long as the newest one, changed
-    /// by as much as the data in memory has changed since.
+    /// Estimates the size of a snapshot of the current state: the size of the newest snapshot plus
+    /// the change in data size since then.
     pub(crate) fn next_snapshot_bytes(&self) -> u64 {
         let estimate = (self.newest_snapshot_bytes() + self.data_sizes.current)
             .saturating_sub(self.data_sizes.at_newest);
         estimate.max(self.data_sizes.current_payload)
     }
 
-    /// The length of the longest snapshot that is kept or comes next.
+    /// The size of the largest snapshot among the retained ones and the next one.
     pub(crate) fn max_snapshot_bytes(&self) -> u64 {
         self.retained
             .iter()
@@ -232,25 +235,26 @@ impl SnapshotSchedule {
             .fold(self.next_snapshot_bytes(), u64::max)
     }
 
-    /// The most bytes of log that are kept for a member that lags.
+    /// The maximum log size that is retained for a lagging member.
     pub(super) fn max_lag_bytes(&self) -> u64 {
         self.policy.max_lag_bytes.min(self.volume_interval_bytes())
     }
 
-    /// The same while a member catches up by a snapshot.
+    /// The maximum log size that is retained while a member catches up from a snapshot.
     pub(super) fn max_catch_up_bytes(&self) -> u64 {
         let by_ratio = match self.policy.log_ratio {
             AUTO_LOG_RATIO => self.newest_snapshot_bytes().saturating_mul(CATCH_UP_RATIO),
             _ => 0,
         };
-        // The volume has room for three intervals. One is needed until the next compaction, and the
-        // snapshots that are being sent and downloaded may come on top of the usual ones.
+        // The volume has space for three intervals. One is needed until the next compaction, and
+        // snapshots that are being sent or downloaded may exist in addition to the usual ones.
         let available = self.volume_interval_bytes().saturating_sub(self.max_snapshot_bytes());
         let desired = by_ratio.max(self.policy.max_lag_bytes);
         desired.min(available.saturating_mul(2)).max(self.max_lag_bytes())
     }
 
-    /// Whether the intervals leave the volume room for a further snapshot of this length.
+    /// Whether the intervals leave enough space on the volume for an additional snapshot of this
+    /// size.
     pub(super) fn has_space_for_snapshot(&self, bytes: u64) -> bool {
         let slack = self.volume_interval_bytes() - self.interval_bytes();
         slack.saturating_mul(SNAPSHOTS_ON_DISK) >= bytes
@@ -260,7 +264,7 @@ impl SnapshotSchedule {
         self.retained.first().map_or(0, |newest| newest.id.bytes)
     }
 
-    /// The length of the present interval so far.
+    /// The size of the current interval so far.
     fn log_bytes(&self) -> u64 {
         if self.is_bounded() {
             self.appended_bytes + self.unused_bytes
@@ -298,8 +302,8 @@ impl SnapshotSchedule {
             + self.newest_snapshot_bytes() / SNAPSHOT_BYTES_PER_STEP
     }
 
-    /// Whether a kept snapshot holds much more data than there is now. It takes two new ones to
-    /// free that space. After a lack of space, the retry comes first.
+    /// Whether a retained snapshot contains much more data than the current state. Freeing that
+    /// space takes two new snapshots. After a disk-full error, the retry comes first.
     fn has_shrunk(&self) -> bool {
         let previous_size = self.data_sizes.at_newest.max(self.data_sizes.at_older);
         let threshold = (previous_size / SHRINK_DIVISOR).max(self.policy.min_log_bytes);
@@ -308,8 +312,8 @@ impl SnapshotSchedule {
             && previous_size.saturating_sub(self.data_sizes.current) >= threshold
     }
 
-    /// By how many bytes the log may grow while the next snapshot is written: by one interval. If the
-    /// present load reaches the steps of an interval with fewer bytes, by these.
+    /// How many bytes the log may grow by while the next snapshot is written: one interval, or less
+    /// if the current workload reaches an interval's step limit with fewer bytes.
     fn log_growth_budget(&self) -> u64 {
         let interval = self.interval_bytes();
         let by_steps =
@@ -322,8 +326,8 @@ impl SnapshotSchedule {
         self.active.is_some()
     }
 
-    /// Begins to take a snapshot of the state at `index`. Returns false if another one is still
-    /// being taken.
+    /// Starts a snapshot of the state at `index`. Returns `false` if another one is still in
+    /// progress.
     pub(super) fn try_start(&mut self, index: Index, log_time: LogTime, now: Time) -> bool {
         if self.active.is_some() {
             return false;
@@ -337,8 +341,8 @@ impl SnapshotSchedule {
         true
     }
 
-    /// The snapshot that was being taken is durable. Returns it, and the clients that waited for
-    /// it.
+    /// Records that the active snapshot is durable. Returns it, with the clients that were waiting
+    /// for it.
     pub(super) fn on_saved(
         &mut self,
         id: SnapshotId,
@@ -352,14 +356,14 @@ impl SnapshotSchedule {
         (active, retained, served.map(|(_, waiter)| waiter).collect())
     }
 
-    /// The disk has no space for the snapshot. Another one is tried later, at any checkpoint.
-    /// Returns the clients that wait.
+    /// Aborts the active snapshot because the disk is full, and schedules a retry at any later
+    /// checkpoint. Also returns the waiting clients.
     pub(super) fn on_disk_full(&mut self, now: Time) -> (ActiveSnapshot, Vec<Waiter>) {
         self.retry_at = Some(now + DISK_FULL_RETRY_DELAY);
         (self.take_active(), self.take_unserved(Index::ZERO))
     }
 
-    /// The snapshot that is due now is left to the next checkpoint.
+    /// Postpones the snapshot that is due now to the next checkpoint.
     pub(super) const fn postpone(&mut self, now: Time) {
         self.retry_at = Some(now);
     }
@@ -370,14 +374,14 @@ impl SnapshotSchedule {
         self.retry_at.is_some_and(|at| at <= now)
     }
 
-    /// The snapshot won't be taken, because a newer state was installed. Returns the clients that
-    /// wait.
+    /// Cancels the active snapshot because a newer state was installed. Returns the waiting
+    /// clients.
     pub(super) fn cancel(&mut self) -> Vec<Waiter> {
         self.take_active();
         self.take_unserved(Index::ZERO)
     }
 
-    /// Adds a durable snapshot, which may have been received.
+    /// Adds a durable snapshot, whether taken locally or received.
     pub(super) fn add_retained(&mut self, snapshot: RetainedSnapshot) {
         let position =
             self.retained.partition_point(|other| other.id.last.index > snapshot.id.last.index);
@@ -386,14 +390,13 @@ impl SnapshotSchedule {
         }
     }
 
-    /// A received snapshot with this `usage` has replaced the state.
+    /// Records that a received snapshot with this `usage` has replaced the state.
     pub(super) const fn on_installed(&mut self, log_time: LogTime, usage: StateUsage) {
         self.data_sizes = DataSizes::from_usage(usage);
         self.start_interval(log_time);
     }
 
-    /// A snapshot of the present state exists or has been begun. The next one is due by what
-    /// follows.
+    /// Resets the counters, because a snapshot of the current state exists or has been started.
     const fn start_interval(&mut self, log_time: LogTime) {
         self.appended_bytes = 0;
         self.unused_bytes = 0;
@@ -404,14 +407,14 @@ impl SnapshotSchedule {
         self.interval_start = Some(log_time);
     }
 
-    /// Forgets all kept snapshots but these.
+    /// Removes all retained snapshots except those in `keep`.
     pub(super) fn retain(&mut self, keep: &[SnapshotId]) {
         self.retained.retain(|retained| keep.contains(&retained.id));
     }
 
-    /// Takes the clients that the present snapshot doesn't serve, because the next one may never be
-    /// taken. If the present one ends after `through`, it may not be completed either, so this
-    /// takes all clients.
+    /// Takes the clients that the active snapshot doesn't satisfy, because the next snapshot may
+    /// never be taken. If the active snapshot ends after `through`, it may not complete either, so
+    /// all clients are taken.
     pub(super) fn take_unserved(&mut self, through: Index) -> Vec<Waiter> {
         let index = self.active.map_or(Index::ZERO, |active| active.index);
         let index = if index <= through { index } else { Index::ZERO };
@@ -580,7 +583,7 @@ mod tests {
         let mut schedule = SnapshotSchedule::new(policy(), Vec::new());
         schedule.add_waiter(waiter(1), Index(6));
         assert!(schedule.is_due(LogTime(0)));
-        // The checkpoint was already in the log when the second client asked.
+        // The checkpoint was already in the log when the second request arrived.
         schedule.add_waiter(waiter(2), Index(8));
         assert!(schedule.try_start(Index(7), LogTime(3), Time::ZERO));
         schedule.add_waiter(waiter(3), Index(8));

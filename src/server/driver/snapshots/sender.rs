@@ -1,4 +1,4 @@
-//! Sends snapshots to other members, and keeps what these need to catch up.
+//! Sends snapshots to other members, and retains the log entries that they need to catch up.
 
 use std::mem;
 use std::time::Duration;
@@ -14,13 +14,14 @@ use crate::driver::consensus::{DriverOutput, Outbox, RaftHandle};
 use crate::driver::log::{DiskRead, FileQueue, ReadRequester, ReadSource};
 use crate::driver::replica::Replica;
 
-/// After the last chunk of a snapshot, a member gets this long to load it and to fetch the entries
-/// that follow it, and a second more for each `CATCH_UP_BYTES_PER_SECOND` of the snapshot.
+/// After the last chunk, a member has `CATCH_UP_TIME + snapshot size / CATCH_UP_BYTES_PER_SECOND`
+/// to load the snapshot and fetch the entries that follow it.
 const CATCH_UP_TIME: Duration = Duration::from_secs(60);
 const CATCH_UP_BYTES_PER_SECOND: u64 = 16 << 20;
 
 impl SnapshotManager {
-    /// Reads a chunk of a snapshot for a member. While the snapshot is disputed, the read waits.
+    /// Reads a snapshot chunk for a member. The read is deferred while the snapshot's state is
+    /// disputed.
     pub(crate) fn read_chunk_for_peer(
         &mut self,
         files: &mut FileQueue,
@@ -29,7 +30,7 @@ impl SnapshotManager {
         snapshot: SnapshotId,
         read: DiskRead,
     ) {
-        // A member that needs another chunk no longer needs the one before.
+        // A member that needs another chunk no longer needs the previous one.
         self.deferred_reads.remove(&peer);
         if replica.is_disputed(snapshot) {
             self.deferred_reads.insert(peer, (snapshot, read));
@@ -38,7 +39,7 @@ impl SnapshotManager {
         }
     }
 
-    /// Begins the reads that were held back if the dispute has ended.
+    /// Starts the deferred reads whose dispute has been resolved.
     pub(crate) fn resume_deferred_reads(&mut self, files: &mut FileQueue, replica: &Replica) {
         if self.deferred_reads.is_empty() {
             return;
@@ -95,7 +96,7 @@ impl SnapshotManager {
         len: u64,
     ) {
         let Some(chunk) = self.take_chunk(to, snapshot, offset, len) else {
-            // It was read for an earlier connection.
+            // The chunk was read for an earlier connection.
             return;
         };
         let mut frame = BytesMut::new();
@@ -107,8 +108,8 @@ impl SnapshotManager {
         });
     }
 
-    /// Takes the chunk that was kept for a member, cut to `len` bytes. `None` if another one was
-    /// kept, or none.
+    /// Takes the chunk that is buffered for a member, truncated to `len` bytes. `None` if no
+    /// matching chunk is buffered.
     fn take_chunk(
         &mut self,
         peer: Member,
@@ -122,12 +123,12 @@ impl SnapshotManager {
         is_match.then(|| InstallSnapshot { bytes: chunk.bytes.slice(..len), ..chunk })
     }
 
-    /// The member's connection has ended, or was replaced.
+    /// Drops the chunk that is buffered for a member whose connection was closed or replaced.
     pub(crate) fn discard_chunk(&mut self, peer: Member) {
         self.chunks.remove(&peer);
     }
 
-    /// The most bytes of log that compaction leaves for members that lag.
+    /// The maximum log size that compaction retains for lagging members.
     pub(crate) fn max_lag_bytes(&self, now: Time) -> u64 {
         if now < self.catch_up_until {
             self.schedule.max_catch_up_bytes()
@@ -136,7 +137,8 @@ impl SnapshotManager {
         }
     }
 
-    /// Releases the longer log once its time is over. Without writes, nothing else would.
+    /// Compacts the extra log once the catch-up period has ended. Without writes, nothing else
+    /// would trigger that.
     pub(super) fn expire_catch_up(&mut self, consensus: &mut RaftHandle) {
         let until = self.catch_up_until;
         if until != Time::ZERO && until <= consensus.now() {

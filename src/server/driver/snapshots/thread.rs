@@ -1,7 +1,8 @@
 //! Schedules the [jobs](super::jobs) of the snapshot thread, and warns of slow ones.
 //!
-//! A job follows each step that the file thread makes on the snapshot, and its next step waits for the job.
-//! Meanwhile the file thread does its other work. A dump and a restore never overlap.
+//! The snapshot thread alternates with the file thread: a job follows each of the file thread's
+//! snapshot steps, and the next step waits for that job. The file thread does its other work in the
+//! meantime. A dump and a restore never overlap.
 
 use std::time::Duration;
 
@@ -23,17 +24,17 @@ const SLOW_JOB_THRESHOLD: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 pub(super) struct SnapshotThread {
-    /// What waits for a step of the file thread. A running job has taken it along.
+    /// The dump or restore that is waiting for the file thread's next step. `None` while a running
+    /// job owns it.
     dump: Option<SnapshotDump>,
     restore: Option<SnapshotRestore>,
-    /// When the last job began.
     job_started_at: Time,
     next_report_at: Time,
 }
 
-/// Writing a snapshot. The store's image needs no jobs.
+/// Writing a snapshot. The key-value store needs no jobs for this.
 impl SnapshotManager {
-    /// What the file thread writes this image from.
+    /// Returns the source from which the file thread writes `image`.
     pub(super) fn create_source(
         &mut self,
         replica: &Replica,
@@ -60,9 +61,9 @@ impl SnapshotManager {
     }
 }
 
-/// Loading a snapshot. The store needs no jobs for that either.
+/// Loading a snapshot. The key-value store needs no jobs for this either.
 impl SnapshotManager {
-    /// Returns what the file thread reads the snapshot into.
+    /// Starts a restore, and returns the sink into which the file thread reads the snapshot.
     pub(super) fn start_restore(&mut self, replica: &Replica) -> Box<dyn SnapshotSink> {
         let (restore, sink) = SnapshotRestore::start(&replica.machine().machine_type());
         self.thread.restore = Some(restore);
@@ -76,7 +77,7 @@ impl SnapshotManager {
         }
     }
 
-    /// Returns the state, unless a last job has to complete it.
+    /// Returns the loaded state, or `None` if a final job still has to complete it.
     pub(super) fn on_retained_snapshot_read(
         &mut self,
         outbox: &mut Outbox,
@@ -121,13 +122,13 @@ impl SnapshotManager {
         outbox.push_output(DriverOutput::SnapshotJob(job));
     }
 
-    /// Counts the time of the running job from now.
+    /// Measures the running job's duration from `now`.
     pub(crate) fn reset_timer(&mut self, now: Time) {
         self.thread.job_started_at = now;
         self.thread.next_report_at = now + SLOW_JOB_THRESHOLD;
     }
 
-    /// Returns the state, if a load in place has ended.
+    /// Handles the result of a job. Returns the loaded state if an in-place load has finished.
     pub(crate) fn on_job_done(
         &mut self,
         outbox: &mut Outbox,
@@ -135,7 +136,7 @@ impl SnapshotManager {
         report: JobReport,
     ) -> Option<MachineState> {
         let report = report.downcast();
-        // After a refusal, the file thread must not read on.
+        // After a failed restore, the file thread must not continue reading.
         if !matches!(report, SnapshotReport::RestoreFailed(_)) {
             files.set_blocked_operation(None);
         }

@@ -13,26 +13,27 @@ use crate::driver::consensus::{NodeEvent, Outbox, RaftHandle};
 use crate::driver::log::FileQueue;
 use crate::driver::replica::Replica;
 
-/// A state of this size gets no snapshot during the replay.
+/// A state of at least this size isn't snapshotted during log replay.
 const LARGE_STATE_BYTES: u64 = 32 << 20;
 
 /// A snapshot that is written as soon as the log is durable up to its last entry. A snapshot must
-/// not contain entries that the log could lose in a power cut, since it would then contradict the
+/// not contain entries that the log could lose on power loss, since it would then contradict the
 /// log.
 #[derive(Debug)]
 pub(super) struct PendingSnapshot {
     header: SnapshotHeader,
-    /// `None` until a job has taken it from a program's own machine.
+    /// For a custom state machine, `None` until a job has captured the image.
     image: Option<SnapshotImage>,
 }
 
 impl SnapshotManager {
-    /// Whether this node needs a snapshot at a checkpoint where the leader wants none.
+    /// Whether this node needs a snapshot even at a checkpoint where the leader doesn't request
+    /// one.
     pub(crate) fn needs_local_snapshot(&self, now: Time) -> bool {
         self.schedule.is_retry_due(now) || self.schedule.is_overdue()
     }
 
-    /// Begins a snapshot at a checkpoint that was just applied.
+    /// Starts a snapshot at a checkpoint that was just applied.
     pub(crate) fn start_snapshot(
         &mut self,
         consensus: &RaftHandle,
@@ -43,8 +44,8 @@ impl SnapshotManager {
     ) {
         let time = replica.state().log_time();
         self.update_data_size(replica);
-        // A replay can't be slowed down like clients. It would copy most pages of the image, which costs
-        // memory and time.
+        // Unlike clients, a replay can't be throttled. It would copy most pages of the image, which
+        // costs memory and time.
         let is_large =
             replica.treats_data_as_large() || self.schedule.data_bytes() >= LARGE_STATE_BYTES;
         if replica.is_replaying() && (is_large || is_memory_low) {
@@ -69,7 +70,7 @@ impl SnapshotManager {
         self.pending = Some(PendingSnapshot { header, image });
     }
 
-    /// Whether a job has yet to take the image. No entry may be applied before that.
+    /// Whether a job has yet to capture the image. No entry may be applied until it has.
     pub(crate) fn is_awaiting_image(&self) -> bool {
         self.pending.as_ref().is_some_and(|pending| pending.image.is_none())
     }
@@ -96,7 +97,8 @@ impl SnapshotManager {
         }
     }
 
-    /// A part of the snapshot is written. With the last one, the image comes back as `finished_source`.
+    /// Handles a completed write step. After the last step, the image is returned as
+    /// `finished_source`.
     pub(super) fn continue_writing(
         &mut self,
         outbox: &mut Outbox,
@@ -104,8 +106,8 @@ impl SnapshotManager {
         finished_source: Option<Box<dyn SnapshotSource>>,
         is_log_active: bool,
     ) {
-        // While clients write, the log thread gets most of the disk, unless the log grows too fast,
-        // or a load waits for the end of this snapshot.
+        // While clients are writing, the log thread gets most of the disk bandwidth, unless the log
+        // is growing too fast or an in-place load is waiting for this snapshot to finish.
         let mut is_throttled = is_log_active && self.in_place_load.is_none();
         if let Some(pacer) = &mut self.schedule.pacer {
             pacer.on_step(outbox.now());
@@ -164,14 +166,15 @@ impl SnapshotManager {
     }
 }
 
-/// The [pace](super::pacer) of writes meanwhile.
+/// [Pacing](super::pacer) of writes during a snapshot.
 impl SnapshotManager {
-    /// Until when the log waits for the next step of the snapshot, if it does.
+    /// The time until which log writes wait for the next snapshot step, if they are being delayed.
     pub(crate) fn log_delayed_until(&self, consensus: &RaftHandle) -> Option<Time> {
         self.schedule.pacer?.log_delayed_until(consensus.now())
     }
 
-    /// What writes may have copied of the state that is being written, if one is.
+    /// An estimate of the bytes that writes have copied during the snapshot in progress, if there
+    /// is one.
     pub(crate) fn copied_bytes(&self, replica: &Replica) -> Option<u64> {
         self.schedule.is_in_progress().then(|| replica.copied_bytes() - self.copied_bytes_at_start)
     }
@@ -182,7 +185,7 @@ impl SnapshotManager {
         }
     }
 
-    /// Limits the copies to the memory that is free. `None` lifts the limit.
+    /// Limits copy-on-write to the free memory. `None` lifts the limit.
     pub(crate) fn limit_copies(&mut self, free_bytes: Option<u64>) {
         let Some(pacer) = &mut self.schedule.pacer else { return };
         match free_bytes {

@@ -1,5 +1,4 @@
-//! The log events of the audit trail: which client was refused, has changed users or members, or
-//! has read all data.
+//! Audit log events: which client was rejected, changed users or members, or read all data.
 
 use log::Level::Info;
 use log::kv::Value;
@@ -34,7 +33,8 @@ impl EventLogger {
         }
     }
 
-    /// A program may read all keys many times a second, so these events are limited in rate.
+    /// Logs a read or watch of all keys. A client may do this many times per second, so the event
+    /// is rate-limited.
     fn log_key_read(&mut self, now: Time, event: &'static str, actor: &AuditActor) {
         // The port differs with each connection.
         let host = actor.address.rsplit_once(':').map_or("", |(host, _)| host);
@@ -48,7 +48,7 @@ impl EventLogger {
         log_audit_event(NODE, Info, event, actor, &[&self.common_fields(), fields].concat());
     }
 
-    /// The details that every event has.
+    /// Returns the fields that every event has.
     fn common_fields(&self) -> [(&str, Value<'_>); 2] {
         [("term", self.term.0.into()), ("role", self.role.into())]
     }

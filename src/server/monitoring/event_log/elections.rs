@@ -8,11 +8,11 @@ use raft_model::{Member, Time};
 use super::{EventLogger, RAFT};
 
 impl EventLogger {
-    /// Logs an event of the core that says why a leader is lost, or who is elected.
+    /// Logs a Raft event that explains why a leader was lost or who was elected.
     pub(super) fn log_election_event(&mut self, now: Time, event: &Event) {
         match event {
-            // This event has a term of its own, so it doesn't use `event!`, which writes the last
-            // one that was logged.
+            // This event carries its own term, so it can't use `event!`, which writes the last
+            // logged term.
             Event::VoteGranted { candidate, term } => {
                 let candidate = candidate.id.number();
                 info!(target: RAFT, term = term.0, role = self.role, candidate; "voted");
@@ -56,7 +56,7 @@ impl EventLogger {
     }
 }
 
-/// The numbers of these members: `2, 3`.
+/// Formats the members' node ids: `2, 3`.
 fn format_node_ids(members: &[Member]) -> String {
     members.iter().map(|member| member.id.to_string()).collect::<Vec<_>>().join(", ")
 }

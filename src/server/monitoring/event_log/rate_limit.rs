@@ -1,7 +1,8 @@
-//! Limits the rate of events that repeat.
+//! Rate limiting for repeated log events.
 //!
-//! An event has two destinations: the *log*, which people read, and the *record*, from which
-//! `raft-ctl explain` works. A repeat stays out of the log, but may still be recorded.
+//! An event has two destinations: the *log*, which people read, and the *recorder*, whose files
+//! `raft-ctl explain` analyzes. A repeated event is suppressed in the log, but may still be
+//! recorded.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,17 +10,17 @@ use std::time::Duration;
 use raft_model::Time;
 use raft_ops::daemon::RECORDER_TARGET;
 
-/// An event that repeats is logged at most once in this time.
+/// A repeated event is logged at most once per interval.
 pub(super) const REPEAT_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The most different events whose last time is remembered.
+/// The maximum number of event series that are tracked.
 const MAX_SERIES: usize = 256;
 
-/// The most events of a series that are recorded although they aren't logged. Without a limit, a
-/// trouble that lasts would push all earlier events out of the record.
+/// The maximum number of suppressed events that are recorded per series. Without a limit, a
+/// persistent problem would evict all earlier events from the recorder.
 const MAX_RECORDED: u32 = 64;
 
-/// When events were last logged, and how many were suppressed since.
+/// Tracks when each event was last logged, and how often it has been suppressed since.
 #[derive(Debug, Default)]
 pub(super) struct EventRateLimiter {
     series: BTreeMap<(&'static str, String), EventSeries>,
@@ -29,17 +30,17 @@ pub(super) struct EventRateLimiter {
 #[derive(Debug)]
 struct EventSeries {
     logged_at: Time,
-    /// How many weren't logged since then.
+    /// The number of events suppressed since `logged_at`.
     suppressed: u64,
-    /// How many were only recorded since the series last paused.
+    /// The number of events recorded but not logged since the series was last idle.
     recorded: u32,
-    /// When the last one happened, whether it was logged or not.
+    /// When the last event occurred, whether or not it was logged.
     last_seen_at: Time,
 }
 
 impl EventRateLimiter {
-    /// Decides whether an event may be logged now. If so, returns how many of its series were
-    /// suppressed before it. `key` tells the series of one event apart.
+    /// Decides whether an event may be logged now. If so, returns how many events of its series
+    /// were suppressed before it. `key` distinguishes series with the same event name.
     pub(super) fn allow(&mut self, now: Time, event: &'static str, key: &str) -> Option<u64> {
         let key = (event, key.to_owned());
         if let Some(series) = self.series.get_mut(&key) {
@@ -58,8 +59,9 @@ impl EventRateLimiter {
         Some(0)
     }
 
-    /// Like [`EventRateLimiter::allow`], for an event whose repeats `raft-ctl explain` needs, too. Also
-    /// returns the target to write it with: `log_target`, or [`RECORDER_TARGET`] if it is only recorded.
+    /// Like [`EventRateLimiter::allow`], for an event whose repetitions `raft-ctl explain` also
+    /// needs. Additionally returns the target to use: `log_target`, or [`RECORDER_TARGET`] if the
+    /// event is only recorded.
     pub(super) fn route(
         &mut self,
         now: Time,

@@ -8,7 +8,7 @@ use super::{EventLogger, STORAGE};
 use crate::driver::NodeEvent;
 
 impl EventLogger {
-    /// Logs what the driver reports about snapshots.
+    /// Logs a snapshot event reported by the driver.
     pub(super) fn log_driver_snapshot_event(&mut self, now: Time, event: &NodeEvent) {
         match event {
             NodeEvent::SnapshotSaved { id, elapsed } => {
@@ -44,7 +44,7 @@ impl EventLogger {
         }
     }
 
-    /// Logs what the core reports about snapshots.
+    /// Logs a snapshot event reported by the Raft core.
     pub(super) fn log_raft_snapshot_event(&self, event: &Event) {
         match event {
             Event::SendingSnapshot { to, snapshot, stored_bytes, status } => {

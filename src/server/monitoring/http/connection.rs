@@ -1,4 +1,4 @@
-//! One connection: a request, its response, and the end.
+//! An HTTP connection: reads one request, writes the response, and closes.
 
 use std::io::{self, Read, Write};
 use std::net::Shutdown;
@@ -9,47 +9,48 @@ use raft_model::Time;
 
 use super::request::{HttpEndpoint, HttpResponse, MAX_HEAD_BYTES, is_head_request, parse_request};
 
-/// How long a connection may take from its beginning to its end.
+/// The maximum lifetime of a connection.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The most bytes that are read and discarded after the response.
+/// The maximum number of bytes that are read and discarded after the response.
 const MAX_DISCARDED_BYTES: usize = 64 << 10;
 
-/// A connection with its only request.
+/// A connection that serves a single request.
 #[derive(Debug)]
 pub(super) struct HttpConnection {
     pub(super) stream: TcpStream,
-    /// When the connection is closed, however far it is.
+    /// When the connection is closed, regardless of its state.
     pub(super) deadline: Time,
-    /// Whether the socket may have data, or take some.
+    /// Whether the socket may be readable or writable.
     pub(super) is_ready: bool,
     state: HttpConnectionState,
 }
 
 #[derive(Debug)]
 enum HttpConnectionState {
-    /// This has arrived of the request's head.
+    /// Reading the request head. Holds the bytes received so far.
     Reading(Vec<u8>),
-    /// This is left of the response.
+    /// Writing the response, of which `sent` bytes have been written.
     Writing { response: Vec<u8>, sent: usize },
-    /// The response was sent. The other side may still send something. Closing the socket before
-    /// that is read would reset the connection, and the response might be lost.
+    /// The response has been sent, but the client may still send data. Closing the socket with
+    /// unread data would reset the connection, and the response might be lost.
     Draining { discarded: usize },
 }
 
 impl HttpConnection {
-    /// A connection that was accepted at `now`. Its request may have arrived already.
+    /// Wraps a stream that was accepted at `now`. Its request may already have arrived.
     pub(super) fn new(stream: TcpStream, now: Time) -> HttpConnection {
         let state = HttpConnectionState::Reading(Vec::new());
         HttpConnection { stream, deadline: now + CONNECTION_TIMEOUT, is_ready: true, state }
     }
 
-    /// The same connection, whose time begins again at `now`.
+    /// Restarts the connection timeout at `now`.
     pub(super) fn with_new_deadline(self, now: Time) -> HttpConnection {
         HttpConnection { deadline: now + CONNECTION_TIMEOUT, is_ready: true, ..self }
     }
 
-    /// Reads and writes until the socket would block or the connection ends. `respond` is called once at most.
+    /// Reads and writes until the socket would block or the connection is finished. Calls `respond`
+    /// at most once.
     pub(super) fn advance(
         &mut self,
         respond: impl FnOnce(HttpEndpoint) -> HttpResponse,
@@ -86,7 +87,7 @@ impl HttpConnection {
     }
 }
 
-/// Reads until the head is complete. Returns the page that it asks for, or its refusal.
+/// Reads until the request head is complete. Returns the requested endpoint or an error response.
 fn read_head(
     stream: &mut TcpStream,
     head: &mut Vec<u8>,
@@ -104,7 +105,7 @@ fn read_head(
     }
 }
 
-/// Repeats an operation that a signal has interrupted.
+/// Retries `operation` whenever a signal interrupts it.
 fn retry_on_interrupt(mut operation: impl FnMut() -> io::Result<usize>) -> io::Result<usize> {
     loop {
         match operation() {

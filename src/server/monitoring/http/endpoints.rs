@@ -1,4 +1,4 @@
-//! The pages: whether the node works, whether it can serve clients, and its metrics.
+//! The HTTP endpoints: liveness, readiness and metrics.
 
 use std::fmt::Write;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -14,7 +14,7 @@ use super::request::{HttpEndpoint, HttpResponse, StatusCode};
 use super::{etcd, process};
 use crate::driver::{Metrics, PeerMetrics};
 
-/// The text format of Prometheus.
+/// The content type of the Prometheus text format.
 const METRICS_CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 pub(super) const LEADER_CHANGES: Metric =
@@ -76,30 +76,30 @@ const ROUND_TRIP_TIME: Metric = Metric::new(
     "The round trip of a heartbeat to another node. Only on the leader.",
 );
 
-/// A node as its pages show it.
+/// The node state from which the metrics pages are rendered.
 #[derive(Debug)]
 pub(crate) struct MonitoringView<'a> {
     pub(crate) status: StatusReply,
-    /// How many committed entries it lacks, and the log time that they span.
+    /// The number of committed entries that the node lacks, and the log time that they span.
     pub(crate) lag: (u64, Duration),
     pub(crate) pending_writes: usize,
-    /// How much memory it needs for its data. `None` while it is in no cluster.
+    /// The memory needed for the node's data, in bytes. `None` while the node has no cluster.
     pub(crate) needed_memory: Option<u64>,
-    /// How much memory it may take.
+    /// The node's memory limit, in bytes.
     pub(crate) max_memory: Option<u64>,
-    /// `None` while the node is in no cluster.
+    /// `None` while the node has no cluster.
     pub(crate) metrics: Option<Metrics>,
-    /// When its certificate or one of its CAs ends, if it has one.
+    /// When the node's certificate or one of its CAs expires. `None` without a certificate.
     pub(crate) certificate_expiry: Option<SystemTime>,
     pub(crate) auto_join_record: Option<AutoJoinRecord>,
     pub(crate) archive_age: Option<Duration>,
     pub(crate) quarantines: &'a [Quarantine],
     pub(crate) max_feature_level: Option<u32>,
-    /// The lines that an embedding program adds.
+    /// Metric lines added by an embedding application.
     pub(crate) custom_metrics: String,
 }
 
-/// How a node that started with an empty directory has entered its cluster by `AutoJoin`.
+/// How and when a node that started with an empty directory entered its cluster through `AutoJoin`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct AutoJoinRecord {
     /// `formed` or `joined`.
@@ -107,7 +107,8 @@ pub(crate) struct AutoJoinRecord {
     pub(crate) time: SystemTime,
 }
 
-/// Answers a request before the node has an event loop. `progress` says what the node does.
+/// Responds to a request before the event loop is running. `progress` describes the current startup
+/// activity.
 pub(crate) fn respond_during_startup(endpoint: HttpEndpoint, progress: &str) -> HttpResponse {
     match endpoint {
         HttpEndpoint::Liveness => liveness_response(Some(progress)),
@@ -126,8 +127,8 @@ fn not_ready_response(reason: &str) -> HttpResponse {
     HttpResponse::plain_text(StatusCode::Unavailable, &format!("not ready: {reason}"))
 }
 
-/// Answers a request. `progress` says how far the node's start is, until that is complete. `not_ready_reason` says why
-/// the node can't serve clients, if it can't.
+/// Responds to a request. `progress` describes the startup progress until startup is complete.
+/// `not_ready_reason` returns why the node can't serve clients, if it can't.
 pub(crate) fn respond<'a>(
     endpoint: HttpEndpoint,
     progress: Option<&str>,
@@ -137,7 +138,7 @@ pub(crate) fn respond<'a>(
     let metrics_response =
         |body| HttpResponse { status: StatusCode::Ok, content_type: METRICS_CONTENT_TYPE, body };
     match endpoint {
-        // An event loop that stands still doesn't answer.
+        // A stalled event loop doesn't respond at all.
         HttpEndpoint::Liveness => liveness_response(progress),
         HttpEndpoint::Readiness => match not_ready_reason() {
             None => HttpResponse::plain_text(StatusCode::Ok, "the node can serve clients"),
@@ -148,8 +149,8 @@ pub(crate) fn respond<'a>(
     }
 }
 
-/// The metrics by the names that `raft-ctl metrics` uses, and those that only the node knows. A
-/// metric without a value is described too, so the page of a member names all.
+/// Renders the metrics of `raft-ctl metrics`, under the same names, and the metrics that only the
+/// node knows. Metrics without a value are still described, so a member's page lists every metric.
 pub(crate) fn metrics_page(view: &MonitoringView<'_>) -> String {
     let mut page = String::with_capacity(16 << 10);
     let status = &view.status;
@@ -216,12 +217,12 @@ fn quarantine_samples(quarantines: &[Quarantine], labels: &Labels) -> [Sample; 2
     })
 }
 
-/// The seconds since 1970.
+/// Converts `time` to seconds since the Unix epoch.
 fn unix_timestamp(time: SystemTime) -> MetricValue {
     MetricValue::Integer(time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs())
 }
 
-/// What the node has counted and measured.
+/// Appends the driver's counters and histograms.
 fn write_driver_metrics(page: &mut String, metrics: &Metrics, labels: &Labels) {
     for (metric, count) in
         [(LEADER_CHANGES, metrics.leader_changes), (FAILED_WRITES, metrics.failed_writes)]
@@ -269,7 +270,7 @@ pub(super) fn write_metric(
     }
 }
 
-/// Appends a metric that consists of histograms.
+/// Appends a histogram metric, with one histogram per label set.
 pub(super) fn write_histograms<'a>(
     page: &mut String,
     metric: Metric,

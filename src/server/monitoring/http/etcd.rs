@@ -1,4 +1,4 @@
-//! The metrics by the names, types and units of etcd, so that its dashboards and alerts work.
+//! Metrics with etcd's names, types and units, so that dashboards and alerts made for etcd work.
 
 use raft_ops::metrics::{Labels, Metric, MetricValue};
 
@@ -23,7 +23,7 @@ const ROUND_TRIP_TIME: Metric = Metric::new(
     "The round trip of a heartbeat to another node.",
 );
 
-/// The page with all of them.
+/// Renders the etcd-compatible metrics page.
 pub(super) fn metrics_page(view: &MonitoringView<'_>) -> String {
     let mut page = String::with_capacity(8 << 10);
     let status = &view.status;
@@ -47,7 +47,7 @@ pub(super) fn metrics_page(view: &MonitoringView<'_>) -> String {
     }
     if let Some(metrics) = &view.metrics {
         write_histograms(&mut page, FSYNC_DURATION, [(Labels::default(), &metrics.sync_latency)]);
-        // etcd's label begins with a capital.
+        // etcd capitalizes this label.
         let peers =
             || metrics.peers.iter().map(|(to, peer)| (Labels::default().with("To", to), peer));
         let send_failures = peers().map(|(to, peer)| {

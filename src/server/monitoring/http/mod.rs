@@ -1,8 +1,8 @@
-//! HTTP for monitoring: `/metrics`, `/livez` and `/readyz`.
+//! The HTTP server for monitoring: `/metrics`, `/livez` and `/readyz`.
 //!
-//! The event loop answers after everything else of a turn, and within bounds of its own: in the
-//! number of connections, their bytes and their time, and in how often it does so at all. So no
-//! scraper can disturb the cluster, and nobody who only connects keeps a scraper out.
+//! The event loop serves HTTP last in each iteration, with separate limits on the number of
+//! connections, their bytes, their duration and the request rate. A scraper therefore can't disturb
+//! the cluster, and idle connections can't lock out a scraper.
 
 mod connection;
 mod endpoints;
@@ -28,21 +28,21 @@ pub(crate) use self::endpoints::{
 pub(crate) use self::process::process_lines;
 use self::request::{HttpEndpoint, HttpResponse};
 
-/// The most connections. If another one arrives, the oldest is closed.
+/// The maximum number of connections. When another one arrives, the oldest is closed.
 pub(crate) const MAX_CONNECTIONS: usize = 16;
 
-/// The token of the listeners. Those of the connections follow. Other connections have numbers that
-/// grow from 0 and never reach this one.
+/// The poll token shared by the listeners. HTTP connections use the tokens after it. The node's
+/// other connections count up from 0 and never reach this value.
 const LISTENER_TOKEN: usize = usize::MAX / 2;
 
-/// The time from one round to the next. In a round, the node accepts one connection and answers one
-/// request.
+/// The minimum time between rounds. Each round accepts at most one connection and responds to at
+/// most one request.
 const ROUND_INTERVAL: Duration = Duration::from_millis(5);
 
-/// How long the node waits when it has run out of file descriptors or memory.
+/// The delay before accepting again after running out of file descriptors or memory.
 const ACCEPT_BACKOFF: Duration = Duration::from_secs(1);
 
-/// The HTTP port of a node. Without listeners, it does nothing.
+/// A node's HTTP server. It does nothing if it has no listeners.
 #[derive(Debug)]
 pub(crate) struct HttpServer {
     registry: Registry,
@@ -50,12 +50,12 @@ pub(crate) struct HttpServer {
     connections: [Option<HttpConnection>; MAX_CONNECTIONS],
     /// Whether connections may be waiting to be accepted.
     is_accept_ready: bool,
-    /// When the next round may begin.
+    /// The earliest time for the next round.
     next_round: Time,
 }
 
 impl HttpServer {
-    /// Listens on these sockets, whose events `registry` reports.
+    /// Creates a server and registers `listeners` with `registry`.
     pub(crate) fn new(
         registry: Registry,
         mut listeners: Vec<TcpListener>,
@@ -73,7 +73,7 @@ impl HttpServer {
         })
     }
 
-    /// Moves the port with its connections to another event loop, whose clock begins at zero.
+    /// Moves the server and its connections to another event loop, whose clock starts at zero.
     pub(crate) fn move_to(mut self, registry: Registry) -> io::Result<HttpServer> {
         for listener in &mut self.listeners {
             self.registry.deregister(listener)?;
@@ -88,13 +88,13 @@ impl HttpServer {
         Ok(server)
     }
 
-    /// Asks for the events of the connection at this place.
+    /// Registers the connection in `slot` for readiness events.
     fn register_stream(&self, stream: &mut TcpStream, slot: usize) -> io::Result<()> {
         let interest = Interest::READABLE | Interest::WRITABLE;
         self.registry.register(stream, Token(LISTENER_TOKEN + 1 + slot), interest)
     }
 
-    /// Notes an event. Returns false if it is about something else.
+    /// Handles a readiness event. Returns `false` if the event doesn't belong to this server.
     pub(crate) fn handle_event(&mut self, event: &Event) -> bool {
         let Some(slot) = event.token().0.checked_sub(LISTENER_TOKEN) else { return false };
         match slot.checked_sub(1) {
@@ -108,7 +108,7 @@ impl HttpServer {
         true
     }
 
-    /// How long to wait for events at most, if a turn began at `now`.
+    /// Returns the maximum poll timeout for a loop iteration that started at `now`.
     pub(crate) fn timeout(&self, now: Time) -> Option<Duration> {
         let connections = || self.connections.iter().flatten();
         let deadline =
@@ -120,7 +120,7 @@ impl HttpServer {
         deadline.map(|deadline| deadline.since(now))
     }
 
-    /// Does a round, if there is something to do and the last one is long enough ago.
+    /// Runs a round if there is work and the round interval has elapsed.
     pub(crate) fn run_round(
         &mut self,
         now: Time,
@@ -153,16 +153,17 @@ impl HttpServer {
     }
 
     fn accept(&mut self, now: Time) {
-        // The listeners take turns, so that a busy one can't starve the others.
+        // Accept round-robin, so that a busy listener can't starve the others.
         self.listeners.rotate_left(1);
         let is_would_block = |error: &io::Error| error.kind() == io::ErrorKind::WouldBlock;
         let mut attempts = self.listeners.iter().map(TcpListener::accept);
         match attempts.find(|result| !result.as_ref().is_err_and(is_would_block)) {
             None => self.is_accept_ready = false,
-            // The listener stays ready, and no event would say when there are descriptors again.
+            // The listener stays ready, and no event signals that file descriptors are available
+            // again.
             Some(Err(_)) => self.next_round = now + ACCEPT_BACKOFF,
             Some(Ok((mut stream, _))) => {
-                // A place without a connection, or that of the oldest one.
+                // Use a free slot, or else evict the oldest connection.
                 let [slot, ..] = self.slots_by_age();
                 let registered = self.register_stream(&mut stream, slot);
                 self.connections[slot] = registered.ok().map(|()| HttpConnection::new(stream, now));
@@ -170,7 +171,7 @@ impl HttpServer {
         }
     }
 
-    /// The free places, then those of the connections, the oldest first.
+    /// Returns the free slots, followed by the occupied slots from oldest to newest.
     fn slots_by_age(&self) -> [usize; MAX_CONNECTIONS] {
         let mut slots = array::from_fn(|slot| slot);
         slots.sort_by_key(|slot| {

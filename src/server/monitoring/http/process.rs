@@ -1,4 +1,4 @@
-//! What the system says about the process, by the names that Prometheus' own clients use.
+//! Process metrics from the OS, named as in the official Prometheus client libraries.
 
 use std::fs;
 use std::time::Duration;
@@ -16,7 +16,7 @@ const OPEN_FILES: Metric = Metric::new("process_open_fds", "Number of open file 
 const MAX_FILES: Metric =
     Metric::new("process_max_fds", "Maximum number of open file descriptors.");
 
-/// The metrics of this process, without a value where the system doesn't say it.
+/// Returns the metrics of this process. A value is `None` if the OS doesn't provide it.
 pub(super) fn metrics() -> [(Metric, Option<MetricValue>); 4] {
     [
         (RESIDENT_MEMORY, resident_bytes().map(MetricValue::Integer)),
@@ -31,14 +31,14 @@ pub(super) fn metrics() -> [(Metric, Option<MetricValue>); 4] {
     ]
 }
 
-/// The same metrics as lines `NAME=VALUE`.
+/// Formats the process metrics as `NAME=VALUE` lines.
 pub(crate) fn process_lines() -> String {
     let available = metrics().into_iter().filter_map(|(metric, value)| Some((metric.name, value?)));
     available.map(|(name, value)| format!("{name}={value}\n")).collect()
 }
 
-/// The number of open files. Linux has it as the size of this directory since version 6.2; counting
-/// the entries would take long with many clients.
+/// Returns the number of open files. Since version 6.2, Linux reports it as the size of
+/// `/proc/self/fd`. Counting the directory entries would be slow with many clients.
 fn open_file_count() -> Option<u64> {
     let size = fs::metadata("/proc/self/fd").ok()?.len();
     (size > 0).then_some(size)

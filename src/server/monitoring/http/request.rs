@@ -1,20 +1,20 @@
-//! Requests and responses, as bytes and as what they mean.
+//! HTTP request parsing and response encoding.
 
 use httparse::{EMPTY_HEADER, Error, Status};
 
-/// The longest head of a request. Scrapers send a few hundred bytes.
+/// The maximum size of a request head. Scrapers send a few hundred bytes.
 pub(super) const MAX_HEAD_BYTES: usize = 8 << 10;
 
-/// The most headers of a request.
+/// The maximum number of headers in a request.
 const MAX_HEADERS: usize = 64;
 
-/// A page that the node has.
+/// An HTTP endpoint of the node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum HttpEndpoint {
     Metrics,
-    /// The metrics by the names of etcd, for its dashboards and alerts.
+    /// Metrics with etcd's names, for dashboards and alerts made for etcd.
     EtcdMetrics,
-    /// Whether the process works.
+    /// Whether the process is alive.
     Liveness,
     /// Whether the node can serve clients.
     Readiness,
@@ -31,7 +31,7 @@ pub(super) enum StatusCode {
 }
 
 impl StatusCode {
-    /// The number and the name, as the status line has them.
+    /// Returns the code and reason phrase for the status line.
     const fn as_str(self) -> &'static str {
         match self {
             StatusCode::Ok => "200 OK",
@@ -52,7 +52,7 @@ pub(crate) struct HttpResponse {
 }
 
 impl HttpResponse {
-    /// A response of one line of plain text.
+    /// Creates a response with one line of plain text.
     pub(super) fn plain_text(status: StatusCode, line: &str) -> HttpResponse {
         HttpResponse {
             status,
@@ -61,7 +61,7 @@ impl HttpResponse {
         }
     }
 
-    /// The response as bytes, without the body if only the head is wanted.
+    /// Encodes the response, omitting the body for a `HEAD` request.
     pub(super) fn encode(&self, is_head: bool) -> Vec<u8> {
         let HttpResponse { status, content_type, body } = self;
         let length = body.len();
@@ -77,7 +77,8 @@ impl HttpResponse {
     }
 }
 
-/// Reads the head of a request: the page that it asks for, or its refusal. `None` if it is incomplete.
+/// Parses a request head into the requested endpoint or an error response. Returns `None` if the
+/// head is incomplete.
 pub(super) fn parse_request(head: &[u8]) -> Option<Result<HttpEndpoint, HttpResponse>> {
     let reject = |status, message: &str| Some(Err(HttpResponse::plain_text(status, message)));
     let mut headers = [EMPTY_HEADER; MAX_HEADERS];
@@ -97,15 +98,16 @@ pub(super) fn parse_request(head: &[u8]) -> Option<Result<HttpEndpoint, HttpResp
     Some(route(request.path.unwrap_or_default()))
 }
 
-/// Whether a request that begins like this wants only the head of the response, even of a refusal.
+/// Returns whether the possibly incomplete `request` uses `HEAD`, in which case even an error
+/// response has no body.
 pub(super) fn is_head_request(request: &[u8]) -> bool {
     request.trim_ascii_start().starts_with(b"HEAD ")
 }
 
-/// The page at a target such as `/metrics?names=etcd`.
+/// Maps a request target such as `/metrics?names=etcd` to its endpoint.
 fn route(target: &str) -> Result<HttpEndpoint, HttpResponse> {
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
-    // A proxy may name the whole address.
+    // A proxy may send an absolute URL.
     let path = match path.split_once("://").filter(|_| !path.starts_with('/')) {
         Some((_, rest)) => rest.find('/').map_or("", |path_start| &rest[path_start..]),
         None => path,
@@ -169,7 +171,7 @@ mod tests {
     }
 
     proptest! {
-        /// No beginning of a request is refused if the whole isn't, and no bytes cause a panic.
+        /// No prefix of a valid request is rejected, and arbitrary bytes cause no panic.
         #[test]
         fn request_can_be_split_at_any_byte(
             target in "(http://)?[/a-z?=&%]{0,20}",

@@ -1,4 +1,4 @@
-//! The port over real sockets, with a clock of its own.
+//! Tests of the HTTP server over real sockets, with a manual clock.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -9,7 +9,7 @@ use mio::{Events, Poll};
 use super::request::StatusCode;
 use super::*;
 
-/// How long anything here may take.
+/// The real-time limit for each wait in these tests.
 const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 struct TestServer {
@@ -40,7 +40,7 @@ impl TestServer {
         client
     }
 
-    /// A turn of the event loop. Takes what events there are.
+    /// Runs one event loop iteration, handling any pending events.
     fn run_iteration(&mut self) {
         let mut events = Events::with_capacity(64);
         self.poll.poll(&mut events, Some(Duration::from_millis(1))).unwrap();
@@ -53,7 +53,7 @@ impl TestServer {
         });
     }
 
-    /// Lets time pass until the node has closed the connection, and returns what it has sent.
+    /// Advances the clock until the server closes the connection, and returns what the server sent.
     fn read_response(&mut self, client: &mut TcpStream) -> String {
         let (mut received, started_at) = (Vec::new(), Instant::now());
         loop {
@@ -81,7 +81,8 @@ const REQUEST: &str = "GET /livez HTTP/1.1\r\nHost: a\r\n\r\n";
 fn connections_survive_move_to_another_event_loop() {
     let mut server = TestServer::start();
     let mut early_client = server.connect();
-    // Connections are accepted in order, so the early one is by the time of this response.
+    // Connections are accepted in order, so `early_client` has been accepted once this response
+    // arrives.
     server.read_response(&mut server.send_request(REQUEST));
     let poll = Poll::new().unwrap();
     let http = server.http.move_to(poll.registry().try_clone().unwrap()).unwrap();
@@ -138,7 +139,7 @@ fn each_round_serves_one_request() {
     server.run_iteration();
     let after = server.response_count;
     assert_eq!((before, after), (1, 2), "one in each round");
-    // No time passes, so no round follows.
+    // The clock doesn't advance, so no further round runs.
     (0..10).for_each(|_| server.run_iteration());
     assert_eq!(server.response_count, after);
     for client in &mut clients {

@@ -1,4 +1,4 @@
-//! Who the other side of a connection is, by its certificate or token.
+//! Authenticates the remote side of a connection by its certificate or token.
 
 use std::time::SystemTime;
 
@@ -15,7 +15,7 @@ use crate::connections::handshake::{HandshakeError, LocalNode, reject};
 use crate::connections::transport::Transport;
 use crate::driver::ClientIdentity;
 
-/// What is needed to authenticate the other side of one connection.
+/// The context needed to authenticate the remote side of one connection.
 pub(crate) struct Authenticator<'a> {
     pub(crate) tls: &'a TlsState,
     pub(crate) phase: &'a NodePhase,
@@ -27,8 +27,8 @@ pub(crate) struct Authenticator<'a> {
 }
 
 impl Authenticator<'_> {
-    /// Checks that the sender of a hello may be what it says. Whether it may act as another user is
-    /// decided for each request.
+    /// Verifies the identity claimed in a hello. Whether the sender may act on behalf of another
+    /// user is decided per request.
     pub(crate) fn authenticate_inbound(
         &self,
         hello: &Hello,
@@ -43,7 +43,7 @@ impl Authenticator<'_> {
         })
     }
 
-    /// How a client has proved who it is: with a token, or else with its certificate.
+    /// Returns the identity proven by the client's token, or else by its certificate.
     fn authenticated_identity(&self, hello: &Hello) -> Result<ClientIdentity, HandshakeError> {
         let client_token = self.client_token(hello);
         let Some(transport) = self.transport else {
@@ -62,7 +62,7 @@ impl Authenticator<'_> {
                     .map_or(ClientIdentity::Anonymous, |(token, _)| ClientIdentity::Token(token)))
             };
         };
-        // The handshake may have begun with earlier credentials.
+        // The TLS handshake may have started with previous credentials.
         if self.tls.is_no_longer_trusted(self.connection_id, session) {
             let text =
                 "the caller's certificate was revoked, or its CA or its name is no longer trusted";
@@ -81,9 +81,9 @@ impl Authenticator<'_> {
         }
     }
 
-    /// The token in a client's hello, and whether this node knows a user with it. A node that lags
-    /// may not know a new one yet, so an unknown token is no reason to refuse the client: each of its
-    /// requests is decided when it is carried out.
+    /// Returns the token in a client's hello, and whether it belongs to a known user. A lagging
+    /// node may not know a new token yet, so an unknown token is no reason to reject the client:
+    /// each request is authorized when it is executed.
     fn client_token(&self, hello: &Hello) -> Option<(TokenHash, bool)> {
         let claim =
             hello.authentication.claim().filter(|_| hello.purpose == ConnectionKind::Client)?;
@@ -91,7 +91,7 @@ impl Authenticator<'_> {
         Some((token, self.phase.is_known_token(&token)))
     }
 
-    /// Checks that the node that answers this one may be `member`, as far as TLS tells.
+    /// Verifies, as far as TLS allows, that the peer on an outbound connection is `member`.
     pub(crate) fn authenticate_outbound(
         &self,
         member: Option<Member>,
@@ -99,7 +99,7 @@ impl Authenticator<'_> {
         let Some(transport) = self.transport else { return Ok(()) };
         let auth_error = |text| Err(reject(HelloRejection::AUTHENTICATION, text));
         let Transport::Tls(session) = transport else {
-            // The mode may have changed since the call.
+            // The mode may have changed since the connection was dialed.
             return match self.tls.mode() {
                 TlsMode::Require => auth_error("it was called without TLS".to_owned()),
                 _ => Ok(()),
@@ -118,8 +118,8 @@ impl Authenticator<'_> {
     }
 }
 
-/// Compares a hello with the certificate of its sender, which was verified. Returns what the
-/// certificate of a client says.
+/// Checks a hello against its sender's already verified certificate. For a client, returns the
+/// identity in the certificate.
 fn check_certificate(
     cluster: &str,
     hello: &Hello,
@@ -151,7 +151,7 @@ fn check_certificate(
     }
     match certificate.subjects(Some(&label)).next() {
         Some(CertificateSubject::User(user)) => Ok(ClientIdentity::User(user.clone())),
-        // A node that repairs its log connects as a client of the others.
+        // A node that is repairing its log connects to its peers as a client.
         Some(CertificateSubject::Node(_)) => Ok(ClientIdentity::Node),
         None => Err(format!(
             "the certificate names {certificate}, but this is the cluster {cluster}: use a \

@@ -1,15 +1,16 @@
-//! Limits the requests of one loop iteration, so that no client starves the others or the peers.
+//! Limits the requests processed per loop iteration, so that no client starves other clients or
+//! peers.
 
-/// The most requests that one turn takes from all clients.
+/// The maximum number of requests per iteration, across all clients.
 const MAX_REQUESTS_PER_ITERATION: usize = 4096;
 
-/// The most requests that one turn takes from one client.
+/// The maximum number of requests per iteration from one client.
 const MAX_REQUESTS_PER_CLIENT: usize = 1024;
 
 #[derive(Debug, Default)]
 pub(crate) struct RequestBudget {
     remaining: usize,
-    /// The value of `left` at which the current client has used up its share.
+    /// The value of `remaining` at which the current client has used up its share.
     client_floor: usize,
 }
 

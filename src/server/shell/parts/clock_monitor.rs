@@ -1,4 +1,4 @@
-//! Notices that the event loop stood still, and that the wall clock was set.
+//! Detects event loop pauses and wall clock steps.
 
 use std::time::Duration;
 
@@ -8,26 +8,27 @@ use super::phase::NodePhase;
 use crate::io_trait::{Io, ThreadTime};
 use crate::monitoring::event_log::EventLogger;
 
-/// The wall clock was set if it differs by this much from the time that has passed. NTP corrects
-/// smaller differences little by little.
+/// The deviation from the elapsed time at which the wall clock counts as stepped. NTP corrects
+/// smaller differences gradually.
 const STEP_THRESHOLD: Duration = Duration::from_millis(100);
 
-/// How often the event loop notes what its thread has done.
+/// How often the event loop samples its thread's scheduler statistics.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What the clocks said last.
+/// The most recent clock readings.
 #[derive(Debug, Default)]
 pub(crate) struct ClockMonitor {
-    /// The time since the start, and the wall time.
+    /// The monotonic time and the wall time of the last reading.
     last_wall_time: Option<(Time, LogTime)>,
-    /// What the thread had done, and when that was noted.
+    /// The time and value of the last thread time sample.
     last_thread_time: Option<(Time, ThreadTime)>,
     was_paused: bool,
 }
 
 impl ClockMonitor {
-    /// Reads the clocks once a turn, and notes whether far more time has passed than expected.
-    /// The last turn began at `previous_start`, and its timeout was `poll_timeout`.
+    /// Reads the clocks once per loop iteration, and records whether far more time has elapsed than
+    /// expected. The previous iteration started at `previous_start` and ended with a wait of at
+    /// most `poll_timeout`.
     pub(crate) fn read(
         &mut self,
         io: &mut impl Io,
@@ -46,7 +47,7 @@ impl ClockMonitor {
         } else {
             None
         };
-        // Never twice in a row: a process that is always late must check its deadlines too.
+        // Never set twice in a row: a process that is always late must still handle its deadlines.
         self.was_paused = is_late && !self.was_paused;
         if is_late {
             logger.log_process_pause(now, elapsed, thread_time);
@@ -60,7 +61,8 @@ impl ClockMonitor {
         now
     }
 
-    /// Tells the driver the wall clock, and logs if that was set. Only dates depend on it.
+    /// Passes the wall time to the driver, and logs any clock step. Only dates depend on the wall
+    /// clock.
     fn check_wall_clock(
         &mut self,
         io: &impl Io,
@@ -69,7 +71,7 @@ impl ClockMonitor {
         now: Time,
     ) {
         let wall_time = io.wall_time();
-        // The thread may have been interrupted after it has read the first clock.
+        // The thread may have been preempted between the two clock reads.
         if io.now().since(now) >= STEP_THRESHOLD / 4 {
             return;
         }
@@ -81,12 +83,13 @@ impl ClockMonitor {
         }
     }
 
-    /// Whether the process was suspended or starved for long before this turn.
+    /// Returns whether the process was suspended or starved for a long time before this iteration.
     pub(crate) const fn was_paused(&self) -> bool {
         self.was_paused
     }
 
-    /// By how many seconds the wall clock was set since the last call, if it was.
+    /// Returns the number of seconds by which the wall clock was stepped since the last call, if it
+    /// was.
     fn detect_step(&mut self, now: Time, wall_time: LogTime) -> Option<f64> {
         let (previous_time, previous_wall_time) = self.last_wall_time.replace((now, wall_time))?;
         let expected = Duration::from_nanos(previous_wall_time.0) + now.since(previous_time);
@@ -96,7 +99,7 @@ impl ClockMonitor {
         (step >= STEP_THRESHOLD).then_some(seconds)
     }
 
-    /// What the thread has done since that was last noted.
+    /// Records a sample, and returns the thread time spent since the previous sample.
     fn sample_thread_time(&mut self, now: Time, total: ThreadTime) -> Option<ThreadTime> {
         let (_, previous) = self.last_thread_time.replace((now, total))?;
         let cpu_time = total.cpu_time.saturating_sub(previous.cpu_time);

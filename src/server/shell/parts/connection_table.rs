@@ -1,4 +1,4 @@
-//! The open connections, and the queues of those that have work.
+//! The table of open connections, with queues of the connections that have pending work.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::mem;
@@ -9,13 +9,14 @@ use raft_wire::{IdentityTags, JoinRequest, PeerState};
 use crate::connections::connection::{Connection, ConnectionId, ConnectionStage};
 use crate::connections::handshake::PeerRelation;
 
-/// The first connection id. The event loop uses the lower numbers.
+/// The first connection id. The event loop uses the lower values as its own poll tokens.
 const FIRST_CONNECTION_ID: usize = 3;
 
-/// The most connections that are closing.
+/// The maximum number of connections in the closing stage.
 pub(crate) const MAX_CLOSING_CONNECTIONS: usize = 64;
 
-/// A connection is at most once in each queue. Queues may have the ids of closed connections.
+/// All open connections. A connection appears at most once in each queue. The queues may contain
+/// ids of closed connections.
 pub(crate) struct ConnectionTable<S> {
     by_id: BTreeMap<ConnectionId, Connection<S>>,
     next_id: usize,
@@ -23,9 +24,9 @@ pub(crate) struct ConnectionTable<S> {
     ready: Vec<ConnectionId>,
     /// Connections with data to write.
     dirty: Vec<ConnectionId>,
-    /// Clients from which no more is read until their requests are answered.
+    /// Clients that aren't read from until their pending requests have completed.
     paused: Vec<ConnectionId>,
-    /// Connections that are closed after their last frames, the oldest first.
+    /// Connections to be closed after their final frames, oldest first.
     closing: VecDeque<ConnectionId>,
     /// The buffer in which frames are encoded.
     scratch: BytesMut,
@@ -86,7 +87,7 @@ impl<S> ConnectionTable<S> {
         self.by_id.is_empty()
     }
 
-    /// The connections that are in one of these stages.
+    /// Returns the ids of the connections whose stage matches `predicate`.
     pub(crate) fn ids_in_stage(
         &self,
         predicate: impl Fn(ConnectionStage) -> bool,
@@ -116,12 +117,13 @@ impl<S> ConnectionTable<S> {
             .count()
     }
 
-    /// What the other side of a connection asks for.
+    /// Returns the join request in the remote side's handshake, if any.
     pub(crate) fn join_request(&self, id: ConnectionId) -> Option<JoinRequest> {
         self.by_id.get(&id)?.reader.join_request()
     }
 
-    /// What the other side of a connection has said about its identity and this node's.
+    /// Returns the handshake tags in which the remote side describes its own identity and this
+    /// node's.
     pub(crate) fn identity_tags(&self, id: ConnectionId) -> Option<&IdentityTags> {
         Some(self.by_id.get(&id)?.reader.identity())
     }
@@ -130,7 +132,8 @@ impl<S> ConnectionTable<S> {
         self.identity_tags(id)?.state.as_ref()
     }
 
-    /// Whether a connection leads to a member that knows probes. Earlier versions disconnect after their answer.
+    /// Returns whether the remote side is a member that supports liveness probes. Earlier versions
+    /// disconnect after replying to one.
     pub(crate) fn supports_probes(&self, id: ConnectionId) -> bool {
         self.by_id.get(&id).is_some_and(|connection| {
             matches!(
@@ -142,14 +145,14 @@ impl<S> ConnectionTable<S> {
     }
 }
 
-/// The queues.
+/// Work queues.
 impl<S> ConnectionTable<S> {
     pub(crate) fn has_work(&self) -> bool {
         !self.ready.is_empty() || !self.dirty.is_empty()
     }
 
-    /// Has the connection read in the next turn. It is in the list only once, so a busy client gets
-    /// no more turns than others.
+    /// Schedules the connection to be read in the next iteration. It is queued at most once, so a
+    /// busy client is read no more often than other clients.
     pub(crate) fn mark_ready(&mut self, id: ConnectionId) {
         let Some(connection) = self.by_id.get_mut(&id) else { return };
         if !connection.is_ready {
@@ -166,7 +169,7 @@ impl<S> ConnectionTable<S> {
         }
     }
 
-    /// Takes no more requests from this client until it has read its replies.
+    /// Stops reading requests from a client until it has consumed its replies.
     pub(crate) fn pause(&mut self, id: ConnectionId) {
         let Some(connection) = self.by_id.get_mut(&id) else { return };
         if !connection.is_paused {
@@ -175,7 +178,7 @@ impl<S> ConnectionTable<S> {
         }
     }
 
-    /// Makes the paused clients ready again, except for those that `must_wait`.
+    /// Marks paused clients as ready again, unless `must_wait` returns `true` for them.
     pub(crate) fn resume(&mut self, must_wait: impl Fn(ConnectionId, &Connection<S>) -> bool) {
         self.paused.retain(|id| {
             let Some(connection) = self.by_id.get_mut(id) else { return false };
@@ -192,7 +195,8 @@ impl<S> ConnectionTable<S> {
         mem::take(&mut self.ready)
     }
 
-    /// Puts back the clients that weren't read, ahead of the connections that have become ready meanwhile.
+    /// Requeues the clients that weren't read, ahead of the connections that have become ready in
+    /// the meantime.
     pub(crate) fn requeue_ready(&mut self, mut unread: Vec<ConnectionId>) {
         unread.retain(|id| self.get(*id).is_some_and(|connection| !connection.stage.is_peer()));
         unread.append(&mut self.ready);
@@ -203,19 +207,21 @@ impl<S> ConnectionTable<S> {
         mem::take(&mut self.dirty)
     }
 
-    /// Puts back the connections that have more to write, and so reuses the allocation of the queue.
+    /// Requeues the connections that have more to write, reusing the queue's allocation.
     pub(crate) fn requeue_dirty(&mut self, mut unwritten: Vec<ConnectionId>) {
         unwritten.append(&mut self.dirty);
         self.dirty = unwritten;
     }
 
-    /// Returns the frames that `encode` appends, without an allocation for each.
+    /// Returns the frames that `encode` appends, using a shared buffer to avoid an allocation per
+    /// call.
     pub(crate) fn encode(&mut self, encode: impl FnOnce(&mut BytesMut)) -> Bytes {
         encode(&mut self.scratch);
         self.scratch.split().freeze()
     }
 
-    /// Notes that a connection waits for its last frames. If too many do, returns the oldest, which must be closed.
+    /// Marks a connection as flushing its final frames. If too many are closing, returns the
+    /// oldest, which the caller must close.
     pub(crate) fn mark_closing(&mut self, id: ConnectionId) -> Option<ConnectionId> {
         self.mark_ready(id);
         self.mark_dirty(id);

@@ -18,10 +18,11 @@ use crate::identity::foreign_nodes::address_hash;
 use crate::monitoring::event_log::EventLogger;
 use crate::monitoring::http::AutoJoinRecord;
 
-/// Why a node with `--restore` doesn't join by `AutoJoin`.
+/// The reason why a node started with `--restore` can't join through `AutoJoin`.
 pub(crate) const BACKUP_MISMATCH_REASON: &str = "its cluster isn't known to be restored from the \
     file of --restore. To join it all the same, start without --restore";
 
+/// The settings and state that determine how an empty node enters a cluster.
 pub(crate) struct JoinPolicy {
     local_member: Member,
     plan: BootstrapPlan,
@@ -29,11 +30,11 @@ pub(crate) struct JoinPolicy {
     seed_address: Option<Address>,
     /// Whether empty nodes become members without an operator.
     auto_join: bool,
-    /// Whether the node takes part in a new cluster if it is empty.
+    /// Whether the node may take part in bootstrapping a new cluster if it is empty.
     can_bootstrap: bool,
-    /// Whether a cluster exists that was restored from the file of `--restore`.
+    /// Whether this node has seen a cluster that was restored from the `--restore` file.
     has_seen_restored_cluster: bool,
-    /// How this process has entered its cluster by `AutoJoin`, if it has.
+    /// How this process entered its cluster through `AutoJoin`, if it did.
     auto_join_record: Option<AutoJoinRecord>,
 }
 
@@ -86,7 +87,8 @@ impl JoinPolicy {
         self.plan.join_only |= !self.can_bootstrap;
     }
 
-    /// With `AutoJoin`, an empty quorum may be the majority of a cluster that has lost its data.
+    /// With `AutoJoin`, requires all nodes for bootstrap, because a quorum of empty nodes may be
+    /// the majority of a cluster that has lost its data.
     pub(crate) fn apply_auto_join(&self, phase: &mut NodePhase) {
         if self.auto_join
             && let NodePhase::Bootstrapping(state) = phase
@@ -95,21 +97,22 @@ impl JoinPolicy {
         }
     }
 
-    /// Whether this node asks the others to make it a member. One that restores a backup wants a new cluster,
-    /// unless that exists already.
+    /// Returns whether this node requests to be added as a member. A node that restores a backup
+    /// wants a new cluster instead, unless the restored cluster already exists.
     pub(crate) fn is_requesting_join(&self, phase: &NodePhase) -> bool {
         let can_join = self.plan.restore_snapshot.is_none() || self.has_seen_restored_cluster;
         self.auto_join && phase.is_bootstrapping() && can_join
     }
 
-    /// What this node asks for in its hellos.
+    /// Returns the join request to include in this node's hellos, if any.
     pub(crate) fn join_request(&self, phase: &NodePhase, config: &Config) -> Option<JoinRequest> {
         let node =
             config.node_by_id(self.local_member.id).filter(|_| self.is_requesting_join(phase))?;
         Some(JoinRequest { is_voter: node.role == Role::Voter, cluster: self.plan.cluster_id })
     }
 
-    /// Keeps this empty node from counting towards a new cluster, if raft.ini forbids one.
+    /// Prevents this empty node from counting towards a new cluster if raft.ini forbids
+    /// bootstrapping.
     pub(crate) fn check_can_bootstrap(&self, phase: &NodePhase) -> Result<(), HandshakeError> {
         if self.can_bootstrap || !phase.is_bootstrapping() {
             return Ok(());
@@ -122,7 +125,8 @@ impl JoinPolicy {
         Err(reject(HelloRejection::WRONG_NODES, text))
     }
 
-    /// The addresses by which an empty node shows which cluster it is meant for. Its own alone says nothing.
+    /// Returns the address hashes with which an empty node indicates its intended cluster. The
+    /// node's own address alone would indicate nothing.
     pub(crate) fn configured_address_hashes(&self, phase: &NodePhase, config: &Config) -> Vec<u64> {
         if !phase.is_bootstrapping() || config.nodes.len() == 1 {
             return Vec::new();
@@ -133,7 +137,8 @@ impl JoinPolicy {
         addresses.iter().map(|address| address_hash(&address.to_string())).collect()
     }
 
-    /// An empty node stops at the first refusal, unless it waits to be added.
+    /// Handles a rejection of this node while it is empty. The node exits on the first rejection
+    /// unless it is waiting to be added.
     pub(crate) fn on_rejected_while_empty(
         &mut self,
         phase: &mut NodePhase,
@@ -158,8 +163,8 @@ impl JoinPolicy {
         }
     }
 
-    /// Tells the operator that this node has entered a cluster with an empty directory. A volume that
-    /// isn't mounted looks the same.
+    /// Warns the operator that this node has entered a cluster with an empty directory, because an
+    /// unmounted volume looks the same.
     pub(crate) fn report_auto_join(
         &mut self,
         logger: &mut EventLogger,
@@ -201,10 +206,10 @@ fn build_bootstrap_plan(
         cluster_name: config.cluster.name.clone(),
         cluster_id: config.cluster.cluster_id,
         initial_members,
-        // A quorum must not found a cluster with a fixed id or with a restored state. Two quorums
-        // may each found a cluster at the same time, and then one of the clusters is given up. If
-        // both had the same id, the nodes couldn't tell them apart, and giving up a cluster would
-        // lose its restored state.
+        // A mere quorum must not bootstrap a cluster with a fixed id or a restored state. Two
+        // quorums may each bootstrap a cluster concurrently, and one of the clusters is then
+        // abandoned. With the same id, the nodes couldn't distinguish the two, and abandoning a
+        // cluster would lose its restored state.
         quorum_suffices: config.cluster.cluster_id.is_none()
             && restore_source.is_none()
             && (*mode == BootstrapMode::Quorum

@@ -1,12 +1,14 @@
-//! The state of the listening socket, and the bound on connections that haven't sent a hello.
+//! The state of the listening socket, and the limit on accepted connections that haven't sent their
+//! hello (the handshake message) yet.
 
 use super::connection_table::ConnectionTable;
 use crate::connections::connection::{ConnectionId, ConnectionStage};
 
-/// The most connections that one turn accepts.
+/// The maximum number of connections accepted per loop iteration.
 pub(crate) const MAX_ACCEPTS_PER_ITERATION: usize = 64;
 
-/// The most connections without a hello. A hello may arrive some turns after its connection.
+/// The maximum number of connections that haven't sent a hello. A hello may arrive several
+/// iterations after the accept.
 pub(crate) const MAX_PENDING_HANDSHAKES: usize = 4 * MAX_ACCEPTS_PER_ITERATION;
 
 pub(crate) struct ListenerState {
@@ -33,9 +35,10 @@ impl ListenerState {
         self.pending_handshakes.push(id);
     }
 
-    /// Picks a connection to close if too many have sent no hello, so that they can't keep others out.
+    /// Picks a connection to close if too many handshakes are pending, so that idle connections
+    /// can't lock out others.
     ///
-    /// It is a random one. If it were the oldest, none of many clients that come at once would finish
+    /// The choice is random. If the oldest were evicted, no client in a large burst would finish
     /// its handshake.
     pub(crate) fn evict<S>(
         &mut self,

@@ -1,5 +1,6 @@
-//! The parts of the shell. A part never sees the whole server: it gets what it needs as arguments, so a signature
-//! shows all that a function may change.
+//! The components that hold the shell's state. A component never has access to the whole server. It
+//! receives what it needs as arguments, so a function's signature shows everything that it may
+//! modify.
 
 pub(super) mod authentication;
 pub(super) mod budget;

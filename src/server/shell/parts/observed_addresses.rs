@@ -1,7 +1,8 @@
-//! Tells peers and clients at which IP addresses the members are, and uses what peers tell.
+//! Shares the members' observed IP addresses with peers and clients, and uses the addresses that
+//! peers share.
 //!
-//! A member that has moved calls the others, so they know its new IP address before DNS does. But two members
-//! that have both moved can find each other only through a third.
+//! A member that has moved dials its peers, so they learn its new IP address before DNS does.
+//! However, two members that have both moved can find each other only through a third.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -14,7 +15,7 @@ use crate::connections::connection::{Connection, DialTarget};
 use crate::connections::dialer::Dialer;
 use crate::connections::links::{PeerLink, PeerLinks};
 
-/// Where this node sees the connected members that have host names.
+/// Returns the observed IP address of each connected member that is configured with a host name.
 pub(crate) fn observed_addresses<S>(
     connections: &ConnectionTable<S>,
     links: &PeerLinks,
@@ -41,8 +42,8 @@ fn observed_address<S>(
     })
 }
 
-/// Member `from` has completed its handshake on this connection. Plans calls of the members that it
-/// sees and this node doesn't.
+/// Called when member `from` has completed its handshake on `connection`. Schedules dials to the
+/// members that are connected to `from` but not to this node.
 pub(crate) fn apply_observed_addresses<S>(
     dialer: &mut Dialer,
     links: &PeerLinks,

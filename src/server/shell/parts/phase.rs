@@ -1,5 +1,5 @@
-//! The phases of a node: without a cluster, a member, or changing from one bootstrap entry to
-//! another.
+//! The lifecycle phases of a node: waiting for a cluster, serving as a member, or replacing its
+//! bootstrap entry (the first log entry) with a competing one.
 
 use raft_model::{
     BootstrapEntry, ClusterId, Epoch, HardState, HistoryId, Index, LogId, Member, NodeId, Term,
@@ -16,25 +16,25 @@ use crate::exit::ExitReason;
 use crate::identity::RollbackProtection;
 use crate::identity::rejections::RejectionTracker;
 
-/// What the node is doing.
+/// The node's current lifecycle phase.
 pub(crate) enum NodePhase {
-    /// It is in no cluster yet.
+    /// The node has no cluster yet.
     Bootstrapping(Box<BootstrappingState>),
-    /// It is a member of a cluster.
+    /// The node is a cluster member.
     Serving(Box<ServingState>),
-    /// It replaces its bootstrap entry with another one.
+    /// The node is replacing its bootstrap entry with a competing one.
     Rebootstrapping(Box<RebootstrapState>),
-    /// It is changing from one phase to another, within one call.
+    /// A placeholder while a function moves the node from one phase to another.
     Transitioning,
 }
 
-/// A node that is in no cluster.
+/// The state of a node that has no cluster yet.
 pub(crate) struct BootstrappingState {
     pub(crate) bootstrapper: Bootstrapper,
     pub(crate) store: BlankDirectory,
 }
 
-/// A member of a cluster.
+/// The state of a cluster member.
 pub(crate) struct ServingState {
     pub(crate) driver: Driver,
     pub(crate) cluster: ClusterId,
@@ -44,32 +44,31 @@ pub(crate) struct ServingState {
     pub(crate) rejections: RejectionTracker,
     /// The committed entry that was last written to disk.
     pub(crate) written_commit: LogId,
-    /// How the node exits as soon as its memos are durable.
+    /// The exit to perform once the pending metadata writes are durable.
     pub(crate) pending_exit: Option<ExitReason>,
-    /// The term of the last entry, as this node's latest hellos to nodes of other bootstrap entries
-    /// said.
+    /// The last log term that this node has announced in hellos to nodes with a different bootstrap
+    /// entry.
     pub(crate) announced_term: Term,
-    /// The last term of the node from which this one took over the bootstrap entry, if it gave up
-    /// its own.
+    /// The last log term of the node whose bootstrap entry this node adopted, if it abandoned its
+    /// own.
     pub(crate) adopted_term: Term,
-    /// The bootstrap entry for which this node gives up its own as soon as its disk threads are
-    /// idle.
+    /// The bootstrap entry that this node adopts as soon as its disk threads are idle.
     pub(crate) pending_rebootstrap: Option<CompetingBootstrap>,
-    /// The index of the configuration by which removed members were last disconnected.
+    /// The index of the last configuration whose removed members were disconnected.
     pub(crate) removals_checked_index: Index,
-    /// Whether this node has just bootstrapped the cluster, and stands for election as soon as a
-    /// quorum is connected.
+    /// Whether this node has just bootstrapped the cluster, and campaigns as soon as a quorum is
+    /// connected.
     pub(crate) is_bootstrapper: bool,
 }
 
-/// Another node's bootstrap entry, for which this node may give up its own.
+/// Another node's bootstrap entry, for which this node may abandon its own.
 pub(crate) struct CompetingBootstrap {
     pub(crate) offer: BootstrapEntry,
     /// The term of the other node's last entry.
     pub(crate) last_term: Term,
 }
 
-/// What must be kept while the bootstrap entry is replaced.
+/// The state that is retained while the bootstrap entry is replaced.
 pub(crate) struct RebootstrapState {
     pub(crate) hard_state: HardState,
     pub(crate) competing: CompetingBootstrap,
@@ -115,10 +114,10 @@ impl NodePhase {
         }
     }
 
-    /// The node's state, as its hellos say it and other nodes' hellos are judged by it.
+    /// Returns the state that this node sends in its hellos and checks its peers' hellos against.
     pub(crate) fn local_state(&self, is_stopping: bool) -> LocalState<'_> {
         let NodePhase::Serving(serving) = self else {
-            // While it changes its cluster, the node refuses connections as if it were stopping.
+            // While switching clusters, the node rejects connections as if it were stopping.
             let is_stopping = is_stopping || !self.is_bootstrapping();
             return LocalState { is_stopping, ..LocalState::default() };
         };
@@ -148,7 +147,7 @@ impl NodePhase {
         }
     }
 
-    /// Why the node is in no cluster yet.
+    /// Describes why the node has no cluster yet.
     pub(crate) fn describe_missing_nodes(&self) -> String {
         let missing = self.missing_nodes().into_iter();
         let missing = missing.map(|node| format!("node {} ({})", node.id, node.why));
@@ -167,8 +166,8 @@ impl NodePhase {
         }
     }
 
-    /// Tells Prometheus, which asks each node only about itself, that this one isn't the member with
-    /// its number.
+    /// Returns a health reason if this empty node isn't the member that has its id. The node must
+    /// report this itself, because Prometheus queries each node only about its own state.
     pub(crate) fn data_loss_reason(&self, id: NodeId) -> Option<HealthReason> {
         let NodePhase::Bootstrapping(state) = self else { return None };
         state.bootstrapper.has_lost_data().then(|| HealthReason {
@@ -178,13 +177,14 @@ impl NodePhase {
         })
     }
 
-    /// Whether the node waits for `raft-ctl members` to add it. That command must ask it for its
-    /// incarnation, and the node knows no users yet, so any token is enough for its status. It has no data.
+    /// Returns whether the node is waiting for `raft-ctl members` to add it. That command must
+    /// query the node's incarnation. The node has no users or data yet, so any token suffices to
+    /// read its status.
     pub(crate) fn is_waiting_to_join(&self) -> bool {
         matches!(self, NodePhase::Bootstrapping(state) if state.bootstrapper.is_waiting_to_join())
     }
 
-    /// Whether a user has this token, as far as this node knows.
+    /// Returns whether `token` belongs to a user known to this node.
     pub(crate) fn is_known_token(&self, token: &TokenHash) -> bool {
         let driver = self.driver();
         driver.is_some_and(|driver| driver.state().permissions().owner(token).is_some())
@@ -192,7 +192,7 @@ impl NodePhase {
 }
 
 impl ServingState {
-    /// Whether this node gives up its bootstrap entry for another node's.
+    /// Returns whether this node should abandon its bootstrap entry for `competing`.
     pub(crate) fn should_yield_to(&self, competing: &CompetingBootstrap) -> bool {
         let raft = self.driver.raft();
         let peer_claim = BootstrapClaim {
@@ -202,8 +202,7 @@ impl ServingState {
         let bootstrap = self.driver.bootstrap().bootstrap();
         let local_claim =
             BootstrapClaim { bootstrap, last_term: raft.last_log_id().term.max(self.adopted_term) };
-        // An epoch that was begun by `raft-ctl recover` has no bootstrap entry that could be given
-        // up.
+        // An epoch started by `raft-ctl recover` has no bootstrap entry that could be abandoned.
         let is_original_epoch = bootstrap.epoch == self.epoch;
         // After a quarantine, the log only looks undecided.
         let is_log_intact = self.protection.provenance().doubt.is_none();

@@ -1,19 +1,20 @@
-//! This node's priority for becoming leader, which it tells the others in its handshakes.
+//! This node's leadership priority, which it advertises to its peers in handshakes.
 
 use std::time::Duration;
 
 use raft_model::Time;
 
-/// The least time between two changes. Each needs new handshakes, and so replaces the connections.
+/// The minimum time between changes. Each change requires new handshakes, and therefore replaces
+/// the connections.
 const MIN_CHANGE_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 pub(crate) struct LeaderPriority {
     /// The `LeaderPriority` in raft.ini.
     configured: u16,
-    /// What the others are told: 0 while this node is unfit to lead.
+    /// The priority sent to peers, which is 0 while this node is unfit to lead.
     advertised: u16,
-    /// `told` doesn't change before this time.
+    /// The earliest time at which `advertised` may change.
     next_change: Time,
 }
 
@@ -34,7 +35,8 @@ impl LeaderPriority {
         }
     }
 
-    /// Returns whether the peers must be told a new priority.
+    /// Updates the advertised priority. Returns whether it changed, in which case the peers must be
+    /// notified.
     pub(crate) fn update(&mut self, now: Time, is_fit_to_lead: bool) -> bool {
         let effective = if is_fit_to_lead { self.configured } else { 0 };
         let should_change = effective != self.advertised && self.next_change <= now;

@@ -1,4 +1,4 @@
-//! The settings in force, and the limits that follow from them.
+//! The node's current settings, and the limits derived from them.
 
 use std::mem;
 use std::time::Duration;
@@ -14,32 +14,33 @@ use crate::connections::handshake::LocalNode;
 use crate::driver::{Driver, NodeLimits, NodeMetadata, SnapshotPolicy};
 use crate::memory::MemoryLimit;
 
-/// The most unanswered messages with entries to one member.
+/// The maximum number of unacknowledged `AppendEntries` messages per member.
 const MAX_INFLIGHT_MESSAGES: usize = 4096;
 
-/// An upper bound for what a frame contains besides its entries.
+/// An upper bound on the size of a frame without its entries.
 const FRAME_OVERHEAD: u64 = 128;
 
-/// The most reads that wait for a confirmation round. Each may contain any number of queries.
+/// The maximum number of reads waiting for a leadership confirmation round. Each may contain any
+/// number of queries.
 const MAX_PENDING_READS: usize = 4096;
 
-/// Recent entries take at most one of so many parts of `MaxMemory`.
+/// The cache of recent entries uses at most `MaxMemory / RECENT_MEMORY_DIVISOR` bytes.
 const RECENT_MEMORY_DIVISOR: u64 = 8;
 
 pub(crate) struct NodeSettings {
     config: Config,
-    /// The feature level at which this node holds the cluster, if it does.
+    /// The cap that this node places on the cluster's feature level, if any.
     max_feature_level: Option<u32>,
-    /// Whether all clients may do everything, whatever the cluster's permissions are.
+    /// Whether all clients have full access, regardless of the cluster's permissions.
     ignores_permissions: bool,
-    /// Whether the limit of open files allows fewer clients than `MaxConnections`.
+    /// Whether the open file limit allows fewer clients than `MaxConnections`.
     is_fd_limited: bool,
     memory: MemoryLimit,
     max_script_time: Duration,
     max_archive_age: MaxArchiveAge,
 }
 
-/// Changes.
+/// Construction and updates.
 impl NodeSettings {
     pub(crate) fn new(config: Config) -> NodeSettings {
         NodeSettings {
@@ -53,7 +54,8 @@ impl NodeSettings {
         }
     }
 
-    /// Adopts the changes that need no restart, and returns whether there are others. `node` is this node in `new_config`.
+    /// Applies the changes that need no restart, and returns whether any other change does. `node`
+    /// is this node's section of `new_config`.
     pub(crate) fn reload(&mut self, new_config: Config, node: &NodeConfig) -> bool {
         let has_node_changed = self.config.node_by_id(node.id) != Some(node);
         self.config.cluster.shutdown_timeout = new_config.cluster.shutdown_timeout;
@@ -67,12 +69,13 @@ impl NodeSettings {
         mem::replace(&mut self.max_feature_level, level) != level
     }
 
-    /// Returns whether the driver and the peers must be told.
+    /// Returns whether the driver and the peers must be notified.
     pub(crate) fn set_max_memory(&mut self, limit: Option<u64>) -> bool {
         self.memory.set(limit)
     }
 
-    /// Takes the size of the process. Returns whether the driver and the peers must be told.
+    /// Records the memory usage of the process. Returns whether the driver and the peers must be
+    /// notified.
     pub(crate) fn record_memory_usage(&mut self, used_bytes: u64) -> bool {
         self.memory.record_usage(used_bytes)
     }
@@ -94,7 +97,7 @@ impl NodeSettings {
     }
 }
 
-/// What follows from the settings.
+/// Getters and derived values.
 impl NodeSettings {
     pub(crate) const fn config(&self) -> &Config {
         &self.config
@@ -108,12 +111,12 @@ impl NodeSettings {
         self.max_feature_level
     }
 
-    /// How many clients may connect, if the limit of open files decides that.
+    /// Returns the client limit if it is imposed by the open file limit.
     pub(crate) fn fd_client_limit(&self) -> Option<u64> {
         self.is_fd_limited.then_some(self.config.client.max_connections)
     }
 
-    /// Passes on the settings that a new driver doesn't get with its setup.
+    /// Applies the settings that aren't passed to the driver's constructor.
     pub(crate) fn configure_driver(&self, driver: &mut Driver) {
         driver.set_max_archive_age(self.max_archive_age);
         if self.ignores_permissions {
@@ -133,7 +136,8 @@ impl NodeSettings {
         }
     }
 
-    /// How many bytes of recent entries are kept. With little memory, the data needs it more.
+    /// Returns how many bytes of recent entries are cached. When memory is scarce, the data takes
+    /// precedence.
     fn recent_bytes(&self) -> u64 {
         let max_bytes = self.memory.limit.map_or(u64::MAX, |limit| limit / RECENT_MEMORY_DIVISOR);
         self.config.cluster.recent_bytes.min(max_bytes)
@@ -184,8 +188,9 @@ impl NodeSettings {
         }
     }
 
-    /// The most bytes of entries that may wait for a connection. The core limits what is in flight to
-    /// a member, but its count starts again at 0 after each probe, so they have a limit of their own.
+    /// Returns the maximum number of entry bytes queued per connection. The core limits the bytes
+    /// in flight to a member, but resets its count after each probe, so the queue needs its own
+    /// limit.
     pub(crate) fn max_bulk_bytes(&self) -> usize {
         let window = usize::try_from(self.config.cluster.max_inflight_bytes).unwrap_or(usize::MAX);
         window.saturating_mul(2).saturating_add(MAX_BULK_FRAME_BYTES)
@@ -197,7 +202,8 @@ impl NodeSettings {
             .clamp(Duration::from_secs(2), Duration::from_secs(30))
     }
 
-    /// `MaxFeatureLevel`, if it keeps the cluster from something that this version can do.
+    /// Returns `MaxFeatureLevel` if it keeps the cluster below the level that this version
+    /// supports.
     pub(crate) fn effective_feature_level_cap(
         &self,
         local_node: &LocalNode,

@@ -1,28 +1,28 @@
-//! The timers of the shell.
+//! The timers that the server schedules for its connections and background work.
 
 use crate::connections::connection::ConnectionId;
 
-/// What a deadline is for.
+/// Identifies a timer.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum TimerKind {
-    /// The handshake must be complete.
+    /// The deadline for completing the handshake.
     Handshake(ConnectionId),
-    /// The last frames must be sent and read.
+    /// The deadline for the final frames to be sent and read.
     Closing(ConnectionId),
-    /// The connection must have accepted some data.
+    /// The deadline for making write progress.
     WriteStall(ConnectionId),
-    /// The node that was called without TLS is called again with it.
+    /// Redials with TLS a peer that was dialed in plaintext.
     TlsUpgrade(ConnectionId),
-    /// The member must have shown that it still runs.
+    /// The deadline for a member to respond to a liveness probe.
     Probe(ConnectionId),
-    /// The commit index is written.
+    /// Writes the commit index.
     CommitWrite,
-    /// The commit index is synced.
+    /// Syncs the commit index.
     CommitSync,
-    /// The node tries to accept connections again.
+    /// Resumes accepting connections.
     AcceptRetry,
-    /// The log says again that the node ignores permissions.
+    /// Repeats the warning that permissions are ignored.
     PermissionsWarning,
-    /// The node stops, whatever is left to do.
+    /// Stops the node, even if work remains.
     Shutdown,
 }

@@ -15,38 +15,38 @@ use crate::connections::transport::Transport;
 use crate::driver::{ClientIdentity, DriverInput};
 use crate::monitoring::event_log::EventLogger;
 
-/// The most steps of handshakes with clients in one turn. One takes up to a millisecond, and after a
-/// failure all clients may connect at once.
+/// The maximum number of client handshake steps per loop iteration. A step takes up to a
+/// millisecond, and after a failure all clients may reconnect at once.
 const MAX_HANDSHAKE_STEPS_PER_ITERATION: usize = 8;
 
-/// The most addresses that are remembered because no TLS answered there.
+/// The maximum number of addresses remembered as not supporting TLS.
 const MAX_PLAINTEXT_ADDRESSES: usize = 256;
 
-/// The feature level of the first version that speaks TLS. Earlier ones log a warning at each
+/// The feature level of the first version that supports TLS. Earlier versions log a warning on each
 /// attempt.
 const TLS_FEATURE_LEVEL: u32 = 3;
 
-/// The most clients whose certificates are warned of at a time.
+/// The maximum number of client certificate warnings at a time.
 const MAX_CLIENT_WARNINGS: usize = 64;
 
-/// The node's TLS settings, and what follows from them for its connections.
+/// The node's TLS settings, and the related state of its connections.
 pub(crate) struct TlsState {
     mode: TlsMode,
-    /// Present unless the mode is `off`. The simulator has the mode `allow` without them.
+    /// Present unless the mode is `off`. The simulator uses the mode `allow` without credentials.
     credentials: Option<Credentials>,
-    /// Addresses at which no TLS answered. The next call there uses none.
+    /// Addresses that didn't respond with TLS. The next dial to each uses plaintext.
     plaintext_addresses: BTreeSet<SocketAddr>,
-    /// Connections whose certificates must be verified with the present credentials.
+    /// Connections whose certificates must be reverified against the current credentials.
     reverify_queue: VecDeque<ConnectionId>,
-    /// The first connection that began with the present credentials.
+    /// The id of the first connection opened with the current credentials.
     first_id_since_reload: ConnectionId,
-    /// How many more steps of handshakes this turn takes.
+    /// The handshake steps still allowed in this loop iteration.
     remaining_handshake_steps: usize,
-    /// What `health` says about the end of the node's certificate.
+    /// The health warning about the expiry of the node's certificate.
     expiry_warning: Option<String>,
-    /// What the log has said about the certificates of connected clients.
+    /// The warnings already logged about the certificates of connected clients.
     client_warnings: BTreeSet<String>,
-    /// What `health` says about changed files that can't be loaded.
+    /// The health warning about changed certificate files that can't be loaded.
     load_error: Option<String>,
 }
 
@@ -69,7 +69,7 @@ impl TlsState {
         self.credentials.as_ref()
     }
 
-    /// How an accepted connection begins.
+    /// Returns the initial transport of an accepted connection.
     pub(crate) const fn inbound_transport(&self) -> Transport {
         match self.mode {
             TlsMode::Off => Transport::Plain,
@@ -81,7 +81,8 @@ impl TlsState {
         self.remaining_handshake_steps = MAX_HANDSHAKE_STEPS_PER_ITERATION;
     }
 
-    /// Whether handshakes still wait for their turn, so that no more should begin.
+    /// Returns whether this iteration's handshake budget is exhausted, so that no more handshakes
+    /// should start.
     pub(crate) const fn is_busy(&self) -> bool {
         self.remaining_handshake_steps == 0
     }
@@ -90,7 +91,7 @@ impl TlsState {
         self.remaining_handshake_steps = self.remaining_handshake_steps.saturating_sub(1);
     }
 
-    /// Whether certificates wait to be verified again.
+    /// Returns whether any certificates are waiting to be reverified.
     pub(crate) fn has_work(&self) -> bool {
         !self.reverify_queue.is_empty()
     }
@@ -130,7 +131,8 @@ impl TlsState {
         self.reverify_queue.pop_front()
     }
 
-    /// Whether a session began with earlier credentials, and the present ones reject its peer.
+    /// Returns whether a session started with previous credentials, and the current credentials
+    /// reject its peer.
     pub(crate) fn is_no_longer_trusted(&self, id: ConnectionId, session: &TlsSession) -> bool {
         id < self.first_id_since_reload
             && self
@@ -138,7 +140,7 @@ impl TlsState {
                 .is_some_and(|credentials| credentials.reverify_peer(session).is_err())
     }
 
-    /// Makes the next call to this address without TLS.
+    /// Makes the next dial to `remote` use plaintext.
     pub(crate) fn fall_back_to_plaintext(&mut self, remote: SocketAddr) {
         if self.plaintext_addresses.len() >= MAX_PLAINTEXT_ADDRESSES {
             self.plaintext_addresses.clear();
@@ -146,7 +148,8 @@ impl TlsState {
         self.plaintext_addresses.insert(remote);
     }
 
-    /// Whether this node has called a peer without TLS, although the mode prefers it and the peer supports it.
+    /// Returns whether this is a plaintext outbound connection although the mode prefers TLS and
+    /// the peer supports it.
     pub(crate) fn should_upgrade<S>(&self, connection: &Connection<S>) -> bool {
         matches!(connection.stage, ConnectionStage::Peer { is_outbound: true, .. })
             && matches!(connection.transport, Transport::Plain)
@@ -154,14 +157,14 @@ impl TlsState {
             && connection.max_feature_level >= TLS_FEATURE_LEVEL
     }
 
-    /// Begins TLS on a connection that this node has made, if the mode wants it.
+    /// Starts TLS on an outbound connection if the mode calls for it.
     pub(crate) fn encrypt_outbound<S>(
         &mut self,
         connection: &mut Connection<S>,
         cluster_name: &str,
         target: DialTarget,
     ) {
-        // An address where no TLS answered is tried without it once.
+        // An address that didn't respond with TLS is tried once in plaintext.
         let use_plaintext = self.plaintext_addresses.remove(&connection.remote_addr)
             && self.mode == TlsMode::Prefer;
         if let Some(credentials) = self.credentials.as_ref().filter(|_| self.is_outbound_enabled())
@@ -174,14 +177,14 @@ impl TlsState {
         }
     }
 
-    /// Whether this node uses TLS, and the other side of a connection has shown no certificate.
+    /// Returns whether TLS is enabled but the remote side has presented no certificate.
     pub(crate) fn lacks_certificate<S>(&self, connection: Option<&Connection<S>>) -> bool {
         let has_certificate =
             connection.is_some_and(|connection| connection.transport.has_peer_certificate());
         self.mode != TlsMode::Off && !has_certificate
     }
 
-    /// Whether this client has only shown a token that the node couldn't check.
+    /// Returns whether `client` has presented only a token that the node couldn't verify.
     pub(crate) fn is_unverified_client<S>(
         &self,
         phase: &NodePhase,
@@ -192,7 +195,8 @@ impl TlsState {
             && !is_authenticated(phase, client)
     }
 
-    /// A program that uses the library may never look at its certificate, so the node's log says it.
+    /// Warns about expiring client certificates, because an application that uses the client
+    /// library may never check its own.
     pub(crate) fn check_client_certificates<S>(
         &mut self,
         connections: &ConnectionTable<S>,
@@ -215,7 +219,7 @@ impl TlsState {
         self.client_warnings = warnings;
     }
 
-    /// Why no client can connect, if that is because of the node's certificate.
+    /// Returns why no client can connect, if the cause is the node's certificate.
     pub(crate) fn certificate_not_ready_reason(&self, now: SystemTime) -> Option<String> {
         let validity = self.credentials()?.validity();
         if self.mode != TlsMode::Require || validity.is_accepted(now) {
@@ -243,7 +247,8 @@ impl TlsState {
         true
     }
 
-    /// Notes why changed files can't be loaded. Returns whether that reason has changed.
+    /// Records why the changed certificate files can't be loaded. Returns whether the error has
+    /// changed.
     pub(crate) fn set_load_error(&mut self, error: Option<String>) -> bool {
         mem::replace(&mut self.load_error, error) != self.load_error
     }
@@ -257,8 +262,8 @@ impl TlsState {
     }
 }
 
-/// Whether a client may stay connected when TLS is required. Authentication wants the same
-/// of a new one.
+/// Returns whether a client may stay connected when TLS is required. New clients must meet the same
+/// condition.
 fn is_authenticated<S>(phase: &NodePhase, client: &Connection<S>) -> bool {
     match (&client.transport, client.identity.authenticated()) {
         (Transport::Tls(_), ClientIdentity::Token(token)) if phase.is_known_token(token) => true,

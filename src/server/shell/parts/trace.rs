@@ -1,7 +1,7 @@
-//! The trace: an event for each message that the node sends or receives.
+//! Wire tracing: logs an event for each message that the node sends or receives.
 //!
-//! It decodes the messages a second time. So it shows what is really on the wire, and costs only a comparison
-//! of log levels while it is off.
+//! Tracing decodes the messages a second time, so it shows what is actually on the wire, and costs
+//! only a log level comparison when disabled.
 
 use std::io::{Read, Write};
 
@@ -37,7 +37,7 @@ pub(crate) fn next_frame<S: Read + Write>(
     Ok(frame)
 }
 
-/// Traces the hello or answer that has arrived.
+/// Traces a received hello or hello reply.
 pub(crate) fn trace_handshake<S: Read + Write>(
     logger: &EventLogger,
     connection: &Connection<S>,
@@ -48,7 +48,8 @@ pub(crate) fn trace_handshake<S: Read + Write>(
     }
 }
 
-/// Traces messages that are about to be queued. If there are `entries`, they complete the last one.
+/// Traces messages that are about to be queued. `entries`, if not empty, is the payload of the last
+/// message.
 #[inline]
 pub(crate) fn trace_sent<S: Read + Write>(
     logger: &EventLogger,
@@ -85,7 +86,7 @@ fn log_message<S: Read + Write>(
         ("kind", summary.kind.into()),
     ];
     pairs.extend(summary.fields.iter().map(|(name, field)| (*name, to_log_value(field))));
-    // The macros of `log` take only a fixed list of pairs.
+    // The `log` macros accept only a fixed list of key-value pairs.
     log::logger().log(
         &Record::builder()
             .target(WIRE)

@@ -1,18 +1,19 @@
-//! The changes of recent entries, as a node's history keeps them for watches and polls.
+//! The format in which a node retains the changes of recent entries for watches and polls.
 //!
-//! After the store has applied an entry, [`ChangeBuffer::append`] moves that entry's changes out of it. After a
-//! *batch* of consecutive entries, [`ChangeBuffer::take_batch`] cuts them off as one [`BatchChanges`].
+//! After an entry is applied, [`ChangeBuffer::append`] moves its changes out of the store. After a
+//! *batch* of consecutive entries, [`ChangeBuffer::take_batch`] splits them off as one
+//! [`BatchChanges`].
 //!
-//! They are bytes, so that many batches can share one buffer, and a batch allocates nothing. The sizes are in
-//! bytes, and the numbers little-endian:
+//! Changes are serialized, so that many batches can share one buffer and a batch needs no
+//! allocation of its own. Sizes are in bytes, and integers are little-endian:
 //!
 //! ```text
 //! entry:   number of changes (4) | number of copied bytes (4) | each change (41) | the copied bytes
 //! change:  tag (1) | key (8) | value (8) | version (8) | creation index (8) | expiry (8)
 //! ```
 //!
-//! The key and the value are [`ByteSpan`]s, which point into the entry's payload or into its copied bytes. The expiry
-//! is a log time, or the span of a session's name, as the tag says.
+//! The key and the value are [`ByteSpan`]s, which point into the entry's payload or into its copied
+//! bytes. Depending on the tag, the expiry is a log time or the span of a session name.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use raft_model::{EntryRef, Index, LogTime};
@@ -20,29 +21,30 @@ use raft_model::{EntryRef, Index, LogTime};
 use super::packed::{ByteSpan, EntryChanges, PackedChange, PackedExpiry, SpanResolver, to_u32};
 use super::{Change, ChangeId, ChangeKind};
 
-/// The least size of a buffer.
 const MIN_BUFFER_BYTES: usize = 64 << 10;
 
-/// The two numbers with which an entry begins.
+/// The size of the two counts at the start of each entry.
 const HEADER_BYTES: usize = 2 * size_of::<u32>();
 
-/// A change is a tag and five words. A write uses all words, and other changes only the first, for the key.
+/// A change is a tag and five 64-bit words. A write uses all five, and other changes use only the
+/// first, for the key.
 const WORDS_PER_CHANGE: usize = 5;
 const CHANGE_BYTES: usize = 1 + WORDS_PER_CHANGE * size_of::<u64>();
 
-/// The tags of writes, by what they do to the expiry.
+/// The tags of writes, one for each effect on the expiry.
 const WRITE_KEEP_EXPIRY: u8 = 0;
 const WRITE_PERMANENT: u8 = 1;
 const WRITE_WITH_TTL: u8 = 2;
 const WRITE_WITH_SESSION: u8 = 3;
 
-/// The bit that the tag of an increment has in addition.
+/// Set in the tag of a write that is an increment.
 const INCREMENT_FLAG: u8 = 0x80;
 
-/// The tag of the marker that follows the keys of a deleted range. It is no change, and readers skip it.
+/// The tag of the marker that follows the keys of a deleted range. The marker isn't a change, and
+/// readers skip it.
 const END_OF_RANGE: u8 = 4;
 
-/// The tag of any other change is this plus its place in [`NON_WRITE_KINDS`].
+/// The tag of any other change is this value plus its index in [`NON_WRITE_KINDS`].
 const FIRST_NON_WRITE_TAG: u8 = 5;
 const NON_WRITE_KINDS: [ChangeKind; 5] = [
     ChangeKind::Deleted,
@@ -56,12 +58,13 @@ const NON_WRITE_KINDS: [ChangeKind; 5] = [
 #[derive(Debug, Default)]
 pub struct ChangeBuffer {
     buffer: BytesMut,
-    /// If the present batch has outgrown the buffer that it shared with earlier ones: the rest of that buffer,
-    /// which stays in memory with them.
+    /// Set if the current batch has outgrown the buffer that it shared with earlier batches: the
+    /// size of the unused rest of that buffer, which those batches keep allocated.
     wasted_bytes: Option<usize>,
 }
 
-/// The changes of consecutive entries. Reading them needs those entries.
+/// The changes made by a batch of consecutive entries. Decoding them requires the entries
+/// themselves.
 #[derive(Debug)]
 pub struct BatchChanges {
     encoded: Bytes,
@@ -90,10 +93,12 @@ impl ChangeBuffer {
         entry.copied.clear();
     }
 
-    /// Moves the changes of the present batch to a buffer with room for so many more bytes.
+    /// Moves the changes of the current batch to a new buffer with capacity for `additional` more
+    /// bytes.
     #[cold]
     fn grow(&mut self, additional: usize) {
-        // A batch that grows several times has the later buffers to itself, so those are freed.
+        // Only the first buffer is wasted. If a batch grows again, its later buffers aren't shared,
+        // so they are freed.
         self.wasted_bytes.get_or_insert(self.buffer.capacity());
         let capacity = (2 * self.buffer.len() + additional).max(MIN_BUFFER_BYTES);
         let mut new_buffer = BytesMut::with_capacity(capacity);
@@ -101,7 +106,7 @@ impl ChangeBuffer {
         self.buffer = new_buffer;
     }
 
-    /// Takes out all changes, so that the next batch can begin.
+    /// Returns the changes of the current batch, and starts a new batch.
     pub fn take_batch(&mut self) -> BatchChanges {
         let wasted_bytes = self.wasted_bytes.take().unwrap_or(0);
         BatchChanges { encoded: self.buffer.split().freeze(), wasted_bytes }
@@ -109,7 +114,7 @@ impl ChangeBuffer {
 }
 
 impl BatchChanges {
-    /// What they take in memory.
+    /// The memory attributed to this batch, in bytes.
     pub const fn memory_usage(&self) -> usize {
         self.encoded.len() + self.wasted_bytes
     }
@@ -191,7 +196,7 @@ fn decode(mut encoded: &[u8]) -> PackedChange {
     }
 }
 
-/// A span as one word: its start is the lower half, and its length the upper half.
+/// Packs a span into one word: the start in the lower half, and the length in the upper half.
 fn pack_span(span: ByteSpan) -> u64 {
     u64::from(span.start) | u64::from(span.len) << u32::BITS
 }
@@ -214,7 +219,7 @@ mod tests {
             buffer.append(&mut entry);
             accounted_bytes += buffer.take_batch().memory_usage();
         }
-        // No buffer has room for two of them.
+        // No buffer is large enough for two of these batches.
         assert_eq!(accounted_bytes + buffer.buffer.capacity(), 10 * MIN_BUFFER_BYTES);
     }
 }

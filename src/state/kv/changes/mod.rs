@@ -1,10 +1,13 @@
-//! The record of changes. The store writes one [`Change`] for each change of a key, whoever makes it.
-//! Watches, polls, the links of gates and the [journal](super::store::journal) all read these.
+//! Change records. The store records one [`Change`] for every modification of a key, whatever
+//! caused it. Watches, polls, gate connections and the [change journal](super::store::journal) all
+//! read these records.
 //!
-//! A [`Change`] is only a view for readers. The store collects the changes of the present entry in a compact form
-//! ([`packed`]), and a node then moves them to its history of recent entries (`batch.rs`).
+//! A [`Change`] is only a view for readers. The store collects the changes of the current entry in
+//! a compact form ([`packed`]), and the node then moves them to its history of recent entries
+//! (`batch.rs`).
 //!
-//! The record isn't replicated state, and is never stored or sent: it exists only in memory.
+//! Change records exist only in memory. They aren't replicated state, and are never persisted or
+//! sent.
 
 mod batch;
 mod packed;
@@ -18,7 +21,7 @@ pub(crate) use self::packed::EntryChanges;
 use super::value::ValueRef;
 use super::{DetailedEvent, Event, EventKind, Expiry, WriteDetails};
 
-/// One change of one key.
+/// One change to one key.
 #[derive(Clone, Copy, Debug)]
 pub struct Change<'a> {
     /// The position of the change in the log.
@@ -29,70 +32,71 @@ pub struct Change<'a> {
     pub kind: ChangeKind,
     /// The key after the change, if the change [is a write](ChangeKind::is_write).
     pub new_version: Option<KeyVersion<'a>>,
-    /// Whether the write has added to a number. The journal doesn't keep this.
+    /// Whether the write was an increment. The change journal doesn't preserve this flag.
     pub is_increment: bool,
 }
 
-/// Identifies a change. Ids are in the order in which the changes were made.
+/// Identifies a change. Ids sort in the order in which the changes were made.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct ChangeId {
-    /// The entry that made it.
+    /// The index of the entry that made the change.
     pub index: Index,
-    /// Its place in the record of that entry.
+    /// The position among that entry's changes.
     pub(crate) position: u32,
 }
 
-/// What has happened to a key.
+/// What happened to a key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ChangeKind {
-    /// It got a value and an expiry.
+    /// The key's value and expiry were set.
     Put,
-    /// It got another value and kept its expiry. The record doesn't know that expiry, which would cost each
-    /// increment a look-up, and shows [`Expiry::Never`].
+    /// The key's value was set, and its expiry was kept. The record reports [`Expiry::Never`],
+    /// because recording the actual expiry would cost every increment a lookup.
     Replaced,
-    /// It got another expiry and kept its value. Watches don't report that.
+    /// Only the key's expiry changed. Watches don't report this.
     ExpiryChanged,
-    /// A command named it and deleted it.
+    /// A command deleted the key individually.
     Deleted,
-    /// A command deleted a range that had it.
+    /// A command deleted a range that contained the key.
     DeletedWithRange,
-    /// Its time to live or its session had ended, and the entry deleted it before running its command.
+    /// The key's TTL had elapsed or its session had ended, and the entry deleted it before running
+    /// its command.
     ExpiredBefore,
-    /// Like `ExpiredBefore`, but the entry deleted it after running its command.
+    /// Like `ExpiredBefore`, but the entry deleted the key after running its command.
     ExpiredAfter,
 }
 
-/// A key at some revision.
+/// A key's value and metadata at some revision.
 #[derive(Clone, Copy, Debug)]
 pub struct KeyVersion<'a> {
     /// The key.
     pub key: &'a [u8],
-    /// Its value in this version.
+    /// The value.
     pub value: ValueRef<'a>,
-    /// How often the key was written since it was created.
+    /// The number of writes to the key since it was created.
     pub version: u64,
-    /// The entry that wrote it last.
+    /// The index of the entry that last wrote the key.
     pub mod_index: Index,
-    /// The entry that created it.
+    /// The index of the entry that created the key.
     pub create_index: Index,
-    /// When it expires.
+    /// When the key expires.
     pub expiry: Expiry<'a>,
 }
 
 impl ChangeId {
-    /// The lowest id that a change of this entry can have.
+    /// The lowest possible id of a change made by the entry at `index`.
     pub(crate) const fn first_in_entry(index: Index) -> ChangeId {
         ChangeId { index, position: 0 }
     }
 }
 
 impl ChangeKind {
-    /// Whether the key got a value.
+    /// Whether the key's value was set.
     pub const fn is_write(self) -> bool {
         matches!(self, ChangeKind::Put | ChangeKind::Replaced)
     }
 
-    /// Whether the key's time to live or its session has ended.
+    /// Whether the key was deleted because its TTL elapsed or its session ended.
     pub const fn is_expiry(self) -> bool {
         matches!(self, ChangeKind::ExpiredBefore | ChangeKind::ExpiredAfter)
     }
@@ -104,7 +108,7 @@ impl ChangeKind {
 }
 
 impl<'a> Change<'a> {
-    /// What a watch reports of it, if anything.
+    /// Converts the change to a watch event, or returns `None` if watches don't report it.
     pub fn to_event(&self) -> Option<DetailedEvent<'a>> {
         let kind = match self.kind {
             ChangeKind::Put | ChangeKind::Replaced => {
@@ -118,7 +122,7 @@ impl<'a> Change<'a> {
         };
         let written = self.new_version.map(|written| WriteDetails {
             created: written.create_index,
-            // The record of a `Replaced` doesn't know the expiry.
+            // A `Replaced` record doesn't contain the expiry.
             end: (self.kind == ChangeKind::Put).then_some(written.expiry),
         });
         let event = Event { index: self.id.index, key: self.key, kind };

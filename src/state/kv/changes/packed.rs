@@ -1,12 +1,13 @@
-//! The compact form of changes in memory.
+//! The compact in-memory form of the changes made by one entry.
 //!
-//! Every write pays for its record, even without watches. So a change has a fixed size and no allocation of its
-//! own, and a write points into its entry for the key and the value. Other bytes are copied into a buffer: the key
-//! of a removal, the result of an increment, and the last value that the effects of Redis commands give a key.
+//! Every write is recorded, even if there are no watches, so recording must be cheap. A change has
+//! a fixed size and no allocation of its own, and a write points into its entry for the key and the
+//! value. Other bytes are copied into a buffer: the key of a removal, the result of an increment,
+//! and the final value that the effects of Redis commands give a key.
 //!
-//! The store has one [`EntryChanges`], and reuses it for each entry: [`EntryChanges::reset`] clears it, and the
-//! `push` methods add a [`PackedChange`] for each change. A reader needs the entry again, to resolve the pointers into
-//! it ([`SpanResolver::unpack`]).
+//! The store has one [`EntryChanges`], which it reuses for every entry: [`EntryChanges::reset`]
+//! clears it, and the `push` methods add a [`PackedChange`] for each change. Readers need the entry
+//! to resolve the spans that point into it ([`SpanResolver::unpack`]).
 
 use std::ops::Range;
 
@@ -17,24 +18,27 @@ use crate::kv::Expiry;
 use crate::kv::records::Record;
 use crate::kv::value::ValueRef;
 
-/// A [`ByteSpan`] that starts below this offset points into the entry's payload, which is always shorter. Any other
-/// span points into the copied bytes, at `start - COPIES_START`.
+/// A [`ByteSpan`] that starts below this offset points into the entry's payload, which is always
+/// shorter. Any other span points into the copied bytes, at `start - COPIES_START`.
 const COPIES_START: usize = 1 << 28;
 
-/// A reused buffer shrinks to this many elements, so that one huge entry doesn't hold memory for ever.
+/// A reused buffer shrinks to this many elements, so that one huge entry doesn't pin memory
+/// forever.
 const MAX_RETAINED_CAPACITY: usize = 1 << 14;
 
-/// A key, a value or the name of a session: a part of the entry's payload, or of the copied bytes.
+/// The location of a key, a value or a session name, either in the entry's payload or in the copied
+/// bytes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ByteSpan {
     pub(super) start: u32,
     pub(super) len: u32,
 }
 
-/// One change, without its bytes.
+/// One change, with spans in place of its byte strings.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum PackedChange {
-    /// A key got a value. `version` is its new version, and `created` the entry that has created it.
+    /// A key's value was set. `version` is its new version, and `create_index` identifies the entry
+    /// that created it.
     Write {
         key: ByteSpan,
         value: ByteSpan,
@@ -43,13 +47,14 @@ pub(super) enum PackedChange {
         expiry: PackedExpiry,
         is_increment: bool,
     },
-    /// A removal, or a change of the expiry alone. Its key is always copied, so that it can be read without the entry.
+    /// A removal or an expiry change. The key is always copied, so that it can be read without the
+    /// entry.
     NonWrite { key: ByteSpan, kind: ChangeKind },
     /// A marker after the keys of one deleted range, for [`Machine::range_deleted_keys`](crate::kv::Machine::range_deleted_keys).
     EndOfRange,
 }
 
-/// What a write has done to the key's expiry.
+/// The effect of a write on the key's expiry.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum PackedExpiry {
     Unchanged,
@@ -58,22 +63,24 @@ pub(super) enum PackedExpiry {
     WithSession(ByteSpan),
 }
 
-/// The changes of the entry that the store is applying, or has applied last.
+/// The changes made by the entry that the store is applying or applied last.
 #[derive(Clone, Debug, Default)]
 pub struct EntryChanges {
     /// The index of that entry.
     index: Index,
-    /// The addresses of the entry's payload. They are only compared, to tell whether a slice is a part of it.
+    /// The address range of the entry's payload. It is never dereferenced, only used to check
+    /// whether a slice lies within the payload.
     payload_addrs: Range<usize>,
     /// The changes, in the order in which they were made.
     pub(super) packed: Vec<PackedChange>,
-    /// The keys, values and names that the changes can't point to in the payload.
+    /// Copies of the keys, values and session names that can't be referenced in the payload.
     pub(super) copied: Vec<u8>,
-    /// Whether the entry has the effects of a request that the leader has executed, instead of a plain command.
+    /// Whether the entry contains the effects of a leader-executed request rather than a plain
+    /// command.
     pub(in crate::kv) is_executed: bool,
 }
 
-/// What the spans of one entry refer to.
+/// The two buffers that the spans of one entry point into.
 #[derive(Clone, Copy)]
 pub(super) struct SpanResolver<'a> {
     pub(super) payload: &'a [u8],
@@ -81,7 +88,7 @@ pub(super) struct SpanResolver<'a> {
 }
 
 impl EntryChanges {
-    /// Begins the record of the next entry. `payload` is empty if that entry isn't encoded yet.
+    /// Starts recording the next entry. `payload` is empty if that entry hasn't been encoded yet.
     pub(in crate::kv) fn reset(&mut self, index: Index, payload: &[u8]) {
         let start = payload.as_ptr().addr();
         self.index = index;
@@ -95,7 +102,7 @@ impl EntryChanges {
         self.packed.is_empty()
     }
 
-    /// Records that a key got a value. `expiry` is `None` if it has kept its expiry.
+    /// Records a write. `expiry` is `None` if the key kept its expiry.
     #[inline]
     pub(in crate::kv) fn push_write(
         &mut self,
@@ -122,14 +129,14 @@ impl EntryChanges {
         })
     }
 
-    /// Notes that the write that was just recorded is an increment.
+    /// Marks the most recently recorded write as an increment.
     pub(in crate::kv) fn mark_increment(&mut self) {
         if let Some(PackedChange::Write { is_increment, .. }) = self.packed.last_mut() {
             *is_increment = true;
         }
     }
 
-    /// Records a removal, or a change of the expiry alone.
+    /// Records a removal or an expiry change.
     pub(in crate::kv) fn push_non_write(&mut self, key: &[u8], kind: ChangeKind) -> ChangeId {
         let key = self.copy_bytes(key);
         self.push(PackedChange::NonWrite { key, kind })
@@ -146,8 +153,8 @@ impl EntryChanges {
         ChangeId { index: self.index, position }
     }
 
-    /// Makes a span for these bytes. If they are a slice of the entry's payload, the span points there. Otherwise
-    /// they are copied.
+    /// Returns a span for `bytes`. If they lie within the entry's payload, the span points there.
+    /// Otherwise they are copied.
     #[inline]
     fn borrow_or_copy(&mut self, bytes: &[u8]) -> ByteSpan {
         let start = bytes.as_ptr().addr();
@@ -166,7 +173,7 @@ impl EntryChanges {
         ByteSpan { start, len: bytes.len() as u32 }
     }
 
-    /// All changes in order. `payload` is that of the entry.
+    /// Iterates over all changes in order. `payload` must be the entry's payload.
     pub(in crate::kv) fn iter<'a>(&'a self, payload: &'a [u8]) -> impl Iterator<Item = Change<'a>> {
         let resolver = SpanResolver { payload, copied: &self.copied };
         let unpack = move |(packed, position): (&PackedChange, u32)| {
@@ -175,7 +182,8 @@ impl EntryChanges {
         self.packed.iter().zip(0..).filter_map(unpack)
     }
 
-    /// The keys that have had a change of this kind. Writes are never found.
+    /// Iterates over the keys that had a change of `target_kind`. Yields nothing for kinds that are
+    /// writes.
     pub(in crate::kv) fn keys_with_kind(
         &self,
         target_kind: ChangeKind,
@@ -188,7 +196,7 @@ impl EntryChanges {
         })
     }
 
-    /// The keys that deletions of ranges have removed. An empty key marks the end of each range.
+    /// Iterates over the keys removed by range deletions. An empty key marks the end of each range.
     pub(in crate::kv) fn range_deleted_keys(&self) -> impl Iterator<Item = &[u8]> + Clone {
         self.packed.iter().filter_map(|packed| match *packed {
             PackedChange::NonWrite { key, kind: ChangeKind::DeletedWithRange } => {
@@ -210,7 +218,7 @@ impl EntryChanges {
         })
     }
 
-    /// The bytes of a span that is known to be copied.
+    /// Resolves a span that is known to point into the copied bytes.
     fn copied_bytes(&self, span: ByteSpan) -> &[u8] {
         SpanResolver { payload: &[], copied: &self.copied }.resolve(span)
     }
@@ -226,7 +234,7 @@ impl<'a> SpanResolver<'a> {
         &tail[..span.len as usize]
     }
 
-    /// The change with its bytes. `None` for a marker, which is no change.
+    /// Resolves the spans of a change. Returns `None` for an end-of-range marker.
     pub(super) fn unpack(self, packed: PackedChange, id: ChangeId) -> Option<Change<'a>> {
         match packed {
             PackedChange::Write { key, value, version, create_index, expiry, is_increment } => {
@@ -262,7 +270,7 @@ fn clear_and_shrink<T>(buffer: &mut Vec<T>) {
     buffer.shrink_to(MAX_RETAINED_CAPACITY);
 }
 
-/// Converts a count or an offset within one entry's changes to the 32 bits in which it is kept.
+/// Converts a count or an offset within one entry's changes to its stored 32-bit form.
 pub(super) fn to_u32(count: usize) -> u32 {
     u32::try_from(count).expect("the work of an entry is bounded")
 }

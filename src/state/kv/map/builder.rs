@@ -1,5 +1,6 @@
-//! Builds a map from fields that arrive in order, as in a snapshot. It packs each leaf once, where setting
-//! one field after the other would search the tree and copy a leaf for each.
+//! Bulk-loads a map from fields that arrive in ascending order, as in a snapshot. Each leaf is
+//! packed once, whereas inserting the fields one by one would search the tree and copy a leaf for
+//! every field.
 
 use super::leaf::{LeafBuilder, PackedLeaf};
 use super::{MapKind, MapNode};
@@ -14,7 +15,8 @@ pub(in crate::kv) struct MapBuilder {
 }
 
 impl MapBuilder {
-    /// Adds a field. Returns false if it is of another kind than the earlier ones, or doesn't come after them.
+    /// Adds a field. Returns false if `kind` differs from that of the previous fields, or if
+    /// `field` isn't greater than all of them.
     pub(in crate::kv) fn push(&mut self, kind: MapKind, field: &[u8], value: &[u8]) -> bool {
         if self.kind.is_some_and(|current_kind| current_kind != kind || *field <= *self.last_field)
         {
@@ -29,7 +31,8 @@ impl MapBuilder {
         true
     }
 
-    /// The kind and the root of the map, if it has a field. The builder is then ready for the next map.
+    /// Returns the kind and the root of the map, or `None` if no field was added. Resets the
+    /// builder for the next map.
     pub(in crate::kv) fn finish(&mut self) -> Option<(MapKind, MapNode)> {
         let kind = self.kind.take()?;
         self.full_leaves.push(self.current_leaf.finish());

@@ -1,4 +1,4 @@
-//! A leaf of a map's tree: some neighbouring *items*, each a field with its value, packed into one
+//! A leaf of a map's B+ tree: a run of adjacent *items* (field-value pairs) packed into one
 //! allocation.
 //!
 //! ```text
@@ -7,12 +7,12 @@
 //!   or:  255 | length of the field (4) | field | value
 //! ```
 //!
-//! An offset says where an item begins, counted from the first item, which therefore has none. A
-//! value ends where the next item begins. Numbers are little-endian. This layout exists only in
-//! memory.
+//! Sizes are in bytes. Each offset is the start of an item relative to the first item, whose own
+//! offset isn't stored. A value ends where the next item starts. Integers are little-endian. This
+//! layout exists only in memory.
 //!
-//! The wrapping sum of the hashes goes into the state hash. A change subtracts the hashes of the items
-//! that it removes and adds those of the new ones, so it seldom hashes the others.
+//! The wrapping sum of the hashes is part of the state hash. A modification subtracts the hashes of
+//! removed items and adds those of new items, so unchanged items are rarely rehashed.
 //!
 //! Only [`try_overwrite`] changes a leaf in place. Every other change describes the result as a list
 //! of [`Segment`]s, from which [`pack`] builds a new leaf.
@@ -26,8 +26,8 @@ use triomphe::{Arc, ThinArc};
 use super::field_hash;
 use crate::machine::key::binary_search;
 
-/// The most bytes and items of a leaf. A single item may be longer. Leaves are small, because a
-/// change of an item's length copies the whole leaf.
+/// The maximum size and item count of a leaf. A leaf with a single item may be larger. Leaves are
+/// small because resizing an item copies the whole leaf.
 pub(super) const MAX_LEAF_BYTES: usize = 1000;
 const MAX_LEAF_ITEMS: usize = 100;
 
@@ -35,20 +35,20 @@ const HASH_SUM_BYTES: usize = size_of::<u64>();
 const HEADER_BYTES: usize = HASH_SUM_BYTES + 1;
 const OFFSET_BYTES: usize = size_of::<u16>();
 
-/// In the place of a field's length, it says that the length follows in 4 bytes.
+/// Stored in place of a field's one-byte length to indicate that a four-byte length follows.
 const LONG_FIELD_MARKER: u8 = u8::MAX;
 
-/// The bytes of a leaf. Clones share them.
+/// The reference-counted bytes of a leaf.
 pub(crate) type PackedLeaf = ThinArc<(), u8>;
 
-/// A view of those bytes.
+/// A borrowed view of a leaf's bytes.
 #[derive(Clone, Copy)]
 pub(super) struct LeafRef<'a>(pub(super) &'a [u8]);
 
 impl<'a> LeafRef<'a> {
     pub(super) const EMPTY: LeafRef<'static> = LeafRef(&[0; HEADER_BYTES]);
 
-    /// The number of its items.
+    /// The number of items.
     pub(super) fn len(self) -> usize {
         self.0[HASH_SUM_BYTES].into()
     }
@@ -64,8 +64,8 @@ impl<'a> LeafRef<'a> {
         &self.0[HEADER_BYTES + OFFSET_BYTES * offset_count..]
     }
 
-    /// Where the item at a position begins in [`LeafRef::item_bytes`]. The position after the last
-    /// item gives the end.
+    /// The offset in [`LeafRef::item_bytes`] of the item at `position`. For `position == len`,
+    /// returns the end of the last item.
     #[inline(always)]
     fn offset(self, position: usize) -> usize {
         if position == 0 {
@@ -93,7 +93,8 @@ impl<'a> LeafRef<'a> {
         }
     }
 
-    /// The position of a field, or as the error, the position where it would be inserted.
+    /// Returns `Ok` with the position of `field`, or `Err` with the position at which it would be
+    /// inserted.
     pub(super) fn find(self, field: &[u8]) -> Result<usize, usize> {
         binary_search(self.len(), field, |position| self.item(position).0)
     }
@@ -107,13 +108,13 @@ impl<'a> LeafRef<'a> {
         if 2 * positions.len() <= self.len() {
             return hash_range(positions);
         }
-        // The other items are fewer, so hash those and subtract.
+        // There are fewer items outside the range, so hash those and subtract them from the total.
         let before = hash_range(0..positions.start);
         let after = hash_range(positions.end..self.len());
         self.hash_sum().wrapping_sub(before).wrapping_sub(after)
     }
 
-    /// A leaf with one item.
+    /// Builds a leaf with one item.
     pub(super) fn pack_single(field: &[u8], value: &[u8]) -> PackedLeaf {
         pack(&[Segment::New(field, value)], field_hash(field, value))
     }
@@ -127,7 +128,7 @@ impl<'a> LeafRef<'a> {
         pack(&kept, self.hash_sum().wrapping_sub(self.range_hash_sum(positions)))
     }
 
-    /// One leaf with the items of both, if they fit.
+    /// Merges this leaf with its right sibling, if their items fit in one leaf.
     pub(super) fn try_merge(self, right: LeafRef<'a>) -> Option<PackedLeaf> {
         let segments =
             [Segment::Existing(self, 0..self.len()), Segment::Existing(right, 0..right.len())];
@@ -136,8 +137,8 @@ impl<'a> LeafRef<'a> {
     }
 }
 
-/// The one to three leaves that replace a leaf when a field is set. `search_result` is the result of
-/// [`LeafRef::find`].
+/// Sets a field, and returns the one to three leaves that replace `packed`. `search_result` comes
+/// from [`LeafRef::find`].
 pub(super) fn set_item(
     packed: &PackedLeaf,
     search_result: Result<usize, usize>,
@@ -160,9 +161,9 @@ pub(super) fn set_item(
         return ArrayVec::from_iter([new_leaf]);
     }
 
-    // The leaf is split at the new item, not in the middle, so that fields which arrive in order
-    // leave full leaves. The new item joins the items before it, or else those after it, or else
-    // gets a leaf of its own. Each group becomes one leaf.
+    // Split the leaf at the new item rather than in the middle, so that sequential inserts produce
+    // full leaves. The new item joins the preceding items if it fits, otherwise the following
+    // items, and otherwise gets its own leaf. Each group becomes one leaf.
     let groups: &[&[Segment<'_>]] = if fits_one_leaf(&segments[..2]) {
         &[&segments[..2], &segments[2..]]
     } else if fits_one_leaf(&segments[1..]) {
@@ -182,8 +183,8 @@ pub(super) fn set_item(
     leaves.collect()
 }
 
-/// Replaces the value at a position in place, and returns whether that was possible: the value must
-/// keep its length. If a clone shares the leaf, it is copied first.
+/// Overwrites the value at `position` in place. Returns false if the new value has a different
+/// length. A shared leaf is copied first.
 pub(super) fn try_overwrite(packed: &mut PackedLeaf, position: usize, value: &[u8]) -> bool {
     let leaf = LeafRef(&packed.slice);
     let (field, old_value) = leaf.item(position);
@@ -229,7 +230,7 @@ impl LeafBuilder {
         self.hash_sum = self.hash_sum.wrapping_add(field_hash(field, value));
     }
 
-    /// The leaf. The builder is empty afterwards.
+    /// Returns the leaf and resets the builder.
     pub(super) fn finish(&mut self) -> PackedLeaf {
         let hash_sum = mem::take(&mut self.hash_sum).to_le_bytes();
         let item_count = [mem::take(&mut self.item_count) as u8];
@@ -248,11 +249,11 @@ enum Segment<'a> {
     New(&'a [u8], &'a [u8]),
 }
 
-/// The size of some segments.
+/// The size of one or more segments.
 #[derive(Clone, Copy, Default)]
 struct SegmentSize {
     item_count: usize,
-    /// Without the leaf's head and offsets.
+    /// Excludes the leaf's header and offsets.
     item_bytes: usize,
 }
 
@@ -340,20 +341,21 @@ fn pack(segments: &[Segment<'_>], hash_sum: u64) -> PackedLeaf {
 
 /// Appends the offsets of all items but the very first.
 fn put_offsets(segments: &[Segment<'_>], out: &mut Vec<u8>) {
-    // Where the present segment begins among the items of the new leaf.
+    // Where the current segment starts within the item bytes of the new leaf.
     let mut segment_offset = 0;
     for segment in segments {
         let size = segment.size();
         if size.item_count > 0 && segment_offset > 0 {
             out.extend((segment_offset as u16).to_le_bytes());
         }
-        // The offsets of the segment's further items are copied, and shifted by the distance that
-        // it has moved.
+        // Copy the offsets of the segment's remaining items, shifted by the distance that the
+        // segment has moved.
         if let Segment::Existing(leaf, positions) = segment
             && size.item_count > 1
         {
             let shift = (segment_offset as u16).wrapping_sub(leaf.offset(positions.start) as u16);
-            // The first item has no stored offset, so this begins with that of the segment's second item.
+            // A leaf's first item has no stored offset, so this slice starts at the offset of the
+            // segment's second item.
             let old_offsets = &leaf.0[HEADER_BYTES + OFFSET_BYTES * positions.start..];
             let copy_start = out.len();
             out.extend_from_slice(&old_offsets[..OFFSET_BYTES * (size.item_count - 1)]);

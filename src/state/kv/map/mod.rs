@@ -1,8 +1,8 @@
-//! A value that is an ordered map from *fields* to values, both of them bytes. Each collection of
-//! Redis is stored as one.
+//! Map values: ordered maps from *fields* to values, both byte strings. Every Redis collection is
+//! stored as such a map.
 //!
-//! A small map is a single [leaf], and a large one a [tree](node) of leaves. [`Map`] is a view for
-//! reading either. Changes go through [`MapNode`].
+//! A small map is a single [leaf], and a large one is a [tree](node) of leaves. [`Map`] is a
+//! read-only view of either. Modifications go through [`MapNode`].
 
 mod builder;
 mod leaf;
@@ -19,21 +19,21 @@ pub(super) use self::leaf::PackedLeaf;
 pub(super) use self::node::{Branch, MapNode};
 use self::node::{MapNodeRef, RankedLeaf};
 
-/// The feature level from which values can be maps, and leaders execute commands.
+/// The minimum feature level at which values can be maps and leaders execute commands.
 pub const MAPS_LEVEL: u32 = 7;
 
-/// What the fields of a map stand for. The store only keeps this tag.
+/// The Redis type that a map represents. The store keeps this tag but doesn't interpret the fields.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum MapKind {
     /// Fields with values.
     Hash = 1,
-    /// Elements by position.
+    /// Elements ordered by position.
     List = 2,
-    /// Members without an order.
+    /// Unordered members.
     Set = 3,
-    /// Members by score.
+    /// Members ordered by score.
     SortedSet = 4,
-    /// Entries by id, and consumer groups.
+    /// Entries ordered by id, and consumer groups.
     Stream = 5,
 }
 
@@ -42,7 +42,7 @@ impl MapKind {
     pub const ALL: [MapKind; 5] =
         [MapKind::Hash, MapKind::List, MapKind::Set, MapKind::SortedSet, MapKind::Stream];
 
-    /// The name that `TYPE` of Redis has for it.
+    /// The name that the Redis `TYPE` command returns for this kind.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -54,7 +54,7 @@ impl MapKind {
         }
     }
 
-    /// Reads the byte that names a kind.
+    /// Decodes a kind from its tag byte.
     pub fn decode(reader: &mut ByteReader<'_>) -> Result<MapKind, DecodeError> {
         let tag = reader.u8("kind of map")?;
         let kind = MapKind::ALL.into_iter().find(|kind| *kind as u8 == tag);
@@ -62,7 +62,8 @@ impl MapKind {
     }
 }
 
-/// The fields of a map, in the order of their bytes. The *rank* of a field is the number of those before it.
+/// A read-only view of a map, with its fields in lexicographic order. The *rank* of a field is the
+/// number of fields before it.
 #[derive(Clone, Copy)]
 pub struct Map<'a> {
     kind: MapKind,
@@ -70,52 +71,53 @@ pub struct Map<'a> {
 }
 
 impl<'a> Map<'a> {
-    /// A map without fields. The store holds none: a key is deleted with its last field.
+    /// An empty map. The store never holds one, because removing the last field deletes the key.
     pub const fn empty(kind: MapKind) -> Map<'a> {
         Map { kind, root: MapNodeRef::Leaf(LeafRef::EMPTY) }
     }
 
-    /// A map that is one leaf with these bytes.
+    /// A view of a small map, which consists of one leaf.
     pub(super) fn from_leaf(kind: MapKind, packed: &'a [u8]) -> Map<'a> {
         Map { kind, root: MapNodeRef::Leaf(LeafRef(packed)) }
     }
 
-    /// A map that is a tree with this root.
+    /// A view of a large map, whose root is `branch`.
     pub(super) const fn from_branch(kind: MapKind, branch: &'a Branch) -> Map<'a> {
         Map { kind, root: MapNodeRef::Branch(branch) }
     }
 
-    /// What its fields stand for.
+    /// The Redis type that the map represents.
     #[must_use]
     pub const fn kind(self) -> MapKind {
         self.kind
     }
 
-    /// How many fields it has.
+    /// The number of fields.
     #[must_use]
     pub fn len(self) -> usize {
         self.root.summary().len
     }
 
-    /// How many elements a client of Redis sees in it. A member of a sorted set has two fields. The result has no
-    /// meaning for a stream.
+    /// The number of elements as seen by a Redis client. Each member of a sorted set takes two
+    /// fields. The result is meaningless for a stream.
     pub fn element_count(self) -> usize {
         if self.kind == MapKind::SortedSet { self.len() / 2 } else { self.len() }
     }
 
-    /// Whether it has no fields.
+    /// Whether the map has no fields.
     #[must_use]
     pub fn is_empty(self) -> bool {
         self.len() == 0
     }
 
-    /// About how much memory it takes. That depends on the order of its changes, so nodes may differ.
+    /// The approximate memory usage in bytes. It depends on the order of modifications, so it may
+    /// differ between nodes.
     #[must_use]
     pub fn memory_usage(self) -> u64 {
         self.root.summary().bytes
     }
 
-    /// The wrapping sum of [`field_hash`] over its fields, which stands for them in the state hash.
+    /// The wrapping sum of [`field_hash`] over all fields, which represents them in the state hash.
     pub(super) fn hash_sum(self) -> u64 {
         self.root.summary().hash_sum
     }
@@ -129,7 +131,7 @@ impl<'a> Map<'a> {
         Some(value)
     }
 
-    /// The rank of a field, or as the error, the rank that it would get.
+    /// Returns `Ok` with the rank of `field`, or `Err` with the rank at which it would be inserted.
     pub fn find(self, field: &[u8]) -> Result<usize, usize> {
         let RankedLeaf { leaf, first_rank } = self.root.leaf_for_field(field);
         match leaf.find(field) {
@@ -138,14 +140,14 @@ impl<'a> Map<'a> {
         }
     }
 
-    /// How many fields are less than these bytes.
+    /// The number of fields < `field`.
     #[must_use]
     pub fn rank(self, field: &[u8]) -> usize {
         let (Ok(rank) | Err(rank)) = self.find(field);
         rank
     }
 
-    /// How many fields are at most these bytes.
+    /// The number of fields <= `field`.
     #[must_use]
     pub fn rank_after(self, field: &[u8]) -> usize {
         match self.find(field) {
@@ -154,7 +156,7 @@ impl<'a> Map<'a> {
         }
     }
 
-    /// The ranks of the fields from `first` to `last`, both included.
+    /// The ranks of the fields in `first..=last`.
     pub(super) fn rank_range(self, first: &[u8], last: &[u8]) -> Range<usize> {
         match self.find(first) {
             // A single field needs no second search.
@@ -163,7 +165,7 @@ impl<'a> Map<'a> {
         }
     }
 
-    /// The ranks of the fields that begin with these bytes.
+    /// The ranks of the fields that start with `prefix`.
     #[must_use]
     pub fn prefix_ranks(self, prefix: &[u8]) -> Range<usize> {
         let range = super::KeyRange::prefix(prefix);
@@ -172,13 +174,13 @@ impl<'a> Map<'a> {
         start..end
     }
 
-    /// The field of this rank, and its value.
+    /// The field at `rank`, and its value.
     #[must_use]
     pub fn nth(self, rank: usize) -> Option<(&'a [u8], &'a [u8])> {
         self.range(rank..usize::MAX).next()
     }
 
-    /// The fields of these ranks, as far as they exist, with their values.
+    /// Iterates over the fields at `ranks` and their values. Ranks past the end are ignored.
     #[must_use]
     pub fn range(self, ranks: Range<usize>) -> Fields<'a> {
         let ranks = ranks.start..ranks.end.min(self.len());
@@ -189,7 +191,7 @@ impl<'a> Map<'a> {
         }
     }
 
-    /// All fields with their values.
+    /// Iterates over all fields and their values.
     #[must_use]
     pub fn iter(self) -> Fields<'a> {
         self.range(0..usize::MAX)
@@ -202,13 +204,13 @@ impl fmt::Debug for Map<'_> {
     }
 }
 
-/// Fields of a map with their values, from either end.
+/// A double-ended iterator over the fields of a map and their values.
 #[derive(Clone)]
 pub struct Fields<'a> {
     root: MapNodeRef<'a>,
-    /// The ranks of the fields that are left.
+    /// The ranks of the remaining fields.
     ranks: Range<usize>,
-    /// The leaf that was read last. Most steps stay within it, and need no search.
+    /// The most recently read leaf. Most steps stay within it and need no search.
     current: RankedLeaf<'a>,
 }
 
@@ -242,7 +244,8 @@ impl DoubleEndedIterator for Fields<'_> {
 
 impl ExactSizeIterator for Fields<'_> {}
 
-/// A field's share of the state hash. It leaves out the key, so that a map can be renamed in constant time.
+/// A field's contribution to the state hash. It excludes the key, so that a map can be renamed in
+/// constant time.
 pub(super) fn field_hash(field: &[u8], value: &[u8]) -> u64 {
     Hash128::new().u32(field.len() as u32).bytes(field).bytes(value).finish() as u64
 }

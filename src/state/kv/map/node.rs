@@ -1,9 +1,10 @@
 //! The B+ tree above a map's [leaves](super::leaf). A map is an ordered set of *fields* with values,
 //! and the *rank* of a field is the number of fields before it.
 //!
-//! Each branch has a [`SubtreeSummary`] of the fields below it. So finding the field of a rank, and
-//! removing any range of fields, take logarithmic time. Nodes are reference-counted: a change
-//! copies those on its path that a clone of the map shares.
+//! Each branch stores a [`SubtreeSummary`] of the fields below it, so finding a field by rank and
+//! removing any range of fields take logarithmic time. Nodes are reference-counted and
+//! copy-on-write: a modification copies the nodes on its path that are shared with a clone of the
+//! map.
 
 use std::ops::Range;
 
@@ -15,14 +16,14 @@ use crate::machine::key::{Key, SearchKey};
 use crate::machine::prefetch::{prefetch, prefetch_start};
 use crate::machine::tree::KeyComparator;
 
-/// The most children of a branch.
+/// The maximum number of children of a branch.
 const MAX_CHILDREN: usize = 24;
 
 /// Two branches are merged only if the result is well below the limit, so that the next field
 /// doesn't split it again.
 const MAX_MERGED_CHILDREN: usize = MAX_CHILDREN * 2 / 3;
 
-/// What a leaf takes beside its own bytes: the allocation's head, and its place in a branch.
+/// The memory overhead of a leaf: its allocation header, plus its slot in the parent branch.
 const LEAF_OVERHEAD_BYTES: u64 = 16 + 64;
 
 #[derive(Clone)]
@@ -40,7 +41,7 @@ pub(super) enum MapNodeRef<'a> {
 
 #[derive(Clone)]
 pub struct Branch {
-    /// In the order of their fields. There is at least one, and none is empty.
+    /// The children in field order. There is at least one, and none is empty.
     children: Vec<Child>,
     /// The total of the children's summaries.
     summary: SubtreeSummary,
@@ -48,22 +49,23 @@ pub struct Branch {
 
 #[derive(Clone)]
 struct Child {
-    /// All fields below this child are at least this, and all below its left neighbour are less.
-    /// That of a branch's first child is never read.
+    /// All fields in this child are >= this bound, and all fields in its left sibling are less. The
+    /// bound of a branch's first child is never read.
     lower_bound: Key,
     node: MapNode,
-    /// A copy of the node's summary, so that a search needn't read the children that it passes.
+    /// A copy of the node's summary, so that a search doesn't have to load the children that it
+    /// skips.
     summary: SubtreeSummary,
 }
 
-/// Totals of the fields below a node.
+/// Aggregates over the fields in a subtree.
 #[derive(Clone, Copy, Default)]
 pub(super) struct SubtreeSummary {
     /// The number of fields.
     pub(super) len: usize,
-    /// About how much memory their leaves take.
+    /// The approximate memory usage of the leaves.
     pub(super) bytes: u64,
-    /// The wrapping sum of their hashes, for the state hash.
+    /// The wrapping sum of the field hashes, for the state hash.
     pub(super) hash_sum: u64,
 }
 
@@ -86,16 +88,16 @@ impl<'a> MapNodeRef<'a> {
         }
     }
 
-    /// The leaf that has this field, or would get it.
+    /// Finds the leaf that contains `field`, or into which it would be inserted.
     ///
-    /// It is inlined, so that a caller that needs no rank doesn't pay for it.
+    /// Inlined, so that callers that don't need the rank don't pay for computing it.
     #[inline(always)]
     pub(super) fn leaf_for_field(self, field: &[u8]) -> RankedLeaf<'a> {
         let search_key = SearchKey::new(field);
         self.descend(|branch, _| branch.child_for_field(&search_key))
     }
 
-    /// The leaf with the field of this rank, which must exist.
+    /// Finds the leaf that contains the field at `rank`, which must exist.
     pub(super) fn leaf_for_rank(self, rank: usize) -> RankedLeaf<'a> {
         self.descend(|branch, first_rank| {
             let (index, _) = branch.child_for_rank(rank - first_rank);
@@ -103,8 +105,8 @@ impl<'a> MapNodeRef<'a> {
         })
     }
 
-    /// Walks down to a leaf. `choose_child` gets each branch and the rank of its first field, and
-    /// returns an index.
+    /// Descends to a leaf. `choose_child` receives each branch and the rank of its first field, and
+    /// returns a child index.
     #[inline(always)]
     fn descend(mut self, choose_child: impl Fn(&Branch, usize) -> usize) -> RankedLeaf<'a> {
         let mut first_rank = 0;
@@ -129,12 +131,12 @@ impl MapNode {
         }
     }
 
-    /// The root of a map with one field.
+    /// Creates the root of a map with one field.
     pub(crate) fn new(field: &[u8], value: &[u8]) -> MapNode {
         MapNode::Leaf(LeafRef::pack_single(field, value))
     }
 
-    /// The root of a map with these leaves. There is at least one, and they are in order.
+    /// Builds a tree from a non-empty, sorted list of leaves, and returns its root.
     pub(super) fn from_leaves(leaves: &[PackedLeaf]) -> MapNode {
         let first = MapNode::Leaf(leaves[0].clone());
         if leaves.len() == 1 {
@@ -143,7 +145,7 @@ impl MapNode {
         let mut level = vec![Child::new(Key::new(b""), first)];
         level.extend(children_after_first(leaves));
         while level.len() > MAX_CHILDREN {
-            // Like merged branches, these keep room for more children.
+            // Like merged branches, these keep spare capacity for more children.
             let groups = level.chunks(MAX_MERGED_CHILDREN);
             level = groups.map(|children| Child::from_children(children.to_vec())).collect();
         }
@@ -161,14 +163,14 @@ impl MapNode {
         MapNode::new_branch([old_root].into_iter().chain(right_siblings).collect())
     }
 
-    /// Removes the fields of these ranks, which must exist. Returns the new root, or `None` if no
-    /// field is left.
+    /// Removes the fields at `ranks`, which must exist. Returns the new root, or `None` if no field
+    /// remains.
     pub(crate) fn remove(mut self, ranks: Range<usize>) -> Option<MapNode> {
         if ranks.len() == self.as_ref().summary().len {
             return None;
         }
         self.remove_from_subtree(ranks);
-        // A root with a single child is needless, so the tree shrinks by a level.
+        // A root with a single child is redundant, so the tree shrinks by a level.
         while let MapNode::Branch(branch) = &self
             && let [only_child] = &branch.children[..]
         {
@@ -183,8 +185,8 @@ impl MapNode {
         MapNode::Branch(Arc::new(branch))
     }
 
-    /// Sets a field. If the node had to split, returns its new right neighbours. `search_key` is the same
-    /// field, prepared for fast comparisons.
+    /// Sets a field. If the node splits, returns its new right siblings. `search_key` is `field`,
+    /// prepared for fast comparisons.
     fn set_in_subtree(
         &mut self,
         search_key: &SearchKey<'_>,
@@ -197,7 +199,8 @@ impl MapNode {
         }
     }
 
-    /// Removes some of the node's fields, but not all. The ranks count from its first field.
+    /// Removes some, but not all, of the node's fields. `ranks` is relative to the node's first
+    /// field.
     fn remove_from_subtree(&mut self, ranks: Range<usize>) {
         match self {
             MapNode::Leaf(packed) => *packed = LeafRef(&packed.slice).without_items(ranks),
@@ -206,7 +209,7 @@ impl MapNode {
     }
 }
 
-/// Sets a field. If the leaf had to split, it keeps the first part, and its new right neighbours are
+/// Sets a field. If the leaf splits, it keeps the first part, and its new right siblings are
 /// returned.
 fn set_in_leaf(packed: &mut PackedLeaf, field: &[u8], value: &[u8]) -> Vec<Child> {
     let search_result = LeafRef(&packed.slice).find(field);
@@ -221,7 +224,7 @@ fn set_in_leaf(packed: &mut PackedLeaf, field: &[u8], value: &[u8]) -> Vec<Child
     right_siblings
 }
 
-/// Makes children of these neighbouring leaves, but not of the first one, whose lower bound isn't known.
+/// Wraps each of these adjacent leaves as a child, except the first, whose lower bound is unknown.
 fn children_after_first(leaves: &[PackedLeaf]) -> impl Iterator<Item = Child> {
     leaves.windows(2).map(|pair| {
         let lower_bound = separator(&pair[0], &pair[1]);
@@ -230,7 +233,7 @@ fn children_after_first(leaves: &[PackedLeaf]) -> impl Iterator<Item = Child> {
 }
 
 impl Branch {
-    /// The index of the child that has this field, or would get it.
+    /// The index of the child that contains `field`, or into which it would be inserted.
     fn child_for_field(&self, field: &SearchKey<'_>) -> usize {
         self.prefetch_children();
         let index =
@@ -245,7 +248,8 @@ impl Branch {
         prefetch(&self.children, self.children.len());
     }
 
-    /// Copying or dropping a branch changes the reference count of each child, which may be anywhere in memory.
+    /// Prefetches the children's reference counts. Copying or dropping a branch updates all of
+    /// them, and they are scattered in memory.
     fn prefetch_refcounts(&self) {
         self.prefetch_children();
         for child in &self.children {
@@ -256,8 +260,8 @@ impl Branch {
         }
     }
 
-    /// The index of the child with the field of this rank, which must exist, and the rank of that
-    /// child's first field.
+    /// Returns the index of the child that contains the field at `rank`, which must exist, and the
+    /// rank of that child's first field.
     fn child_for_rank(&self, rank: usize) -> (usize, usize) {
         let mut index = 0;
         let mut first_rank = 0;
@@ -268,7 +272,7 @@ impl Branch {
         (index, first_rank)
     }
 
-    /// Sets a field. If the branch had to split, returns its new right neighbour.
+    /// Sets a field. If the branch splits, returns its new right sibling.
     fn set(&mut self, search_key: &SearchKey<'_>, field: &[u8], value: &[u8]) -> Vec<Child> {
         let index = self.child_for_field(search_key);
         let new_children =
@@ -276,21 +280,22 @@ impl Branch {
         if new_children.is_empty() {
             return Vec::new();
         }
-        // The child has split. Its parts may be small enough to merge with their other neighbours.
+        // The child has split. Its parts may be small enough to merge with their other siblings.
         let changed = index..index + 1 + new_children.len();
         self.children.splice(index + 1..index + 1, new_children);
         self.merge_around(changed);
 
         let is_overfull = self.children.len() > MAX_CHILDREN;
         let right_half = is_overfull.then(|| self.children.split_off(MAX_CHILDREN / 2));
-        // Without this, a vector that has doubled and was then halved would keep room for four times
-        // its children.
+        // Otherwise, a vector that doubled its capacity and was then split would keep four times
+        // the capacity that it needs.
         self.children.shrink_to_fit();
         self.recompute_summary();
         Vec::from_iter(right_half.map(Child::from_children))
     }
 
-    /// Removes some of the branch's fields, but not all. The ranks count from its first field.
+    /// Removes some, but not all, of the branch's fields. `ranks` is relative to the branch's first
+    /// field.
     fn remove(&mut self, ranks: Range<usize>) {
         let (index, first_rank) = self.child_for_rank(ranks.start);
         let ranks_in_child = ranks.start - first_rank..ranks.end - first_rank;
@@ -308,15 +313,16 @@ impl Branch {
         }
     }
 
-    /// Drops the children that lie within the ranks, and shortens the up to two that overlap their
-    /// ends.
+    /// Drops the children that lie entirely within `ranks`, and trims the children (at most two)
+    /// that overlap it partially.
     fn remove_across_children(&mut self, ranks: &Range<usize>) {
         let mut first_rank = 0;
-        // How many children lie wholly before the ranks.
+        // The number of children that lie entirely before `ranks`.
         let mut children_before = 0;
         self.children.retain_mut(|child| {
             let len = child.summary.len;
-            // `removed` is the part of the ranks within this child, counted from its first field.
+            // `removed` is the part of `ranks` within this child, relative to the child's first
+            // field.
             let rank_in_child = |rank: usize| rank.saturating_sub(first_rank).min(len);
             let removed = rank_in_child(ranks.start)..rank_in_child(ranks.end);
             first_rank += len;
@@ -329,12 +335,12 @@ impl Branch {
             }
             is_kept
         });
-        // The shortened children are neighbours now.
+        // The trimmed children are now adjacent.
         self.merge_around(children_before..children_before + 2);
         self.recompute_summary();
     }
 
-    /// Changes a child, and updates the branch's summary without reading the other children.
+    /// Modifies a child, and adjusts the branch's summary without reading the other children.
     fn update_child<T>(&mut self, index: usize, update: impl FnOnce(&mut MapNode) -> T) -> T {
         let child = &mut self.children[index];
         let old = child.summary;
@@ -358,11 +364,12 @@ impl Branch {
             });
     }
 
-    /// Merges the children at these indexes with their neighbours wherever two fit into one.
-    /// Returns whether any did.
+    /// Merges the children at the `changed` indexes with their siblings wherever two fit in one
+    /// node. Returns whether any were merged.
     fn merge_around(&mut self, changed: Range<usize>) -> bool {
         let count_before = self.children.len();
-        // Each pair is named by its right child. Going backwards keeps the remaining indexes valid.
+        // Each pair is identified by its right child. Iterating backwards keeps the remaining
+        // indexes valid.
         let pairs = changed.start.max(1)..=changed.end.min(count_before - 1);
         for right in pairs.rev() {
             let left = right - 1;
@@ -387,22 +394,22 @@ impl Child {
         Child { lower_bound, node, summary }
     }
 
-    /// A branch with these children.
+    /// Creates a child that is a branch over `children`.
     fn from_children(children: Vec<Child>) -> Child {
         Child::new(children[0].lower_bound.clone(), MapNode::new_branch(children))
     }
 
-    /// Changes the node, and keeps the summary up to date.
+    /// Modifies the node and refreshes the cached summary.
     fn update<T>(&mut self, update: impl FnOnce(&mut MapNode) -> T) -> T {
         let result = update(&mut self.node);
         self.summary = summary_as_child(&self.node);
         result
     }
 
-    /// One node with the fields of this child and its right neighbour, if they fit.
+    /// Merges this child with its right sibling, if their contents fit in one node.
     fn try_merge(&self, right: &Child) -> Option<MapNode> {
-        // Most pairs of leaves are too long. The summaries tell that without loading the leaves
-        // from memory.
+        // Most pairs of leaves are too large to merge. The summaries show that without loading the
+        // leaves from memory.
         let bytes = self.summary.bytes + right.summary.bytes;
         let max_leaf_bytes = MAX_LEAF_BYTES as u64 + 2 * LEAF_OVERHEAD_BYTES;
         if matches!(self.node, MapNode::Leaf(_)) && bytes > max_leaf_bytes {
@@ -427,7 +434,7 @@ impl Child {
     }
 }
 
-/// The summary of a node, with the memory that a leaf costs its parent.
+/// The summary of a node, including the memory overhead if the node is a leaf.
 fn summary_as_child(node: &MapNode) -> SubtreeSummary {
     let mut summary = node.as_ref().summary();
     if let MapNode::Leaf(_) = node {
@@ -436,7 +443,7 @@ fn summary_as_child(node: &MapNode) -> SubtreeSummary {
     summary
 }
 
-/// Makes a branch changeable. If a clone shares it, it is copied first.
+/// Returns a mutable reference to a branch, copying it first if it is shared.
 fn make_mut(branch: &mut Arc<Branch>) -> &mut Branch {
     if !branch.is_unique() {
         branch.prefetch_refcounts();

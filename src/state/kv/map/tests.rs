@@ -1,4 +1,4 @@
-//! Compares a map with the standard library's `BTreeMap`.
+//! Tests of map values, with the standard library's `BTreeMap` as the reference model.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use super::*;
 
 type Model = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// The lengths of fields and values. The later ones need a long header, or a leaf of their own.
+/// Field and value lengths. The larger ones need a four-byte length prefix or a leaf of their own.
 const LENGTHS: [usize; 6] = [0, 3, 40, 255, 300, 1200];
 
 fn as_map(root: Option<&MapNode>) -> Map<'_> {
@@ -26,7 +26,7 @@ fn set_field(root: &mut Option<MapNode>, field: &[u8], value: &[u8]) {
     });
 }
 
-/// A map and its model, which get the same changes.
+/// A map and its reference model, to which the same operations are applied.
 #[derive(Clone, Default)]
 struct MapWithModel {
     root: Option<MapNode>,
@@ -48,7 +48,7 @@ impl MapWithModel {
         self.root = self.root.take().and_then(|root| root.remove(ranks));
     }
 
-    /// Replaces the map by one that is built as from a snapshot.
+    /// Rebuilds the map in the same way as when a snapshot is loaded.
     fn rebuild(&mut self) {
         let mut builder = MapBuilder::default();
         for (field, value) in &self.model {
@@ -89,7 +89,8 @@ fn random_operations_match_model_and_preserve_clones() {
                 current.remove(start..end);
             } else {
                 let mut field = vec![7; LENGTHS[rng.random_range(0..=round)]];
-                // Now and then the random suffix is shorter, so that a field is a prefix of others.
+                // The random suffix is occasionally shorter, so that some fields are prefixes of
+                // others.
                 field.extend(rng.random::<u16>().to_be_bytes().iter().take(step % 50));
                 let value = vec![step as u8; LENGTHS[rng.random_range(0..=round)]];
                 current.set(field, value);
@@ -110,7 +111,7 @@ fn random_operations_match_model_and_preserve_clones() {
 #[test]
 fn sequential_inserts_fill_leaves_in_both_directions() {
     const FIELD_COUNT: u32 = 10_000;
-    // A field and its value have 21 bytes.
+    // A field and its value take 21 bytes.
     const MAX_BYTES_PER_FIELD: u64 = 28;
     for is_descending in [false, true] {
         let mut root = None;

@@ -1,10 +1,11 @@
-//! The keys of the store with their records, in order.
+//! The store's primary index: an ordered map from keys to their records (value and metadata).
 //!
-//! They are packed into [pages](page), which are the items of a [`Tree`]. Each page is stored under
-//! its *lower bound*: it has the keys from that bound up to the bound of the next page.
+//! Keys and records are packed into [pages](page), which are the items of a [`Tree`]. Each page is
+//! stored under its *lower bound*, and holds the keys from that bound up to the bound of the next
+//! page.
 //!
-//! A page takes the smallest block that holds its contents, and short values are inside it. So a key costs little
-//! more than its bytes, and copying a page that a clone shares seldom touches other memory.
+//! A page uses the smallest allocator block that fits its contents, and stores short values inline.
+//! So a key has little memory overhead, and copying a shared page rarely touches other memory.
 
 mod page;
 mod record;
@@ -22,25 +23,25 @@ use crate::machine::tree::{Tree, TreeBuilder};
 /// Finding a page takes about as long as copying this many bytes.
 const PAGE_LOOKUP_COST_BYTES: usize = 4096;
 
-/// The lower bound of the first page. No key is less.
+/// The lower bound of the first page, which sorts before every key.
 const FIRST_PAGE_BOUND: &[u8] = b"";
 
-/// What the store knows of a key.
+/// A key's value and metadata.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Record<V> {
     pub(super) value: V,
-    /// How often the key was written since it was created.
+    /// The number of writes to the key since it was created.
     pub(super) version: u64,
-    /// The entry that wrote it last.
+    /// The index of the entry that last wrote the key.
     pub(super) mod_index: Index,
-    /// The entry that created it.
+    /// The index of the entry that created the key.
     pub(super) create_index: Index,
 }
 
 pub(super) type RecordRef<'a> = Record<ValueRef<'a>>;
 
 impl<V> Record<V> {
-    /// A record with the same version and indexes, and another value.
+    /// Returns a record with the same metadata and a different value.
     pub(super) const fn with_value<W>(&self, value: W) -> Record<W> {
         Record {
             value,
@@ -61,15 +62,16 @@ impl Record<Value> {
 /// later change copies only the page that it touches and the path to it.
 #[derive(Clone, Debug)]
 pub(super) struct RecordMap {
-    /// The first page stays even without keys, so every key has a page.
+    /// The first page is kept even when it is empty, so that every key maps to a page.
     pages: Tree<Key, Page>,
 }
 
-/// Where a key is, or would be inserted.
+/// An occupied or vacant position for a key, like `btree_map::Entry`.
 pub(super) struct RecordSlot<'a> {
     page: &'a mut Page,
     key: &'a [u8],
-    /// The key's position in the page, or as the error, the position where it would be inserted.
+    /// `Ok` with the key's position in the page, or `Err` with the position at which it would be
+    /// inserted.
     search_result: Result<usize, usize>,
 }
 
@@ -101,7 +103,7 @@ impl Default for RecordMap {
 impl RecordMap {
     /// The number of keys.
     pub(super) const fn len(&self) -> usize {
-        // The tree counts each page with its weight, the number of its keys. So do its ranks.
+        // The tree weights each page by its key count, both in its length and in its ranks.
         self.pages.len()
     }
 
@@ -116,7 +118,7 @@ impl RecordMap {
         Some(page.record(position))
     }
 
-    /// Lets `update` read and set the record of a key, with a single search.
+    /// Calls `update` to read and set the record of `key` with a single search.
     pub(super) fn update<T>(&mut self, key: &[u8], update: impl FnOnce(RecordSlot<'_>) -> T) -> T {
         self.update_page(key, |_, page| {
             let search_result = page.find(key);
@@ -125,8 +127,8 @@ impl RecordMap {
         })
     }
 
-    /// Lets `update` change the page of a key, and splits the page if it has grown too large.
-    /// `update` also gets the page's lower bound.
+    /// Calls `update` with the lower bound and the page that `key` belongs to, then splits the page
+    /// if it has grown too large.
     fn update_page<T>(&mut self, key: &[u8], update: impl FnOnce(&Key, &mut Page) -> T) -> T {
         let mut result = None;
         self.pages.update_floor(&SearchKey::new(key), |lower_bound, page| {
@@ -138,10 +140,10 @@ impl RecordMap {
         result.expect("no key is before the first page")
     }
 
-    /// Removes a key, and returns its record. This copies what a clone shares even if the key is
-    /// absent.
+    /// Removes a key and returns its record. Copies the nodes shared with a clone even if the key
+    /// is absent.
     pub(super) fn remove(&mut self, key: &[u8]) -> Option<Record<Value>> {
-        // The lower bound of the page, if the removal leaves it nearly empty and it has a left neighbour.
+        // Set if the removal leaves the page nearly empty and the page has a left sibling.
         let mut sparse_page_bound = None;
         let record = self.update_page(key, |lower_bound, page| {
             let position = page.find(key).ok()?;
@@ -161,12 +163,12 @@ impl RecordMap {
 
     fn merge_into_left_sibling(&mut self, lower_bound: &Key) {
         let page = self.pages.remove_existing(lower_bound).expect("the page exists");
-        // Without that page, its bound leads to the left neighbour.
+        // With the page removed, its bound now maps to the left sibling.
         self.update_page(lower_bound.as_bytes(), |_, left| left.append(page));
     }
 
-    /// Drops the pages between the first one and that of this key, with their keys. This is only for the clone
-    /// from which a snapshot is written, which no longer needs the keys before this one.
+    /// Drops all pages strictly between the first page and the page of `key`. Only for the clone
+    /// from which a snapshot is written, which no longer needs the keys before `key`.
     pub(super) fn release_before(&mut self, key: &[u8]) {
         let (kept_bound, _) = self.page_for(key);
         let later_bounds = self.pages.iter().skip(1).map(|(bound, _)| bound);
@@ -177,7 +179,7 @@ impl RecordMap {
         }
     }
 
-    /// The keys from this bound on, in order.
+    /// Iterates over the keys starting at `bound` in ascending order.
     pub(super) fn iter_from<'a>(
         &'a self,
         bound: Bound<&[u8]>,
@@ -200,13 +202,13 @@ impl RecordMap {
         })
     }
 
-    /// The keys before this one, in descending order; all keys if it is `None`.
+    /// Iterates over the keys < `key` in descending order. `None` means unbounded.
     pub(super) fn iter_before<'a>(
         &'a self,
         key: Option<&[u8]>,
     ) -> impl Iterator<Item = (&'a [u8], RecordRef<'a>)> + use<'a> {
-        // Each page comes with the number of its keys that are wanted. Only the last one may have
-        // others.
+        // Pair each page with the number of its keys to yield. Only the last page can contain keys
+        // beyond the bound.
         let mut pages = self.pages.iter_before(key).map(|(_, page)| page);
         let last_page =
             pages.next().map(|page| (page, key.map_or(page.len(), |key| page.rank(key))));
@@ -216,7 +218,7 @@ impl RecordMap {
         })
     }
 
-    /// How many keys are less than this one.
+    /// The number of keys that are less than `key`.
     pub(super) fn rank(&self, key: &[u8]) -> usize {
         let (lower_bound, page) = self.page_for(key);
         let preceding_keys = self.pages.rank(&SearchKey::new(lower_bound.as_bytes()));
@@ -229,9 +231,8 @@ impl RecordMap {
         Some(page.key(position))
     }
 
-    /// Defragments memory: copies the pages with the keys after `after` to new allocations, until
-    /// that has taken about as long as copying `max_bytes`. Returns the last key that was copied,
-    /// if any was.
+    /// Defragments memory by copying the pages with keys > `after` to new allocations, for about as
+    /// long as copying `max_bytes` takes. Returns the last key that was copied, if any.
     pub(super) fn relocate_pages(&mut self, after: &[u8], max_bytes: usize) -> Option<Key> {
         let mut last_key: Option<Key> = None;
         let mut bytes = 0;
@@ -249,8 +250,8 @@ impl RecordMap {
     }
 }
 
-/// The shortest prefix of `right` that is greater than `left`. A short bound is stored in the
-/// tree's node itself.
+/// The shortest prefix of `right` that is greater than `left`. Short bounds are stored inline in
+/// the tree's nodes.
 pub(super) fn shortest_separator(left: &[u8], right: &[u8]) -> Key {
     let common_prefix_len = left
         .iter()
@@ -260,7 +261,8 @@ pub(super) fn shortest_separator(left: &[u8], right: &[u8]) -> Key {
     Key::new(&right[..=common_prefix_len])
 }
 
-/// Builds [`RecordMap`] from keys that arrive in order. It fills the pages without a search.
+/// Bulk-loads a [`RecordMap`] from keys that arrive in ascending order, filling pages without
+/// searching.
 #[derive(Clone, Debug, Default)]
 pub(super) struct RecordMapBuilder {
     pages: TreeBuilder<Key, Page>,

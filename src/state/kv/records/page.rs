@@ -1,15 +1,15 @@
-//! A page: some neighbouring keys with their [records](super::record), packed into one allocation.
+//! A page: a run of adjacent keys and their [records](super::record), packed into one allocation.
 //!
 //! ```text
-//! n (1) | 2n ends of cells (2 each) | key 0 | ... | key n-1 | record 0 | ... | record n-1 | room
+//! n (1) | 2n end offsets (2 each) | key 0 | ... | key n-1 | record 0 | ... | record n-1 | free space
 //! ```
 //!
-//! Each key and each record is a *cell*. The table after `n` says where each cell ends, counted
-//! from the page's first byte, in little-endian. All keys come first, so that a search reads little
-//! memory.
+//! Each key and each record is a *cell*. The offset table after `n` holds the end of each cell as a
+//! little-endian offset from the start of the page. All keys come first, so that a search touches
+//! little memory.
 //!
-//! A short value is *inline*, within its record. Any other is *outside*: it has its own allocation,
-//! which the page refers to. This layout exists only in memory.
+//! A short value is stored *inline*, in its record. Any other value is *external*: it has its own
+//! allocation, which the page references. This layout exists only in memory.
 
 mod builder;
 mod splice;
@@ -27,42 +27,46 @@ use crate::machine::key::binary_search;
 use crate::machine::prefetch::{prefetch, prefetch_start};
 use crate::machine::tree;
 
-/// A page with more bytes or keys is split. Pages are small, because a change of a record's length
-/// moves the later ones, and any change copies a page that a clone shares.
+/// A page that exceeds either limit is split. Pages are small because resizing a record moves all
+/// later records, and any write copies a shared page.
 const MAX_PAGE_BYTES: usize = 2000;
 const MAX_PAGE_KEYS: usize = 32;
 
-/// A page with values outside has fewer keys. Copying it increments the reference count of each
-/// such value, which may be anywhere in memory.
+/// A page with external values has a lower key limit, because copying it increments the reference
+/// count of each such value, and those are scattered in memory.
 const MAX_KEYS_WITH_EXTERNAL: usize = 16;
 
-/// A page below both of these is merged into its left neighbour.
+/// A page below both thresholds is merged into its left sibling.
 const SPARSE_KEYS: usize = MAX_PAGE_KEYS / 8;
 const SPARSE_BYTES: usize = MAX_PAGE_BYTES / 4;
 
 const COUNT_BYTES: usize = 1;
 const OFFSET_BYTES: usize = size_of::<u16>();
 
-/// What a key takes in the table: the end of its own cell, and that of its record.
+/// Each key has two entries in the offset table: one for the key's cell and one for its record's.
 const TABLE_BYTES_PER_KEY: usize = 2 * OFFSET_BYTES;
 
-/// What an allocation has before the page's bytes: the reference count, the list of values outside, and the length.
+/// The bytes that precede the page in its allocation: the reference count, the list of external
+/// values, and the length.
 const ALLOCATION_HEADER_BYTES: usize = 2 * size_of::<usize>() + size_of::<Vec<Value>>();
 
-/// mimalloc, the allocator of `raft`, has so many sizes of blocks from one power of two to the next.
+/// The number of size classes between consecutive powers of two in mimalloc, the allocator that
+/// `raft` uses.
 const SIZE_CLASSES_PER_DOUBLING: usize = 4;
 
-/// It takes the next size for most requests that would fill a block exactly.
+/// Left unused, because mimalloc rounds most requests that would exactly fill a block up to the
+/// next size class.
 const SLACK_BYTES: usize = size_of::<usize>();
 
-/// How many bytes fit into the block that mimalloc has for a page of this length anyway.
+/// The usable capacity of the block that mimalloc would allocate anyway for a page of `byte_len`
+/// bytes.
 fn capacity_for(byte_len: usize) -> usize {
     let needed = ALLOCATION_HEADER_BYTES + byte_len + SLACK_BYTES;
     let step = (1 << needed.ilog2()) / SIZE_CLASSES_PER_DOUBLING;
     needed.next_multiple_of(step) - ALLOCATION_HEADER_BYTES - SLACK_BYTES
 }
 
-/// Where the first cell of a page with so many keys begins.
+/// The size of the key count and the offset table, which is also the offset of the first cell.
 const fn header_len(key_count: usize) -> usize {
     COUNT_BYTES + TABLE_BYTES_PER_KEY * key_count
 }
@@ -81,7 +85,7 @@ impl<'a> PageCells<'a> {
         self.0[0].into()
     }
 
-    /// Where a cell begins, which is where the one before it ends.
+    /// The offset at which a cell starts, which is where the previous cell ends.
     #[inline(always)]
     fn start_offset(self, cell: usize) -> usize {
         if cell == 0 {
@@ -91,7 +95,7 @@ impl<'a> PageCells<'a> {
         u16::from_le_bytes(ends[cell - 1]).into()
     }
 
-    /// The part of the table with the ends of these cells.
+    /// The offset table entries for `cells`.
     fn end_offsets(self, cells: &Range<usize>) -> &'a [[u8; OFFSET_BYTES]] {
         let table = &self.0[COUNT_BYTES..];
         let (ends, _) = table[OFFSET_BYTES * cells.start..OFFSET_BYTES * cells.end].as_chunks();
@@ -112,21 +116,24 @@ impl<'a> PageCells<'a> {
 /// The keys at these positions of a page, with their records. [`Page::pack`] builds a page from a list of these.
 type Segment<'a> = (PageCells<'a>, Range<usize>);
 
-/// A page that owns its bytes. Clones share them. The *position* of a key is its number in the page, from 0.
+/// An owned page, whose bytes are shared between clones. The *position* of a key is its zero-based
+/// index in the page.
 #[derive(Clone)]
 pub(super) struct Page {
-    /// The number of keys. The bytes have it too, but counting the keys below a branch shouldn't
-    /// have to load those.
+    /// The number of keys. It duplicates the page's first byte, so that counting the keys below a
+    /// branch doesn't have to load the pages.
     len: u8,
-    /// Where the last key and the last record end. So the page can be prefetched before any of it is read.
+    /// The end offsets of the last key and of the last record, so that the page can be prefetched
+    /// before any of it is read.
     keys_end: u16,
     byte_len: u16,
-    /// The slice has the bytes. The header has the values outside, by position. It is empty if there are none,
-    /// and otherwise has [`Value::Empty`] in the place of each inline value.
+    /// The slice holds the page's bytes, and the header holds the external values, indexed by
+    /// position. That list is empty if there are no external values, and otherwise contains
+    /// [`Value::Empty`] for each inline value.
     packed: ThinArc<Vec<Value>, u8>,
 }
 
-/// Reading.
+/// Read access.
 impl Page {
     pub(super) const fn len(&self) -> usize {
         self.len as usize
@@ -140,7 +147,8 @@ impl Page {
         self.byte_len as usize
     }
 
-    /// Prefetches what a write at this place touches: one record, or for a new key all of them.
+    /// Prefetches the bytes that a write touches: one record for an existing key, or all records
+    /// for a new key.
     #[inline]
     pub(super) fn prefetch_for_write(&self, search_result: Result<usize, usize>) {
         let bytes = match search_result {
@@ -162,7 +170,7 @@ impl Page {
         (self.cells(), positions)
     }
 
-    /// The number of the cell with the record at this position.
+    /// The cell index of the record at `position`.
     const fn record_cell(&self, position: usize) -> usize {
         self.len() + position
     }
@@ -181,32 +189,34 @@ impl Page {
         record::decode(bytes, || &self.external_values()[position])
     }
 
-    /// The position of a key, or as the error, the position where it would be inserted.
+    /// Returns `Ok` with the position of `key`, or `Err` with the position at which it would be
+    /// inserted.
     pub(super) fn find(&self, key: &[u8]) -> Result<usize, usize> {
         prefetch(&self.packed.slice, self.keys_end.into());
         let cells = self.cells();
         binary_search(self.len(), key, |position| cells.cell(position))
     }
 
-    /// How many of its keys are less than this one.
+    /// The number of keys in the page that are less than `key`.
     pub(super) fn rank(&self, key: &[u8]) -> usize {
         let (Ok(position) | Err(position)) = self.find(key);
         position
     }
 
-    /// Whether it should become part of its left neighbour.
+    /// Whether the page should be merged into its left sibling.
     pub(super) fn is_sparse(&self) -> bool {
         self.len() < SPARSE_KEYS && self.byte_len() < SPARSE_BYTES
     }
 }
 
-/// Changing.
+/// Construction and modification.
 impl Page {
     pub(super) fn empty() -> Page {
         Page::pack(&[], Vec::new())
     }
 
-    /// Replaces a record, or inserts one with its key. `search_result` is the result of [`Page::find`].
+    /// Replaces a record, or inserts a new key with its record. `search_result` comes from
+    /// [`Page::find`].
     pub(super) fn set(
         &mut self,
         search_result: Result<usize, usize>,
@@ -235,8 +245,8 @@ impl Page {
         }
     }
 
-    /// Lets `update` give the page this length, in place. The page is moved only if a clone shares it, or if it
-    /// needs a block of another size.
+    /// Calls `update` to edit the page in place, after which the page is `byte_len` bytes long.
+    /// Reallocates only if the page is shared or needs a different size class.
     fn resize_and_update(
         &mut self,
         byte_len: usize,
@@ -258,7 +268,7 @@ impl Page {
         }
     }
 
-    /// Moves the page to a block that holds so many bytes.
+    /// Moves the page to a new block with capacity for `byte_len` bytes.
     #[inline(never)]
     fn reallocate(&mut self, byte_len: usize) {
         let capacity = capacity_for(byte_len);
@@ -275,8 +285,8 @@ impl Page {
 
     /// Takes the value at a position. The caller must set or remove that record next.
     ///
-    /// A value outside is moved, not cloned, if no clone shares the page. So the caller can change
-    /// a large map in place.
+    /// If the page isn't shared, an external value is moved rather than cloned, so that the caller
+    /// can modify a large map in place.
     pub(super) fn take_value(&mut self, position: usize) -> Value {
         let is_external = matches!(self.record(position).value, ValueRef::Owned(_));
         if is_external
@@ -288,8 +298,8 @@ impl Page {
         self.record(position).value.to_owned()
     }
 
-    /// The values outside, for the page that replaces this one. They are moved if possible, and
-    /// otherwise cloned.
+    /// Takes the external values for the page that replaces this one. They are moved if possible,
+    /// and otherwise cloned.
     fn take_external_values(&mut self) -> Vec<Value> {
         if let Some(external) = self.update_external_if_unshared(mem::take) {
             return external;
@@ -298,8 +308,8 @@ impl Page {
         self.external_values().to_vec()
     }
 
-    /// Lets `update` change the values outside in place. Returns `None`, without calling it, if a clone
-    /// shares the page.
+    /// Calls `update` to modify the external values in place. Returns `None` without calling it if
+    /// the page is shared.
     fn update_external_if_unshared<T>(
         &mut self,
         update: impl FnOnce(&mut Vec<Value>) -> T,
@@ -321,7 +331,7 @@ impl Page {
         );
     }
 
-    /// Adds the keys of its right neighbour.
+    /// Appends the keys of the page's right sibling.
     pub(super) fn append(&mut self, mut right: Page) {
         let mut external = self.take_external_values();
         if !external.is_empty() || !right.external_values().is_empty() {
@@ -333,8 +343,8 @@ impl Page {
         *self = Page::pack(&[self.segment(0..self.len()), right.segment(0..right.len())], external);
     }
 
-    /// Splits the right half of the keys off, if the page has grown too large. A half with long
-    /// keys may still be too large, but only by a few of them, since each change halves it again.
+    /// Splits off the right half of the keys if the page has grown too large. A half with long keys
+    /// may still be oversized, but only by a few keys, because every write splits it again.
     #[inline]
     pub(super) fn split_if_too_large(&mut self) -> Option<Page> {
         let has_external = !self.external_values().is_empty();
@@ -355,8 +365,8 @@ impl Page {
         right
     }
 
-    /// Copies the page and its values to new allocations, to defragment memory. Returns about how
-    /// many bytes that copied.
+    /// Copies the page and its values to new allocations to defragment memory. Returns the
+    /// approximate number of bytes copied.
     pub(super) fn relocate(&mut self) -> usize {
         let external: Vec<Value> = self.external_values().iter().map(Value::relocated).collect();
         let external_bytes: usize = external.iter().map(|value| value.as_ref().bytes().len()).sum();
@@ -364,11 +374,11 @@ impl Page {
         external_bytes + self.byte_len()
     }
 
-    /// Builds a page from segments of other pages. `external` has a value for each of their keys, or
-    /// is empty.
+    /// Builds a page from segments of other pages. `external` either has one value per key or is
+    /// empty.
     fn pack(segments: &[Segment<'_>], external: Vec<Value>) -> Page {
         let len: usize = segments.iter().map(|(_, positions)| positions.len()).sum();
-        // A key's position is also the number of its cell. The records' cells follow those of all keys.
+        // A key's position is also its cell index. The record cells follow all key cells.
         let key_cells = segments.iter().cloned();
         let record_cells = segments.iter().map(|(source, positions)| {
             let first_record = source.key_count();
@@ -392,7 +402,7 @@ impl Page {
         Page::from_bytes(&mut out, external)
     }
 
-    /// Makes a page of a copy of `buffer`, which this pads with the room.
+    /// Pads `buffer` to the capacity of its block, and copies it into a new page.
     fn from_bytes(buffer: &mut Vec<u8>, mut external: Vec<Value>) -> Page {
         let len = buffer[0];
         let keys_end = PageCells(buffer).start_offset(len.into()) as u16;
@@ -403,7 +413,8 @@ impl Page {
     }
 }
 
-/// Sets or inserts a value in the list of a page that had `len` keys. `None` stands for an inline value.
+/// Sets or inserts an element in the external values of a page that had `len` keys. `None` means
+/// that the value is inline.
 fn set_external_value(
     external: &mut Vec<Value>,
     len: usize,
@@ -423,7 +434,7 @@ fn set_external_value(
     trim_external_values(external);
 }
 
-/// A page without values outside has an empty list.
+/// Clears the list if it contains no external values, and releases its spare capacity.
 fn trim_external_values(external: &mut Vec<Value>) {
     if external.iter().all(|value| matches!(value, Value::Empty)) {
         external.clear();
@@ -459,7 +470,7 @@ mod tests {
     #[test]
     fn spare_capacity_never_increases_size_class() {
         let block_size = |bytes: usize| block_bytes(ALLOCATION_HEADER_BYTES + bytes);
-        // A page that would fill its block exactly may get the next size.
+        // A page that would exactly fill its block may get the next size class.
         let word_bytes = size_of::<usize>();
         for byte_len in COUNT_BYTES..=2 * MAX_PAGE_BYTES {
             let padded_size = block_size(capacity_for(byte_len));

@@ -1,17 +1,17 @@
 //! The encoding of a key's record within a [page](super::page). It exists only in memory.
 //!
 //! ```text
-//! tag (1) | version | index of the last write | index of the creation | inline value
+//! tag (1) | version | modification index | creation index | inline value
 //! ```
 //!
-//! The three numbers are little-endian. They have 5 bytes each, or 8 if the tag has the bit `WIDE`.
-//! The rest of the tag says what the value is:
+//! The three integers are little-endian. They take 5 bytes each, or 8 if `WIDE_FLAG` is set in the
+//! tag. The remaining bits of the tag give the kind of value:
 //!
 //! | Tag | Value |
 //! |---|---|
-//! | `PLAIN` | a string, inline |
-//! | a [`MapKind`] | a map of one leaf, inline |
-//! | `OUTSIDE` | anything longer; it has its own allocation, and the record has no bytes of it |
+//! | `PLAIN` | an inline string |
+//! | a [`MapKind`] | an inline map that consists of one leaf |
+//! | `EXTERNAL` | any larger value, which has its own allocation and takes no bytes in the record |
 
 use raft_model::{Index, read_uint_le};
 
@@ -19,21 +19,21 @@ use super::{Record, RecordRef};
 use crate::kv::map::MapKind;
 use crate::kv::value::{Value, ValueRef};
 
-/// A longer value stays outside.
+/// A longer value is stored externally.
 const MAX_INLINE_BYTES: usize = 400;
 
 const PLAIN: u8 = 0;
 const EXTERNAL: u8 = 0x7f;
 const WIDE_FLAG: u8 = 0x80;
 
-// The *head* of a record is its tag and its three numbers.
+// A record's header consists of its tag and the three metadata integers.
 const TAG_BYTES: usize = 1;
 const METADATA_FIELDS: usize = 3;
 const NARROW_BYTES: usize = 5;
 const WIDE_BYTES: usize = 8;
 const MAX_HEADER_BYTES: usize = TAG_BYTES + METADATA_FIELDS * WIDE_BYTES;
 
-/// Reads a record. `external_value` is called if its value isn't inline.
+/// Decodes a record. `external_value` is called if the value isn't inline.
 #[inline(always)]
 pub(super) fn decode<'a>(
     bytes: &'a [u8],
@@ -53,7 +53,8 @@ pub(super) fn decode<'a>(
     Record { value, version, mod_index: Index(mod_index), create_index: Index(created) }
 }
 
-/// Reads the three numbers, of `WIDTH` bytes each. Also returns the bytes after them.
+/// Decodes the three metadata integers of `WIDTH` bytes each, and returns them with the remaining
+/// bytes.
 #[inline(always)]
 fn read_metadata<const WIDTH: usize>(bytes: &[u8]) -> ([u64; METADATA_FIELDS], &[u8]) {
     let (metadata, rest) = bytes.split_at(METADATA_FIELDS * WIDTH);
@@ -61,14 +62,15 @@ fn read_metadata<const WIDTH: usize>(bytes: &[u8]) -> ([u64; METADATA_FIELDS], &
     ([read_field(0), read_field(1), read_field(2)], rest)
 }
 
-/// A record that is ready to be written into a page. Its bytes are the head followed by `inline`.
+/// A record that is ready to be written into a page. Its encoding is the header followed by
+/// `inline`.
 pub(super) struct EncodedRecord<'a> {
-    /// The tag and the numbers are its first `head_len` bytes.
+    /// The tag and the metadata. Only the first `header_len` bytes are used.
     header: [u8; MAX_HEADER_BYTES],
     header_len: usize,
-    /// Empty if the value is outside.
+    /// The inline value. Empty if the value is external.
     pub(super) inline: &'a [u8],
-    /// The value, if it isn't inline. The page keeps it beside its bytes.
+    /// The value, if it isn't inline. The page stores it in a separate list.
     pub(super) external: Option<ValueRef<'a>>,
 }
 
@@ -89,8 +91,8 @@ impl<'a> EncodedRecord<'a> {
         let mut header = [0; MAX_HEADER_BYTES];
         header[0] = if is_narrow { value_tag } else { value_tag | WIDE_FLAG };
         for (index, number) in [version, mod_index.0, create_index.0].into_iter().enumerate() {
-            // A fixed length is the fastest to copy. The next number overwrites the high zeros of a
-            // narrow one.
+            // A fixed-length copy is fastest. The high zero bytes of a narrow integer are
+            // overwritten by the next one.
             header[TAG_BYTES + index * width..][..WIDE_BYTES]
                 .copy_from_slice(&number.to_le_bytes());
         }
@@ -101,7 +103,7 @@ impl<'a> EncodedRecord<'a> {
         &self.header[..self.header_len]
     }
 
-    /// Fills a cell of its length.
+    /// Writes the record into `cell`, which must have exactly the record's length.
     pub(super) fn write_to(&self, cell: &mut [u8]) {
         let (header, inline) = cell.split_at_mut(self.header_len);
         header.copy_from_slice(self.header());

@@ -1,4 +1,4 @@
-//! Compares the records with the standard library's `BTreeMap`.
+//! Tests of the store's record map, with the standard library's `BTreeMap` as the reference model.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use rand::{RngExt, SeedableRng};
 use super::*;
 use crate::kv::{MAX_KEY_BYTES, MapKind};
 
-/// A record as data that can be compared.
+/// An owned copy of a record that supports equality checks.
 #[derive(Clone, PartialEq, Debug)]
 struct ModelRecord {
     metadata: [u64; 3],
@@ -48,7 +48,7 @@ fn assert_matches_model(records: &RecordMap, model: &Model) {
     }
 }
 
-/// Checks the rank of `target`, and the first keys of each iterator that begins there.
+/// Checks the rank of `target`, and the first few keys of each iterator that starts there.
 fn assert_seek_matches_model(records: &RecordMap, keys: &[&[u8]], target: &[u8]) {
     const KEYS_TO_COMPARE: usize = 3;
     let rank = keys.partition_point(|key| *key < target);
@@ -63,11 +63,12 @@ fn assert_seek_matches_model(records: &RecordMap, keys: &[&[u8]], target: &[u8])
     assert!(keys_before.eq(before.iter().rev().take(KEYS_TO_COMPARE).copied()));
 }
 
-/// The generators choose among the first `variety` entries of their tables, so this has them all.
+/// The generators choose among the first `variants` entries of their tables. This value enables all
+/// entries.
 const MAX_VARIANTS: usize = 6;
 
 fn random_record(rng: &mut StdRng, variants: usize) -> Record<Value> {
-    // Around the longest inline value, and around the greatest number of 5 bytes.
+    // Boundary cases: the maximum inline value size, and the largest 5-byte integer.
     const LENGTHS: [usize; MAX_VARIANTS] = [20, 0, 21, 400, 401, 3000];
     const METADATA_VALUES: [u64; 4] = [1, (1 << 40) - 1, 1 << 40, u64::MAX];
     let length = LENGTHS[rng.random_range(0..variants)];
@@ -136,7 +137,7 @@ fn random_operations_match_model_and_preserve_clones() {
     }
 }
 
-/// Records in which all these keys have this value.
+/// Builds a record map in which each of `keys` has `value`.
 fn build_records(keys: impl Iterator<Item = Vec<u8>>, value: &[u8]) -> RecordMap {
     let record = Record {
         value: ValueRef::Plain(value),
@@ -158,7 +159,7 @@ fn sparse_pages_are_merged() {
     for number in (0..10_000).filter(|number| number % 20 != 0) {
         records.remove(&key(number)).unwrap();
     }
-    // 500 keys are left, and each page but the first has at least 4.
+    // 500 keys remain, and every page except the first has at least 4.
     assert!(records.pages.iter().count() <= 500 / 4 + 1);
 }
 
@@ -179,7 +180,7 @@ fn same_length_value_is_overwritten_in_place_unless_shared() {
     fn value(records: &RecordMap) -> &[u8] {
         records.get(b"key").unwrap().value.bytes()
     }
-    // One value is inline, and the other outside.
+    // The first length is stored inline, and the second externally.
     for length in [20, 3000] {
         let mut records = build_records([b"key".to_vec()].into_iter(), &vec![0; length]);
         let fill_value = |records: &mut RecordMap, byte| {
@@ -211,7 +212,7 @@ fn page_is_reallocated_only_when_its_size_class_changes() {
         });
         moves.count()
     };
-    // The page needs 1,481 to 1,831 bytes. Blocks have 1,536, 1,792 or 2,048.
+    // The page needs 1,481 to 1,831 bytes. The size classes are 1,536, 1,792 and 2,048 bytes.
     assert_eq!(count_moves(&mut (50..=400)), 2);
     assert_eq!(count_moves(&mut (50..=400).rev()), 2);
 }

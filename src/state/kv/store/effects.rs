@@ -1,16 +1,18 @@
-//! What the commands of Redis and etcd read of the store, and what their [effects](Effect) do to it. The leader's
-//! executor applies each effect as a command makes it, and every node applies the effects of a committed entry.
+//! The store's interface for Redis and etcd commands: typed reads, and applying [effects](Effect),
+//! the elementary writes that those commands produce. The leader's executor applies each effect as
+//! a command produces it, and every node applies the effects of a committed entry.
 //!
-//! Each change must also reach the record of changes, for watches, and the journal of old values. An effect of
-//! Redis does that in three steps, so that many effects on one key become one change:
+//! Every change must also reach the change records, which feed watches, and the change journal,
+//! which keeps old values. Redis effects do that in three steps, so that many effects on one key
+//! coalesce into one change:
 //!
-//! 1. [`Store::save_previous`] saves the key's old version. It must come before the key changes.
-//! 2. [`Store::touch`] notes what has happened to the key.
-//! 3. After the entry's last effect, `Store::record_effects` records the result for each touched key.
+//! 1. [`Store::save_previous`] saves the key's old version. It must be called before the key
+//!    changes.
+//! 2. [`Store::touch`] marks how the key was modified.
+//! 3. After the entry's last effect, `Store::record_effects` records the result for each touched
+//!    key.
 //!
-//! The effects of etcd, and expiries, are recorded at once.
-//!
-//! `self.map` has all keys of the store. A [`Map`] is something else: the value of one key, with fields.
+//! Expirations and etcd effects are recorded immediately.
 
 use std::mem;
 use std::ops::Bound;
@@ -27,7 +29,8 @@ use crate::kv::records::{Record, RecordRef};
 use crate::kv::value::Value;
 use crate::machine::Context;
 
-/// A node limits the work of a turn in *steps*. Copying and hashing so many bytes of a value counts as one.
+/// A node limits the work per event loop iteration in *steps*. Copying and hashing this many value
+/// bytes counts as one step.
 const BYTES_PER_STEP: usize = 512;
 
 /// The value of a key, of any type.
@@ -40,7 +43,7 @@ pub enum TypedValue<'a> {
 }
 
 impl TypedValue<'_> {
-    /// The name that `TYPE` of Redis has for it.
+    /// The type name that the Redis `TYPE` command returns.
     #[must_use]
     pub const fn type_name(self) -> &'static str {
         match self {
@@ -57,12 +60,12 @@ impl<'a> RecordRef<'a> {
 }
 
 impl Store {
-    /// The value of a key, and the entry that wrote it last.
+    /// Returns a key's value and modification index.
     pub fn get_typed(&self, key: &[u8]) -> Option<(TypedValue<'_>, Index)> {
         self.records.get(key).map(|record| (record.typed_value(), record.mod_index))
     }
 
-    /// The keys from this one on, in order.
+    /// Iterates over the keys and values in order, starting at `from`.
     pub fn iter_typed_from<'a>(
         &'a self,
         from: &[u8],
@@ -72,22 +75,22 @@ impl Store {
             .map(|(key, record)| (key, record.typed_value()))
     }
 
-    /// How many keys are less than this one.
+    /// Returns the number of keys that sort before `key`.
     pub fn rank(&self, key: &[u8]) -> usize {
         self.records.rank(key)
     }
 
-    /// How many keys belong to the session of this name.
+    /// Returns the number of keys attached to the named session.
     pub fn count_session_keys(&self, name: &[u8]) -> u32 {
         self.expiry_index.session_key_count(name)
     }
 
-    /// The key at this position in the order of all keys, counted from 0.
+    /// Returns the key with the given zero-based rank.
     pub fn nth_key(&self, rank: usize) -> Option<&[u8]> {
         self.records.nth(rank)
     }
 
-    /// Applies the effects of the present entry.
+    /// Applies the effects of the current entry.
     pub(in crate::kv) fn apply_effects(
         &mut self,
         executed: &ExecutedCommand<'_>,
@@ -96,8 +99,8 @@ impl Store {
         let mut effects = executed.effects().peekable();
         while let Some((key, effect)) = effects.next() {
             if let Effect::SetField { kind, field, value } = effect {
-                // A command such as `HSET` has many consecutive effects on one map. Apply them in one rewrite,
-                // so that the key is looked up, hashed and written only once.
+                // A command such as `HSET` has many consecutive effects on one map. Apply them in
+                // one update, so that the key is looked up, hashed and written only once.
                 self.update_value(key, context.index(), |old| {
                     let mut map = mem::take(old).with_field(kind, field, value);
                     while let Some(&(next_key, next_effect)) = effects.peek() {
@@ -132,7 +135,8 @@ impl Store {
                 self.update_value(key, index, |old| old.patched(offset as usize, bytes));
             }
             Effect::Delete => self.delete(key, index),
-            // This is recorded at once, so that it comes before a write that creates the key anew.
+            // Record the expiration immediately, so that it precedes a write that recreates the
+            // key.
             Effect::Expire if self.get(key).is_some() => {
                 self.save_previous(key);
                 self.remove_unrecorded(key);
@@ -172,17 +176,19 @@ impl Store {
                 self.remove(key, ChangeKind::Deleted);
             }
             Effect::Compact(revision) => {
-                // A compaction never goes back, and never beyond its own entry.
+                // The compaction revision never decreases, and never exceeds this entry's index.
                 self.journal.compact_revision =
                     self.journal.compact_revision.max(revision.min(index));
             }
-            // The key of the first two doesn't exist, and a message changes no key.
+            // `Expire` and `SetExpiry` get here only for a missing key, and `Publish` changes no
+            // key.
             Effect::Expire | Effect::SetExpiry(_) | Effect::Publish(_) => {}
         }
     }
 
-    /// Applies a put of etcd. Unlike an effect of Redis, it is recorded at once: a later operation of the same
-    /// transaction may read an earlier revision, and etcd's watches get changes in the order of the operations.
+    /// Applies an etcd put. Unlike a Redis effect, it is recorded immediately: a later operation in
+    /// the same transaction may read an earlier revision, and etcd watches receive changes in
+    /// operation order.
     fn apply_etcd_put(&mut self, key: &[u8], value: &[u8], expiry: Expiry<'_>, index: Index) {
         self.journal.cover(key);
         let previous = self.capture_previous(key);
@@ -191,10 +197,10 @@ impl Store {
         self.record_write(key, metadata.with_value(value), Some(expiry), previous);
     }
 
-    /// Deletes a key for an effect of Redis.
+    /// Deletes a key for a Redis effect.
     fn delete(&mut self, key: &[u8], index: Index) {
         let Some(record) = self.records.get(key) else { return };
-        // If this entry has also created the key, no client has seen it, and watches get no deletion.
+        // If the same entry created the key, no client has seen it, so watches get no delete event.
         let was_visible = record.create_index != index;
         self.save_previous(key);
         self.remove_unrecorded(key);
@@ -203,7 +209,7 @@ impl Store {
         }
     }
 
-    /// Replaces a key's value with `update(old value)`, for an effect of Redis.
+    /// Replaces a key's value with `update(old value)` for a Redis effect.
     fn update_value(&mut self, key: &[u8], index: Index, update: impl FnOnce(&mut Value) -> Value) {
         self.save_previous(key);
         let (_, is_first_write) = self.set_value(key, index, update);
@@ -213,17 +219,17 @@ impl Store {
         }
     }
 
-    /// Replaces a key's value with `update(old value)`. An absent key has an empty old value. The version
-    /// rises once for each entry. Returns the key's new record without the value, and whether the version has
-    /// risen.
+    /// Replaces a key's value with `update(old value)`. A missing key has an empty old value. The
+    /// version is incremented once per entry. Returns the key's new metadata, and whether the
+    /// version was incremented.
     fn set_value(
         &mut self,
         key: &[u8],
         index: Index,
         update: impl FnOnce(&mut Value) -> Value,
     ) -> (Record<()>, bool) {
-        // `hash_sum` is the store's share of the state hash, and `bytes` its size. Subtract the old record from both,
-        // and add the new one.
+        // `hash_sum` is the store's contribution to the state hash, and `bytes` is its size.
+        // Subtract the old record from both, and add the new one.
         let Store { records, hash_sum, bytes, garbage, .. } = self;
         records.update(key, |mut slot| {
             let metadata = match slot.record() {
@@ -239,7 +245,7 @@ impl Store {
             };
             let mut old = slot.take_value();
             let value = update(&mut old);
-            // If `update` has left a large map behind, another thread frees it.
+            // If `update` left a large map behind, another thread frees it.
             old.discard(garbage);
             let mut record = metadata.with_value(value.as_ref());
             let is_first_write = record.mod_index != index;

@@ -1,12 +1,14 @@
-//! The journal is an undo log: it has the old value of each recent [change](crate::kv::changes). Undoing
-//! changes gives [earlier revisions](super::revisions), which clients of etcd can read.
+//! The change journal: an undo log that keeps the old value of each recent
+//! [change](crate::kv::changes). Undoing changes yields [earlier revisions](super::revisions),
+//! which etcd clients can read.
 //!
-//! Keeping an old value costs more than the write itself, so the journal doesn't do it for all keys. The keys
-//! with the same first byte form a *section*. Once a client of etcd writes a key, its section is *covered*:
-//! from then on the journal gets every change in that section, from any client.
+//! Keeping an old value costs more than the write itself, so the journal doesn't do it for all
+//! keys. Keys with the same first byte form a *section*. Once an etcd client writes a key, its
+//! section is *covered*: from then on the journal records every change in that section, from any
+//! client.
 //!
-//! When the journal is full, the largest section loses its oldest changes. So a flood of writes in one section
-//! doesn't evict the history of the others.
+//! When the journal is full, the oldest changes of the largest section are evicted, so a flood of
+//! writes in one section doesn't evict the history of other sections.
 //!
 //! The journal isn't replicated state: it isn't in snapshots, and nodes may keep different amounts.
 
@@ -23,10 +25,10 @@ use crate::kv::{Expiry, KeyRange};
 use crate::machine::key::Key;
 use crate::machine::tree::{self, Tree};
 
-/// What a change takes in memory beside its key and its old value.
+/// The memory overhead of a change, excluding its key and old value.
 const CHANGE_OVERHEAD_BYTES: usize = 384;
 
-/// One for each first byte of a key.
+/// One section for each possible first byte of a key.
 const SECTION_COUNT: usize = 256;
 
 /// An index that no log reaches. It is below the maximum, so that [`Index::next`] doesn't overflow.
@@ -37,22 +39,23 @@ const UNREACHABLE_INDEX: Index = Index(u64::MAX - 1);
 pub struct ChangeJournal {
     /// The changes in the order in which they were made.
     by_id: Tree<ChangeId, Arc<UndoRecord>>,
-    /// The same changes, so that those of one key are found without passing all others.
+    /// The same changes, indexed by key.
     by_key: Tree<(Key, ChangeId), Arc<UndoRecord>>,
     /// The ids of the same changes by section, to find the oldest change of a section.
     by_section: Tree<(u8, ChangeId), ()>,
-    /// How many changes were ever added. Comparing two readings tells whether any was added in between.
+    /// The number of changes ever added. Comparing two readings shows whether any was added in
+    /// between.
     pub(super) total_added: u64,
-    /// The estimated memory of all changes.
+    /// The estimated memory usage of all changes.
     bytes: usize,
     /// Above this limit, old changes are evicted.
     pub max_bytes: usize,
     /// The first entry that was applied after the journal was created.
     first_index: Index,
-    /// The revision of the last compaction that a client has asked for.
+    /// The revision of the last compaction that a client requested.
     pub compact_revision: Index,
-    /// The size of each section, and what it has lost. Clones share this array, since only the writes of covered
-    /// keys change it.
+    /// The size and eviction state of each section. Clones share this array, since only writes to
+    /// covered keys modify it.
     sections: Arc<[SectionStats; SECTION_COUNT]>,
     /// For each section, whether it is covered. A covered section stays covered.
     is_covered: [bool; SECTION_COUNT],
@@ -62,15 +65,15 @@ pub struct ChangeJournal {
 
 #[derive(Clone, Copy, Debug, Default)]
 struct SectionStats {
-    /// The estimated memory of its changes.
+    /// The estimated memory usage of the section's changes.
     bytes: usize,
     /// The entry that made the most recently evicted change. The journal may still have other changes of that
     /// entry, but no longer all.
     last_evicted: Index,
 }
 
-/// What it takes to undo a change. The new value isn't here: it is the old value of the key's next change, or
-/// else still in the store.
+/// The data needed to undo a change. The new value isn't stored: it is either the old value of the
+/// key's next change, or still in the store.
 #[derive(Debug)]
 pub struct UndoRecord {
     key: Key,
@@ -98,15 +101,15 @@ pub(in crate::kv) struct OwnedKeyVersion {
 impl tree::TreeValue for Arc<UndoRecord> {}
 
 impl Default for ChangeJournal {
-    /// A disabled journal, for a store outside a node. It has no room for changes, and it begins so late that
-    /// every read of an earlier revision fails.
+    /// A disabled journal, for a store outside a node. It has zero capacity and starts at an
+    /// unreachable index, so every read of an earlier revision fails.
     fn default() -> ChangeJournal {
         ChangeJournal::starting_after(UNREACHABLE_INDEX)
     }
 }
 
 impl ChangeJournal {
-    /// An empty journal that begins after this entry. It keeps nothing until the caller sets
+    /// Creates an empty journal that starts after `index`. It keeps nothing until the caller sets
     /// [`ChangeJournal::max_bytes`].
     pub(super) fn starting_after(index: Index) -> ChangeJournal {
         ChangeJournal {
@@ -142,7 +145,8 @@ impl ChangeJournal {
         self.is_covered[section_index(key)]
     }
 
-    /// The store calls this for every change. Of a change to an uncovered key, only the index is kept.
+    /// Adds a change. The store calls this for every change; for an uncovered key, only the log
+    /// index is kept.
     #[inline]
     pub(super) fn add(
         &mut self,
@@ -187,7 +191,8 @@ impl ChangeJournal {
         *oldest
     }
 
-    /// Drops up to `limit` of the changes before the last compaction. The bound spreads that work over many calls.
+    /// Drops up to `limit` changes that precede the compaction revision. The limit spreads the work
+    /// over many calls.
     pub fn trim(&mut self, limit: usize) {
         for _ in 0..limit {
             match self.by_id.first() {
@@ -213,8 +218,8 @@ impl ChangeJournal {
         self.bytes
     }
 
-    /// The lowest index from which no change in this range was evicted. Changes in uncovered sections may be
-    /// missing all the same: see [`ChangeJournal::complete_from`].
+    /// The lowest index from which no change in `range` was evicted. Changes in uncovered sections
+    /// may still be missing: see [`ChangeJournal::complete_from`].
     pub fn retained_from(&self, range: &KeyRange) -> Index {
         let last_evicted =
             overlapping_sections(range).map(|section| self.sections[section].last_evicted);
@@ -253,18 +258,18 @@ impl ChangeJournal {
         key_changes.map(|((_, id), undo)| (*id, undo.as_ref()))
     }
 
-    /// How many changes the journal has after the entry `index`.
+    /// Returns the number of journaled changes after the entry at `index`.
     pub fn count_after(&self, index: Index) -> usize {
         self.by_id.len() - self.by_id.rank(&ChangeId::first_in_entry(index.next()))
     }
 }
 
-/// The number of a key's section. The empty start of a range belongs to section 0.
+/// Returns the index of a key's section. An empty range start belongs to section 0.
 fn section_index(key: &[u8]) -> usize {
     key.first().copied().unwrap_or(0).into()
 }
 
-/// The sections that may have keys of this range.
+/// Returns the sections that may contain keys in `range`.
 fn overlapping_sections(range: &KeyRange) -> RangeInclusive<usize> {
     let last = match range.end() {
         None => u8::MAX,
@@ -295,13 +300,13 @@ impl UndoRecord {
 }
 
 impl PreviousVersion {
-    /// Copies the present version of a covered key, which is about to change.
+    /// Copies the current version of a covered key that is about to change.
     pub(super) fn capture(current: Option<KeyVersion<'_>>) -> PreviousVersion {
         let Some(KeyVersion { value, version, mod_index, create_index, expiry, .. }) = current
         else {
             return PreviousVersion::Absent;
         };
-        // Clients of etcd see a map as an empty value.
+        // etcd clients see a map as an empty value.
         let value = if value.as_map().is_some() { Value::Empty } else { value.to_owned() };
         let record = Record { value, version, mod_index, create_index };
         PreviousVersion::Present(Box::new(OwnedKeyVersion {

@@ -1,13 +1,15 @@
-//! A leader has applied an entry's effects once already, to the clone on which it executed the commands. So it
-//! adopts that clone, instead of applying them again:
+//! Avoids applying an entry's effects twice. The leader has already applied them to the clone of
+//! the store on which it executed the commands, so it adopts that clone:
 //!
-//! 1. On the executor thread, `Store::prepare` keeps the store as it is after the entry.
-//! 2. Just before the node applies that very entry, it puts this [`PreparedStore`] into `Store::prepared`.
+//! 1. On the executor thread, `Store::prepare` captures the store as it is after the entry.
+//! 2. Just before the node applies that entry, it puts the [`PreparedStore`] into
+//!    `Store::prepared`.
 //! 3. [`Store::adopt_prepared`] takes it from there, and replaces the node's store with it.
 //!
-//! Any node does the same with an entry that has very many effects, to keep that work off its event loop.
+//! Any node does the same for an entry with very many effects, to keep that work off its event
+//! loop.
 //!
-//! The store's journal of old values is the exception. It isn't replicated state, and the node keeps its own.
+//! The change journal isn't adopted. It isn't replicated state, so the node keeps its own.
 
 use std::mem;
 use std::sync::Arc;
@@ -29,14 +31,15 @@ impl Machine {
     pub fn apply_for_adoption(&mut self, entry: EntryRef<'_>) -> Option<PreparedStore> {
         self.store_mut().prepared = None;
         self.store_mut().is_preparing = true;
-        // The original meets the same error, and reports it.
+        // The original state machine hits the same error, and reports it.
         self.apply(entry, &mut BytesMut::new()).ok()?;
         self.store_mut().prepared.take()
     }
 }
 
 impl Store {
-    /// Whether `Store::prepare` is worth a try. Effects that begin with a key of the journal add to that.
+    /// Whether `Store::prepare` is worth trying. It isn't if the first effect's key is covered by
+    /// the journal, since that effect adds to the journal.
     pub fn should_prepare(&self, executed: &ExecutedCommand<'_>) -> bool {
         executed.effects().next().is_some_and(|(key, _)| !self.journal.covers(key))
     }
@@ -54,8 +57,9 @@ impl Store {
         Some(PreparedStore(Arc::new(self.clone())))
     }
 
-    /// Replaces this store with the one that was prepared for the present entry, including its record of changes.
-    /// Returns false if there is no usable one; then the caller must apply the entry's effects.
+    /// Replaces this store, including its change records, with the one prepared for the current
+    /// entry. Returns false if there is no usable one, in which case the caller must apply the
+    /// entry's effects.
     pub(in crate::kv) fn adopt_prepared(&mut self) -> bool {
         let Some(PreparedStore(prepared)) = self.prepared.take() else { return false };
         // The node has defragmented its memory since the clone was made. Adopting the clone would undo that.

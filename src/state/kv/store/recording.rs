@@ -1,12 +1,12 @@
-//! Where the store writes the [record of changes](crate::kv::changes), which watches read, and feeds the journal,
-//! which keeps the old values of the keys that it *covers*. There are two ways:
+//! Writes the [change records](crate::kv::changes), which watches read, and feeds the change
+//! journal, which keeps the old values of the keys that it *covers*. There are two paths:
 //!
-//! - A plain command, an effect of etcd and an expiry are recorded at once. The caller saves the old version
-//!   ([`Store::capture_previous`]), changes the key, and passes that version to [`Store::record_write`] or
-//!   [`Store::record_change`].
-//! - The effects of Redis commands are collected in [`PendingChanges`]. The caller calls [`Store::save_previous`],
-//!   changes the key, and calls [`Store::touch`]. After the entry's last effect, [`Store::record_effects`] records
-//!   the result for each key.
+//! - Native commands, etcd effects and expirations are recorded immediately. The caller captures
+//!   the old version ([`Store::capture_previous`]), modifies the key, and passes that version to
+//!   [`Store::record_write`] or [`Store::record_change`].
+//! - The effects of Redis commands are collected in [`PendingChanges`]. The caller calls
+//!   [`Store::save_previous`], modifies the key, and calls [`Store::touch`]. After the entry's last
+//!   effect, [`Store::record_effects`] records the result for each key.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -21,17 +21,19 @@ use crate::kv::records::Record;
 use crate::machine::key::Key;
 use crate::machine::sessions::LEASE_PREFIX;
 
-/// The keys that the effects of Redis commands have changed in the present entry. A script may write a key a
-/// thousand times, and nobody sees the values in between. So they are recorded when the effects end.
+/// The keys that Redis effects have modified in the current entry. A script may write a key a
+/// thousand times, and the intermediate values are never visible, so changes are recorded only
+/// after the last effect.
 #[derive(Clone, Debug, Default)]
 pub(super) struct PendingChanges {
-    /// What each effect has done, in their order. Between two entries this and `before` are empty.
+    /// The modification made by each effect, in order. This and `previous` are empty between
+    /// entries.
     touches: Vec<(Key, TouchKind)>,
     /// For each changed key that the journal covers, its version before its first change in this entry.
     previous: BTreeMap<Key, PreviousVersion>,
 }
 
-/// What an effect has done to a key. A key's changes are recorded in this order.
+/// How an effect modified a key. A key's changes are recorded in variant order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum TouchKind {
     Deleted,
@@ -40,24 +42,26 @@ pub(super) enum TouchKind {
 }
 
 impl Store {
-    /// Clears the record of the previous entry, and begins that of the entry `index`. `payload` is empty while
-    /// a leader executes a request, because the entry isn't encoded yet.
+    /// Resets the change records for the entry at `index`. `payload` is empty while a leader
+    /// executes a request, because the entry isn't encoded yet.
     pub(crate) fn start_entry(&mut self, index: Index, payload: &[u8]) {
         self.changes.reset(index, payload);
         self.has_started_command = false;
         self.garbage.clear();
     }
 
-    /// Begins an empty journal after this entry, as a node does with the state that it has loaded.
+    /// Starts an empty journal after the entry `applied`. A node calls this after loading its
+    /// state.
     pub fn start_journal(&mut self, applied: Index) {
         self.journal = ChangeJournal::starting_after(applied);
-        // A snapshot doesn't say where the clients of etcd have written, but their leases do.
+        // A snapshot doesn't record which keys etcd clients have written, but keys attached to
+        // leases reveal it.
         for key in self.expiry_index.keys_by_session_prefix(LEASE_PREFIX) {
             self.journal.cover(key);
         }
     }
 
-    /// What the journal needs of a key that is about to change.
+    /// Captures the version of a key that is about to change, if the journal covers the key.
     #[inline]
     pub(super) fn capture_previous(&self, key: &[u8]) -> PreviousVersion {
         if self.journal.covers(key) {
@@ -67,7 +71,7 @@ impl Store {
         }
     }
 
-    /// Records that a key got a value. `expiry` is `None` if the write has not set an expiry.
+    /// Records a write of a value. `expiry` is `None` if the write didn't set an expiry.
     #[inline]
     pub(super) fn record_write(
         &mut self,
@@ -83,7 +87,7 @@ impl Store {
         self.journal.add(id, key, kind, previous);
     }
 
-    /// Records a removal, or a change of the expiry alone.
+    /// Records a removal or an expiry-only change.
     pub(super) fn record_change(
         &mut self,
         key: &[u8],
@@ -104,7 +108,7 @@ impl Store {
         }
     }
 
-    /// Notes that an effect has changed this key, for [`Store::record_effects`].
+    /// Marks a key as modified by an effect, for [`Store::record_effects`].
     #[inline]
     pub(super) fn touch(&mut self, key: &[u8], touch: TouchKind) {
         self.pending_changes.touches.push((Key::new(key), touch));
@@ -119,29 +123,31 @@ impl Store {
             return PreviousVersion::Uncovered;
         }
         let saved = self.pending_changes.previous.get_mut(&Key::new(key));
-        // It is missing only if the journal has begun to cover the key after the effect.
+        // The saved version is missing only if the journal started covering the key after the
+        // effect.
         saved.map_or(PreviousVersion::Uncovered, |previous| {
             mem::replace(previous, PreviousVersion::Absent)
         })
     }
 
-    /// Records what the effects of this entry have done, in the order of the keys: for each one its deletion,
-    /// or the value that it ends with, or both.
+    /// Records the net result of this entry's effects in key order: for each key, its deletion, its
+    /// final value, or both.
     pub(in crate::kv) fn record_effects(&mut self) {
         self.changes.is_executed = true;
         let mut touches = mem::take(&mut self.pending_changes.touches);
-        // This orders them by key, and those of one key as `TouchKind` is ordered, whichever came first.
+        // Sort by key and then by `TouchKind`, regardless of the order of the effects.
         touches.sort_unstable();
-        // For each key, keep at most one deletion, followed by either one write or one change of the expiry.
+        // For each key, keep at most one deletion, followed by either one write or one expiry
+        // change.
         touches.dedup_by(|(key, touch), (earlier_key, earlier_touch)| {
-            // The record of a write has the expiry, too.
+            // A write record includes the expiry.
             let is_implied = touch == earlier_touch || *earlier_touch == TouchKind::Written;
             key == earlier_key && is_implied
         });
         for (key, touch) in touches.drain(..) {
             self.record_touch(key.as_bytes(), touch);
         }
-        // The empty vector goes back, so that the next entry reuses its allocation.
+        // Put the empty vector back, so that the next entry reuses its allocation.
         self.pending_changes.touches = touches;
         self.pending_changes.previous.clear();
     }
@@ -157,7 +163,7 @@ impl Store {
         if touch == TouchKind::ExpiryChanged {
             return self.record_change(key, ChangeKind::ExpiryChanged, previous);
         }
-        // A map shows as an empty value.
+        // A map is recorded as an empty value.
         let new_record = current.with_value(current.value.bytes());
         let id = self.changes.push_write(key, new_record, Some(self.expiry_index.get(key)));
         self.journal.add(id, key, ChangeKind::Put, previous);

@@ -1,8 +1,9 @@
-//! Reads of the [journal](super::journal), the undo log that has the old value of each recent change. A *revision*
-//! is the index of an entry.
+//! Historical reads from the [change journal](super::journal), the undo log that keeps the old
+//! value of each recent change. A *revision* is a log index.
 //!
-//! - etcd's ranges need the keys at an earlier revision. [`Store::range_at`] finds the first change of each key since
-//!   then, and [`RevisionView::keys`] shows its old value in place of the present one.
+//! - etcd range requests need the keys at an earlier revision. [`Store::range_at`] finds each key's
+//!   first change since then, and [`RevisionView::keys`] yields its old value in place of the
+//!   current one.
 //! - The polls that feed watches need the changes since a revision: [`Store::changes_in_ranges`].
 
 use std::collections::BTreeMap;
@@ -19,15 +20,16 @@ use crate::kv::changes::{Change, ChangeId, KeyVersion};
 pub struct RevisionView<'a> {
     store: &'a Store,
     range: &'a KeyRange,
-    /// For each key that has changed since the revision, its first change. That has the key's value at the
-    /// revision.
+    /// For each key modified since the revision, the undo record of its first change, which holds
+    /// the key's value at the revision.
     undo_by_key: BTreeMap<&'a [u8], &'a UndoRecord>,
     /// How many keys the range had at the revision.
     pub count: usize,
 }
 
-/// A change in the journal. Finding its new value takes look-ups, so a reader first checks [`JournaledChange::key`],
-/// and calls [`JournaledChange::to_change`] only for the keys that it wants.
+/// A change in the journal. Finding its new value requires lookups, so a reader first checks
+/// [`JournaledChange::key`], and calls [`JournaledChange::to_change`] only for the keys that it
+/// needs.
 #[derive(Clone, Copy)]
 pub struct JournaledChange<'a> {
     store: &'a Store,
@@ -36,21 +38,22 @@ pub struct JournaledChange<'a> {
 }
 
 impl Store {
-    /// The keys of a range as they are now.
+    /// Returns a view of `range` at the current revision.
     pub fn current_range<'a>(&'a self, range: &'a KeyRange) -> RevisionView<'a> {
         let end = range.end().map_or(self.records.len(), |to| self.rank(to));
         let count = end.saturating_sub(self.rank(range.start()));
         RevisionView { store: self, range, undo_by_key: BTreeMap::new(), count }
     }
 
-    /// The keys of a range after the entry `index`; `None` if that revision is compacted, or the
-    /// journal lacks some of the changes since.
+    /// Returns a view of `range` as of the entry at `index`, or `None` if that revision is
+    /// compacted or the journal lacks some of the later changes.
     pub fn range_at<'a>(&'a self, range: &'a KeyRange, index: Index) -> Option<RevisionView<'a>> {
         if index < self.journal.compact_revision || index.next() < self.journal.complete_from(range)
         {
             return None;
         }
-        // Start with the present, and undo each later change, including what it has done to the count.
+        // Start from the current state and undo each later change, including its effect on the key
+        // count.
         let mut view = self.current_range(range);
         let single_key = as_single_key(range);
         for JournaledChange { undo, .. } in self.changes_from(index.next(), single_key) {
@@ -68,13 +71,14 @@ impl Store {
         Some(view)
     }
 
-    /// How many changes [`Store::range_at`] looks at, so that a caller can limit its work beforehand.
+    /// Returns the number of changes that [`Store::range_at`] would visit, so that a caller can
+    /// limit its work in advance.
     pub fn undo_cost(&self, range: &KeyRange, index: Index) -> usize {
         if as_single_key(range).is_some() { 1 } else { self.journal.count_after(index) }
     }
 
-    /// The journal's changes from this entry on, in order. They include all changes within the ranges, and
-    /// may include others.
+    /// Iterates over the journaled changes in order, starting at index `from`. Yields all changes
+    /// within `ranges`, and possibly changes outside them.
     pub fn changes_in_ranges<'a>(
         &'a self,
         ranges: &'a [KeyRange],
@@ -84,7 +88,8 @@ impl Store {
         self.changes_from(from, single_key)
     }
 
-    /// The journal's changes from this entry on, in order: those of `single_key`, or else those of all keys.
+    /// Iterates over the journaled changes in order, starting at index `from`. If `single_key` is
+    /// set, yields only that key's changes.
     fn changes_from<'a>(
         &'a self,
         from: Index,
@@ -105,7 +110,7 @@ fn as_single_key(range: &KeyRange) -> Option<&[u8]> {
 }
 
 impl UndoRecord {
-    /// How the change has altered the number of keys: 1, 0 or -1.
+    /// The change's effect on the key count: 1, 0 or -1.
     fn key_count_delta(&self) -> isize {
         let exists_after = !self.kind.is_removal();
         let existed_before = self.previous().is_some();
@@ -118,16 +123,16 @@ impl<'a> JournaledChange<'a> {
         self.undo.key()
     }
 
-    /// The change as the store has recorded it.
+    /// Reconstructs the change as the store recorded it.
     pub fn to_change(&self) -> Change<'a> {
         let kind = self.undo.kind;
         let new_version = kind.is_write().then(|| self.new_version());
         Change { id: self.id, key: self.key(), kind, new_version, is_increment: false }
     }
 
-    /// The version that this write has made. It is the old version in the key's next change, or, without a next
-    /// change, the version in the store. The journal can't lack that next change: it evicts a key's oldest
-    /// changes first, and a key stays covered.
+    /// Returns the version that this write produced: the old version in the key's next change or,
+    /// if there is none, the version in the store. The next change can't be missing, because the
+    /// journal evicts a key's oldest changes first, and a key stays covered.
     fn new_version(&self) -> KeyVersion<'a> {
         let next_id = ChangeId { position: self.id.position + 1, ..self.id };
         let new_version = match self.store.journal.iter_key_from(self.key(), next_id).next() {
@@ -145,7 +150,7 @@ impl<'a> RevisionView<'a> {
         let records = store.records.iter_from(Bound::Included(range.start()));
         let mut current = records.take_while(|(key, _)| range.contains(key)).peekable();
         let mut undo_by_key = undo_by_key.into_values().peekable();
-        // Merges the two sorted lists: the present keys, and the keys that have changed since the revision.
+        // Merge two sorted sequences: the current keys, and the keys modified since the revision.
         std::iter::from_fn(move || {
             loop {
                 let next_current = current.peek().map(|(key, _)| *key);
@@ -156,7 +161,8 @@ impl<'a> RevisionView<'a> {
                     let (key, record) = current.next()?;
                     return Some(record.to_key_version(key, store.expiry(key)));
                 };
-                // The next key has changed. Skip its present version, and yield the old one if it had one.
+                // The next key has changed. Skip its current version, and yield the old one if it
+                // had one.
                 current.next_if(|(key, _)| *key == undo.key());
                 if let Some(old) = undo.previous() {
                     return Some(old);

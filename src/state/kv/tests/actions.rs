@@ -1,8 +1,10 @@
-//! Actions: the steps of transactions that need feature level 3.
+//! Tests of the transaction actions from feature level 3 on, such as nested transactions, attempts
+//! and replacements.
 
 use super::*;
 
-/// Carries out these steps in one transaction. Returns the answer to each, or the refusal of all.
+/// Executes the actions in one transaction. Returns the response to each, or the rejection of the
+/// whole transaction.
 fn run_actions(
     replica: &mut TestReplica,
     actions: &[Action<'_>],
@@ -122,7 +124,7 @@ fn nested_transactions_share_returned_value_budget_unless_rejected() {
     );
 }
 
-/// A transaction of this many copies of an action.
+/// Builds a transaction with `count` copies of an action.
 fn repeat_action(action: &Action<'_>, count: usize) -> TransactionBuilder {
     txn_builder(|txn| (0..count).for_each(|_| _ = txn.then_do(action)))
 }
@@ -131,7 +133,7 @@ fn repeat_action(action: &Action<'_>, count: usize) -> TransactionBuilder {
 fn nested_actions_count_toward_branch_limit() {
     let get = Action::Get { key: b"k" };
     let empty = nested(&[]);
-    // Its longer list has three steps.
+    // The longer branch has three actions.
     let three_actions = Action::Nested(transaction(|txn| {
         txn.then_do(&get);
         txn.otherwise_do(&get).otherwise_do(&get).otherwise_do(&get);
@@ -167,14 +169,15 @@ fn condition_limit_spans_nested_transactions() {
 fn nesting_is_limited_to_one_level() {
     let too_deep = repeat_action(&nested(&[nested(&[Action::Get { key: b"k" }])]), 1);
     let error = too_deep.transaction().unwrap_err();
-    // Behind the lengths of two lists, the step's kind, and again the lengths of two lists.
+    // The offset follows two list lengths, the action's tag, and two more list lengths.
     assert_eq!(
         error.to_string(),
         "step of a nested transaction at offset 17: 8 is not a value of this field"
     );
 }
 
-/// Carries out the transaction with the longest answer, in a session.
+/// Executes the transaction with the longest possible response in a session, and returns that
+/// response.
 pub(super) fn produce_longest_response(replica: &mut TestReplica) -> Vec<u8> {
     replica.time = SECOND;
     replica.put(b"long", &[b'x'; 5000]);

@@ -1,4 +1,5 @@
-//! The record of changes and the journal, compared with the states that the store has gone through.
+//! Checks the change records and the change journal against the store's actual state after each
+//! entry.
 
 use proptest::prelude::*;
 
@@ -7,15 +8,15 @@ use super::*;
 use crate::kv::changes::{Change, ChangeBuffer, ChangeId, KeyVersion};
 use crate::kv::effect::EffectLog;
 
-/// All that is known of each key, as text.
+/// The value and metadata of each key, formatted as text.
 type KeyDump = BTreeMap<Vec<u8>, String>;
 
-/// A store whose journal covers all keys, and what it was after each entry.
+/// A replica whose journal covers all keys, with a dump of its state after each entry.
 struct RecordingReplica {
     replica: TestReplica,
-    /// By index, from 0 on.
+    /// The state after each entry, indexed by log index.
     states: Vec<KeyDump>,
-    /// The keys as one knows them from the record alone, without their expiry.
+    /// The keys as reconstructed from the change records alone, without their expiry.
     replayed_keys: BTreeMap<Vec<u8>, (Vec<u8>, u64, Index)>,
     recorded_changes: Vec<(ChangeId, String)>,
 }
@@ -90,7 +91,8 @@ impl RecordingReplica {
         }
     }
 
-    /// Undoing the journal gives each earlier state, and reading it gives each recorded change again.
+    /// Checks that undoing the journal yields each earlier state, and that reading it yields each
+    /// recorded change.
     fn check_journal(&self) {
         let store = &self.replica.machine.machine;
         let all_keys = [KeyRange::all()];
@@ -114,7 +116,7 @@ impl RecordingReplica {
     }
 }
 
-/// The events of the last entry, as a program derives them that has only the public interface.
+/// Derives the last entry's events using only the public interface.
 fn derived_events(machine: &Machine, entry: EntryRef<'_>, response: &[u8]) -> Vec<String> {
     let expired = |key| {
         let event = Event { index: entry.id().index, key, kind: EventKind::Expired };

@@ -1,4 +1,4 @@
-//! The state hash, and which members are found to differ.
+//! Tests of the state hash, and of detecting divergent members at checkpoints.
 
 use raft_model::{Configuration, Incarnation, Member, MemberInfo, MemberRole, NodeId};
 
@@ -68,8 +68,8 @@ fn state_hash_covers_sessions_settings_and_feature_level() {
     assert_eq!(hashes.len(), 9);
 }
 
-/// A node that doesn't support the level names the version that does. If that version also had the
-/// level before, the message would name the version of the node itself.
+/// A node that doesn't support a level reports which version does. If that version had also
+/// introduced the previous level, the message would name the node's own version.
 #[test]
 fn newest_feature_level_has_a_distinct_version() {
     const COMPATIBILITY_DOC: &str = include_str!("../../../../docs/compatibility.md");
@@ -115,7 +115,8 @@ fn configuration(roles: &[MemberRole]) -> Configuration {
     Configuration::new(members.collect())
 }
 
-/// What the members, numbered from 1, report at index 10, and the verdict on each.
+/// Returns the verdict on each member, numbered from 1, given the hashes that they report at
+/// index 10.
 fn verdicts(roles: &[MemberRole], reports: &[Option<u128>]) -> Vec<CheckpointVerdict> {
     let mut detector = DivergenceDetector::default();
     for (id, report) in (1..).zip(reports) {

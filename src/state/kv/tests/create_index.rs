@@ -1,10 +1,10 @@
-//! Creation indexes: which entry created a key.
+//! Tests of creation indexes, which identify the entry that created a key.
 
 use super::inspections::create_indexes;
 use super::snapshots::{load_snapshot, snapshot_bytes};
 use super::*;
 
-/// A machine of this feature level with a key that was written three times.
+/// Returns a replica at the given feature level with a key that was written three times.
 fn with_overwritten_key(level: u32) -> TestReplica {
     let mut replica = TestReplica::default();
     replica.apply_entry(EntryKind::NOOP, b"").unwrap();

@@ -1,4 +1,4 @@
-//! Encodings: exactly these bytes, and no input causes a panic.
+//! Tests of the encodings: golden bytes, round trips, and no panic on any input.
 
 use std::fmt::Debug;
 
@@ -32,7 +32,7 @@ fn sample_commands() -> Vec<Command<'static>> {
     ]
 }
 
-/// What needs feature level 5.
+/// A transaction that requires feature level 5.
 fn range_and_session_txn() -> Transaction<'static> {
     let range = Comparand::Range { to: b"l", keys: 3, newest: Index(9) };
     let opened = Comparand::SessionOpened(LogTime(0x0304));
@@ -44,7 +44,7 @@ fn range_and_session_txn() -> Transaction<'static> {
     })
 }
 
-/// What needs feature level 3.
+/// A transaction that requires feature level 3.
 fn nested_txn() -> Transaction<'static> {
     let nested = transaction(|txn| {
         txn.require(&Condition::present(b"k")).then_do(&Action::Get { key: b"l" });
@@ -59,7 +59,7 @@ fn nested_txn() -> Transaction<'static> {
     })
 }
 
-/// Conditions that need feature level 2.
+/// A transaction whose conditions require feature level 2.
 fn numeric_txn() -> Transaction<'static> {
     let number = Condition { key: b"k", sign: CompareOp::Less, operand: Comparand::Number(-2) };
     let at_most = Condition { key: b"k", sign: CompareOp::AtMost, operand: Comparand::Value(b"v") };
@@ -448,7 +448,7 @@ fn rejection_names_are_unique() {
     assert_eq!(decided, [true, true, false, false, false, false, false, true]);
 }
 
-/// Reads the bytes as one type, and encodes what was read again.
+/// Decodes the bytes as one type, and re-encodes the result.
 type RoundTripFn = fn(&[u8]) -> Option<Vec<u8>>;
 
 fn reencode<T>(
@@ -470,7 +470,7 @@ const INSPECTION: RoundTripFn =
 const INSPECTED_PAGE: RoundTripFn =
     |bytes| reencode(InspectedPage::decode(bytes), |txn, out| txn.encode(out));
 
-/// Encodings, each with what reads it.
+/// Sample encodings, each paired with its round-trip function.
 fn samples() -> Vec<(Vec<u8>, RoundTripFn)> {
     let groups = [
         (encode_each(sample_commands(), |value, out| value.encode(out)), COMMAND),

@@ -1,4 +1,5 @@
-//! Entries that can't be applied, and commands that are refused before they are proposed.
+//! Tests of entries that can't be applied, and of commands that are rejected before they are
+//! proposed.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Compares the events with the changes of the state.
+//! Checks watch events against the actual state changes.
 
 use std::borrow::Cow;
 
@@ -10,7 +10,7 @@ use super::*;
 
 type Contents = BTreeMap<Vec<u8>, (Vec<u8>, u64, u64)>;
 
-/// The state that a client reconstructs from the events of all keys.
+/// Applies events to `map`, as a client that watches all keys would.
 fn replay_events(map: &mut Contents, events: &[Event<'_>]) {
     for Event { index, key, kind } in events {
         match kind {
@@ -24,7 +24,7 @@ fn replay_events(map: &mut Contents, events: &[Event<'_>]) {
     }
 }
 
-/// The last entry again: a command that was applied.
+/// Rebuilds the last applied entry, which contained `command`.
 fn last_entry(replica: &TestReplica, command: &Command<'_>) -> BytesMut {
     encode_entry(
         EntryKind::COMMAND,
@@ -34,7 +34,7 @@ fn last_entry(replica: &TestReplica, command: &Command<'_>) -> BytesMut {
     )
 }
 
-/// What the last entry has changed.
+/// Derives the detailed events of the last entry.
 fn detailed_events<'a>(
     replica: &'a TestReplica,
     entry: &'a [u8],
@@ -58,7 +58,8 @@ fn detailed_events<'a>(
     events
 }
 
-/// Whether a command only writes keys, and leaves when they expire to these writes.
+/// Whether the command has no nested transaction, and sets expiries only as part of writing a
+/// value.
 fn has_only_plain_writes(command: &Command<'_>) -> bool {
     let sets_expiry =
         |operation: &Operation<'_>| matches!(operation, Operation::SetLifetime { .. });
@@ -109,7 +110,7 @@ proptest! {
             let last_writes: BTreeMap<&[u8], Option<WriteDetails<'_>>> =
                 events.iter().map(|detailed| (detailed.event.key, detailed.written)).collect();
             for (key, details) in last_writes {
-                // A session that ended with this entry has taken its keys with it.
+                // If a session ended with this entry, its keys were deleted.
                 let (Some(details), Some(created)) = (details, created.get(key)) else { continue };
                 assert_eq!(details.created.0, *created, "{key:?}");
                 if let (true, Some(expiry)) = (only_writes, details.end) {
@@ -120,7 +121,8 @@ proptest! {
     }
 }
 
-/// Checks that the events have these lengths, and that no bytes are read that end within one.
+/// Asserts that the events have the given lengths, and that decoding fails if the input ends within
+/// an event.
 fn assert_decodes_only_at_boundaries(
     bytes: &[u8],
     lengths: impl Iterator<Item = usize>,

@@ -1,15 +1,17 @@
-//! The cases of exactly-once requests. Each is a list of log entries with their expected results.
+//! Table-driven tests of exactly-once semantics. Each case is a list of log entries with their
+//! expected results.
 //!
-//! Times are seconds of log time; the sessions time out after 60.
+//! Times are in seconds of log time, and sessions time out after 60 seconds.
 
 use super::*;
 
-/// The next entry. Each numbered command adds 1 to a counter.
+/// One step of a test case.
 #[derive(Clone, Copy, Debug)]
 enum TestStep {
     /// Sets log time.
     SetTime(u64),
-    /// `Incr(name, opened at, number, lowest)`.
+    /// Increments a counter: `Incr(session name, open time, seq, lowest unacknowledged seq,
+    /// expected)`.
     Incr(&'static str, u64, u64, u64, ExpectedResult),
     Open(&'static str, u64, ExpectedResult),
     Close(&'static str, u64, ExpectedResult),
@@ -20,9 +22,9 @@ enum TestStep {
 /// The expected result.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum ExpectedResult {
-    /// It is carried out: the counter has this value.
+    /// The command is executed, and the counter then has this value.
     Executes(i64),
-    /// It isn't carried out again: the answer is the one remembered with this value.
+    /// The command isn't executed again. It gets the cached response, which has this value.
     Cached(i64),
     /// The session was opened or closed.
     Succeeds,
@@ -461,7 +463,8 @@ fn data_dependent_rejection_is_cached() {
     assert_eq!(replica.execute(&increment(2)), Response::Incremented { value: 2, version: 3 });
 }
 
-/// A machine that remembers 8 MiB of answers, about 2,000 of those that [`send_failing_swap`] makes.
+/// Returns a replica that caches 8 MiB of responses, or about 2,000 responses to
+/// [`send_failing_swap`].
 fn with_small_cache() -> TestReplica {
     let mut replica = TestReplica::at_time(10 * SECOND);
     replica.apply_settings(Settings { max_answer_bytes: 8 << 20, ..Settings::default() });
@@ -469,8 +472,8 @@ fn with_small_cache() -> TestReplica {
     replica
 }
 
-/// Sends the command with this number, or a retry of it. Returns the entry that carried it out;
-/// `None` if the answer was dropped.
+/// Sends or retries a compare-and-swap that fails with a large response. Returns the index of the
+/// entry that executed it, or `None` if the response was evicted.
 fn send_failing_swap(
     replica: &mut TestReplica,
     id: SessionId<'_>,

@@ -1,4 +1,5 @@
-//! Keys that expire, at the same index on every node.
+//! Tests of key expiry by TTL or with a session. Keys must expire at the same log index on every
+//! node.
 
 use super::*;
 
@@ -199,8 +200,8 @@ fn deleting_keys_of_expired_sessions_is_spread_over_entries() {
     assert_eq!(counts, [600, 600, 600, 0], "each of them has 600 answers as well");
 }
 
-/// Opens a session one second after the last one, perhaps with a key of the same name. Returns the
-/// names of all remembered sessions.
+/// Opens a session one second after the previous one, optionally with a key of the same name.
+/// Returns the names of all sessions in the table.
 fn open_next_session(replica: &mut TestReplica, name: &str, has_key: bool) -> String {
     replica.time += SECOND;
     let id = SessionId { name: name.as_bytes(), opened_at: LogTime(replica.time) };

@@ -1,4 +1,5 @@
-//! More keys expire together than an entry deletes: the others are hidden.
+//! Tests of the expiry backlog: when more keys expire at once than one entry deletes, the remaining
+//! keys are hidden until they are deleted.
 
 use super::inspections::all_keys;
 use super::snapshots::{load_snapshot, snapshot_bytes};
@@ -9,13 +10,13 @@ fn key_name(number: usize) -> Vec<u8> {
     format!("k{number:05}").into_bytes()
 }
 
-/// A machine with so many keys that have just expired, and with `k00100+`, `k01500+`, `z` and `zz`. Its twin
-/// has as many entries, but never had the keys that expire.
+/// Returns a replica with `key_count` keys that have just expired, plus `k00100+`, `k01500+`, `z`
+/// and `zz`; and a reference replica that applied as many entries, but never had the expired keys.
 fn with_expired_keys(key_count: usize, level: u32) -> [TestReplica; 2] {
     with_expired_and_extra_keys(key_count, level, |_| {})
 }
 
-/// The same with more keys, which `write` writes.
+/// Like `with_expired_keys`, with extra keys added by `write`.
 fn with_expired_and_extra_keys(
     key_count: usize,
     level: u32,
@@ -156,7 +157,7 @@ fn counting_hidden_keys_visits_the_fewest_keys() {
     assert_eq!(count(&replica, b"k00010", b"k01090"), (1080, 22));
     assert_eq!(count(&replica, b"k01090", b"z"), (10, 11));
     assert_eq!(count(&replica, b"z", b"k"), (0, 0));
-    // Most keys with a time to live haven't expired.
+    // Most keys with a TTL haven't expired.
     replica = TestReplica::at_time(SECOND);
     replica.raise_level(HIDDEN_KEYS_LEVEL);
     for number in 0..4400 {
@@ -170,7 +171,7 @@ fn counting_hidden_keys_visits_the_fewest_keys() {
 
 #[test]
 fn page_ends_within_hidden_run_and_is_empty_only_if_allowed() {
-    // With so many keys that expire later, a scan can't leap.
+    // With this many keys that expire later, a scan can't skip ahead.
     let [replica, reference] =
         with_expired_and_extra_keys(2 * HIDDEN_SKIP_LIMIT + 2000, HIDDEN_KEYS_LEVEL, |replica| {
             for key in (0..5000).map(|number| format!("a{number}")) {

@@ -1,4 +1,4 @@
-//! Which queries would show a key that has expired and isn't deleted yet.
+//! Tests which queries could return a key that has expired but isn't deleted yet.
 
 use super::*;
 

@@ -1,9 +1,10 @@
-//! Inspections: everything about ranges of keys and sessions, page by page.
+//! Tests of inspections, the paginated queries that return full metadata for key ranges and
+//! sessions.
 
 use super::*;
 
-/// The parts of the answer, and how many pages it took. They are leaked, so that tests need no
-/// lifetimes.
+/// Returns the parts of the response, and the page count. The pages are leaked, so that tests need
+/// no lifetimes.
 fn inspect(
     state: &State,
     inspection: &Inspection<'_>,
@@ -31,7 +32,7 @@ fn inspect(
     unreachable!()
 }
 
-/// What is told of all keys.
+/// Inspects all keys.
 pub(super) fn all_keys(state: &State) -> Vec<InspectedKey<'static>> {
     let inspection = Inspection { ranges: vec![RangeQuery::new(b"", b"")], sessions: Vec::new() };
     let keys = inspect(state, &inspection, 1 << 20).0.into_iter();

@@ -1,4 +1,5 @@
-//! Leases of etcd's clients are kept or refused, never evicted.
+//! Tests of etcd leases, which are sessions that are never evicted. At the limit, new leases are
+//! rejected instead.
 
 use super::snapshots::{load_snapshot, snapshot_bytes};
 use super::*;
@@ -9,7 +10,7 @@ const DAY: u64 = 24 * HOUR;
 const OPENED: Response<'_> = Response::SessionOpened;
 const FULL: Response<'_> = Response::Refused(CommandRejection::TooManyKeys);
 
-/// A machine with room for two sessions.
+/// Returns a replica that allows two sessions.
 fn small_replica(level: u32) -> TestReplica {
     let mut replica = TestReplica::at_time(100 * SECOND);
     replica.raise_level(level);
@@ -72,13 +73,13 @@ fn open_command(id: SessionId<'_>, seconds: u64) -> Command<'_> {
     Command::OpenSession { id, timeout: Some(Duration::from_secs(seconds)) }
 }
 
-/// Applies an entry so many seconds later.
+/// Advances log time and applies a no-op entry.
 fn advance_time(replica: &mut TestReplica, seconds: u64) {
     replica.time += seconds * SECOND;
     replica.apply_entry(EntryKind::NOOP, &[]).unwrap();
 }
 
-/// A machine that has got the state from a snapshot.
+/// Returns a new replica restored from a snapshot of `replica`.
 fn restore_from_snapshot(replica: &TestReplica) -> TestReplica {
     TestReplica {
         machine: load_snapshot(&snapshot_bytes(&replica.machine), 1 << 16).unwrap(),
@@ -152,7 +153,7 @@ fn lease_limit_is_16_times_session_limit_from_level_8() {
     assert_open(&mut replica, session("etcd-lease-32", 1), &FULL);
 }
 
-/// Puts keys with a session, 128 at a time, until that is refused. Returns how many it has then.
+/// Attaches keys to a session, 128 at a time, until that is rejected. Returns the final key count.
 fn fill_session(replica: &mut TestReplica, session: &[u8]) -> u64 {
     loop {
         let (count, mut builder) = (replica.machine.key_count(), TransactionBuilder::default());

@@ -1,4 +1,4 @@
-//! Values that are maps: their effects, hashes and snapshots.
+//! Tests of map values: their effects, hashes and snapshots.
 
 use bytes::BytesMut;
 use proptest::prelude::*;
@@ -92,7 +92,8 @@ fn prepared_store_is_adopted_unless_values_were_relocated() {
 }
 
 proptest! {
-    /// A node applies whatever is committed, also effects that no command would make in this order.
+    /// A node applies whatever is committed, even effects that no command would produce in this
+    /// order.
     #[test]
     fn state_after_arbitrary_effects_survives_snapshot(
         entries in prop::collection::vec(prop::collection::vec((0..10, 0..3_usize, 0..3_usize), 1..24), 1..8),
@@ -115,7 +116,7 @@ proptest! {
             });
             let (effects, mut executor_store) = (effects.collect::<Vec<_>>(), replica.machine.machine.clone());
             apply_effects(&mut replica, &effects);
-            // An executor applies them one by one.
+            // The executor applies effects one at a time.
             effects.iter().for_each(|effect| executor_store.apply_effect(effect.0, effect.1, replica.machine.applied().index));
             prop_assert_eq!(executor_store.hash_sum(), replica.machine.machine.hash_sum());
             prop_assert_eq!(restore_from_snapshot(&replica.machine).state_hash(), replica.machine.state_hash());

@@ -1,4 +1,4 @@
-//! Tests of the state machine through its public interface.
+//! Tests of the key-value state machine through its public interface, and their shared helpers.
 
 mod actions;
 mod changes;
@@ -39,20 +39,21 @@ use crate::machine::users::{FOREIGN_SESSION_RESPONSE, SESSION_OWNERS_LEVEL};
 /// One second of log time.
 const SECOND: u64 = 1_000_000_000;
 
-/// A machine to which a test applies entries, one after the other.
+/// A state machine to which a test applies entries in sequence.
 #[derive(Debug, Default)]
 struct TestReplica {
     machine: Machine,
+    /// The log time of the next entry, in nanoseconds.
     time: u64,
 }
 
 impl TestReplica {
-    /// An empty machine whose entries have this log time.
+    /// Creates an empty replica whose entries carry the given log time.
     fn at_time(time: u64) -> TestReplica {
         TestReplica { time, ..TestReplica::default() }
     }
 
-    /// The example of tests/data/state-vectors.md.
+    /// Builds the example state of tests/data/state-vectors.md.
     fn example() -> TestReplica {
         let mut replica = TestReplica::at_time(1_700_000_000 * SECOND);
         replica.put(b"user:1", b"ann");
@@ -62,7 +63,7 @@ impl TestReplica {
         replica
     }
 
-    /// Applies an entry of `kind` at the present time.
+    /// Applies an entry of `kind` at the current log time.
     fn apply_entry(
         &mut self,
         kind: EntryKind,
@@ -75,13 +76,13 @@ impl TestReplica {
         Ok((applied, response.to_vec()))
     }
 
-    /// Applies a command that [`check_command`] accepts. Returns the entry that carried it out, and
-    /// the answer.
+    /// Applies a command that [`check_command`] accepts. Returns the index of the entry that
+    /// executed it, and the encoded response.
     fn apply_command(&mut self, command: &Command<'_>) -> (Index, Vec<u8>) {
         self.apply_command_as(None, command)
     }
 
-    /// The same for a command that this user has sent.
+    /// Like `apply_command`, for a command sent by `user`.
     fn apply_command_as(&mut self, user: Option<&str>, command: &Command<'_>) -> (Index, Vec<u8>) {
         let command = &encode_command(command);
         check_command(command, 1 << 20).unwrap();
@@ -94,7 +95,8 @@ impl TestReplica {
         (id.index, response)
     }
 
-    /// Returns the answer to a command. It is leaked, so that tests need no lifetimes.
+    /// Applies a command and decodes the response. The buffer is leaked, so that tests need no
+    /// lifetimes.
     fn execute(&mut self, command: &Command<'_>) -> Response<'static> {
         Response::decode(self.apply_command(command).1.leak()).unwrap()
     }
@@ -111,12 +113,12 @@ impl TestReplica {
         )
     }
 
-    /// Applies a change without a session.
+    /// Applies a write without a session.
     fn apply_operation(&mut self, operation: Operation<'_>) -> Response<'static> {
         self.execute(&Command::Change { session: None, operation })
     }
 
-    /// The same, and checks the answer.
+    /// Applies a write without a session, and asserts its response.
     fn assert_response(&mut self, operation: Operation<'_>, expected: &Response<'_>) {
         assert_eq!(&self.apply_operation(operation), expected, "{operation:?}");
     }
@@ -142,7 +144,7 @@ impl TestReplica {
         self.query_raw(&encode_to_vec(|out| query.encode(out)))
     }
 
-    /// The answer to an encoded query of any kind.
+    /// Returns the response to an encoded query of any kind.
     fn query_raw(&self, query: &[u8]) -> Vec<u8> {
         let mut out = BytesMut::new();
         self.machine.query(query, &mut out).unwrap();
@@ -166,12 +168,12 @@ fn encode_entry(kind: EntryKind, id: LogId, time: LogTime, payload: &[u8]) -> By
     bytes
 }
 
-/// The session that was opened at this second of log time.
+/// Returns the id of a session opened at the given second of log time.
 const fn session(name: &str, second: u64) -> SessionId<'_> {
     SessionId { name: name.as_bytes(), opened_at: LogTime(second * SECOND) }
 }
 
-/// A change in a session that still waits for all its answers.
+/// Builds a write in a session that has acknowledged no responses yet.
 fn session_write<'a>(id: SessionId<'a>, seq: u64, operation: Operation<'a>) -> Command<'a> {
     Command::Change { session: Some(SessionHeader { id, number: seq, lowest: 1 }), operation }
 }
@@ -194,12 +196,12 @@ fn txn_builder(build: impl FnOnce(&mut TransactionBuilder)) -> TransactionBuilde
     builder
 }
 
-/// The builder is leaked, as answers are.
+/// Builds a transaction. The builder is leaked, so that tests need no lifetimes.
 fn transaction(build: impl FnOnce(&mut TransactionBuilder)) -> Transaction<'static> {
     Box::leak(Box::new(txn_builder(build))).transaction().unwrap()
 }
 
-/// A nested transaction with these steps.
+/// Builds an unconditional nested transaction with the given actions.
 fn nested(actions: &[Action<'_>]) -> Action<'static> {
     Action::Nested(transaction(|txn| actions.iter().for_each(|action| _ = txn.then_do(action))))
 }

@@ -1,4 +1,4 @@
-//! What each operation does.
+//! Tests of the single-key operations: put, delete, compare-and-swap and increment.
 
 use super::*;
 

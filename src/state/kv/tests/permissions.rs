@@ -1,4 +1,5 @@
-//! Users and roles: their changes, and their place in the state, its hash and its snapshots.
+//! Tests of users and roles: permission changes, and their effect on the state hash and on
+//! snapshots.
 
 use std::collections::BTreeSet;
 
@@ -27,7 +28,8 @@ const fn add_token(user: &str, token: TokenHash) -> PermissionChange<'_> {
     PermissionChange::AddToken { user, token }
 }
 
-/// A state at feature level 4 with a role `admin`, and a user `root` who has it and a token.
+/// Returns a replica at feature level 4 with the role `admin`, and a user `root` who has that role
+/// and a token.
 fn with_root() -> TestReplica {
     let mut replica = TestReplica::default();
     replica.raise_level(PERMISSIONS_LEVEL);
@@ -246,7 +248,7 @@ fn arb_role() -> impl Strategy<Value = Role> {
     })
 }
 
-/// What happens to the user or role with one of four names.
+/// Generates the arguments for `build_change`: name index, change kind, token and role.
 fn arb_change() -> impl Strategy<Value = (usize, usize, u8, Role)> {
     (0..4_usize, 0..8_usize, 0..4_u8, arb_role())
 }

@@ -1,4 +1,5 @@
-//! Any sequence of entries has the same effect on the machine and on its simple model.
+//! Property tests: any sequence of entries has the same effect on the state machine and on its
+//! reference model.
 
 use proptest::prelude::*;
 
@@ -6,17 +7,16 @@ use super::inspections::create_indexes;
 use super::reference_model::ReferenceModel;
 use super::*;
 
-/// A step of log time: the shortest session timeout is a few of them.
+/// The unit by which log time advances. The shortest session timeout is a few ticks.
 pub(super) const TICK: u64 = SECOND / 3;
 
 const KEYS: [&[u8]; 4] = [b"a", b"ab", b"counter", b"a key that is longer than one node holds"];
-/// Where ranges of keys end.
 const RANGE_ENDS: [&[u8]; 4] = [b"", b"ab", b"b", b"d"];
 const VALUES: [&[u8]; 5] = [b"", b"7", b"-12", b"9223372036854775806", b"text"];
 const SESSION_NAMES: [&[u8]; 4] =
     [b"s", b"etcd-lease-t", b"etcd-lease-u", b"a session with quite a long name"];
 
-/// A command that owns its fields, so that it can be sent again.
+/// One step of a generated test. Commands are stored encoded, so that they can be resent.
 #[derive(Clone, Debug)]
 pub(super) enum TestStep {
     Command(Vec<u8>),
@@ -47,7 +47,7 @@ fn arb_operation() -> impl Strategy<Value = Operation<'static>> {
     })
 }
 
-/// An operation that needs no session, chosen by a random number.
+/// Derives an expiry policy that needs no session from a random number.
 fn expiry_from_seed(seed: i64) -> ExpiryPolicy {
     match seed {
         1..4 => ExpiryPolicy::TimeToLive(Duration::from_nanos(seed as u64 * TICK)),
@@ -55,7 +55,7 @@ fn expiry_from_seed(seed: i64) -> ExpiryPolicy {
     }
 }
 
-/// An operation that may make its key belong to the session.
+/// Generates an operation that may attach its key to the session.
 fn arb_session_operation() -> impl Strategy<Value = Operation<'static>> {
     (arb_operation(), any::<bool>()).prop_map(|(operation, with_session)| match operation {
         Operation::PutFor { key, value, .. } if with_session => {
@@ -93,7 +93,7 @@ fn arb_condition() -> impl Strategy<Value = Condition<'static>> {
     })
 }
 
-/// Transactions with these actions and with nested transactions of them.
+/// Generates transactions from the given operations, including nested transactions.
 fn arb_transaction(
     operations: impl Strategy<Value = Operation<'static>> + Clone + 'static,
 ) -> impl Strategy<Value = Transaction<'static>> {
@@ -191,7 +191,7 @@ pub(super) enum AppliedStep<'a> {
     RaiseLevel(u32),
 }
 
-/// Runs the steps on a new machine, and calls `on_applied` after every entry.
+/// Runs the steps on a new replica, and calls `on_applied` after every entry.
 pub(super) fn run_steps(
     steps: &[TestStep],
     on_applied: impl FnMut(&TestReplica, AppliedStep<'_>),
@@ -201,7 +201,7 @@ pub(super) fn run_steps(
     replica
 }
 
-/// Runs the steps on a machine that has got the commands `sent` before.
+/// Runs the steps on a replica that has already received the commands in `sent`.
 pub(super) fn apply_steps<'a>(
     replica: &mut TestReplica,
     sent: &mut Vec<&'a [u8]>,

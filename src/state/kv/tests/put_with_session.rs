@@ -1,4 +1,4 @@
-//! Keys that belong to a session other than that of the command.
+//! Tests of `PutWithSession`, which attaches a key to a session other than the command's own.
 
 use super::*;
 
@@ -10,7 +10,7 @@ fn with_lease() -> TestReplica {
     replica
 }
 
-/// Puts these keys with the session `lease`, if it is open.
+/// Puts the keys and attaches them to the session `lease`, if it is open.
 fn put_with_lease(replica: &mut TestReplica, keys: &[&[u8]]) -> Response<'static> {
     replica.transact(|txn| {
         let operand = Comparand::SessionOpened(LogTime(0));

@@ -1,4 +1,4 @@
-//! Queries, and paging through their answers.
+//! Tests of queries and their pagination.
 
 use super::*;
 
@@ -10,7 +10,7 @@ fn populated_replica() -> TestReplica {
     replica
 }
 
-/// The keys of the page, and its cursor.
+/// Runs a scan, and returns the keys of the page and its cursor.
 fn scan_page(replica: &TestReplica, scan: Scan<'_>) -> (Vec<String>, Option<String>) {
     let response = replica.query(&Query::Scan(scan));
     let Response::Page { items, cursor } = Response::decode(&response).unwrap() else { panic!() };

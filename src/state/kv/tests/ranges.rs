@@ -1,4 +1,5 @@
-//! Conditions on ranges: that nobody has written to the keys of a range.
+//! Tests of range deletes, and of range conditions, which check that no key in a range has been
+//! written.
 
 use super::snapshots::{load_snapshot, snapshot_bytes};
 use super::*;

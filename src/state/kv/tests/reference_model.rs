@@ -1,5 +1,5 @@
-//! A model of the machine, written to be simple: it shares nothing, keeps no sums, and searches
-//! everything at each step.
+//! A deliberately simple reference model of the state machine. It shares no data, maintains no
+//! running totals, and uses linear searches.
 
 use std::cmp::Ordering;
 
@@ -9,14 +9,17 @@ use super::*;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct ReferenceModel {
+    /// The value, version and modification index of each key.
     pub(super) map: BTreeMap<Vec<u8>, (Vec<u8>, u64, u64)>,
     sessions: Vec<ModelSession>,
+    /// The latest open time of an evicted session.
     eviction_watermark: u64,
     settings: Settings,
     index: u64,
     time: u64,
     level: u32,
-    /// The entry that created each key, or 1 if it was written again before level 5.
+    /// The index of the entry that created each key, or 1 if the key was overwritten before
+    /// level 5.
     pub(super) create_indexes: BTreeMap<Vec<u8>, u64>,
     /// The user who sends the next command.
     pub(super) user: Option<&'static str>,
@@ -78,7 +81,7 @@ impl ReferenceModel {
         self.level = self.level.max(level);
     }
 
-    /// Returns the entry that carried the command out, and the answer.
+    /// Returns the index of the entry that executed the command, and the encoded response.
     pub(super) fn apply_command(&mut self, time: u64, command: &Command<'_>) -> (Index, Vec<u8>) {
         self.start_entry(time);
         let (index, response) = match command {
@@ -242,7 +245,7 @@ impl ReferenceModel {
         }
     }
 
-    /// The same for a command that leaves the session open.
+    /// Like `check_open`, for a command that leaves the session open.
     fn check_open_and_lease_limit(
         &self,
         id: &SessionId<'_>,
@@ -263,7 +266,7 @@ impl ReferenceModel {
         Ok(())
     }
 
-    /// Whether the session is a lease that is never evicted to make room.
+    /// Whether the session is a lease, which is never evicted for capacity.
     fn is_eviction_exempt(&self, session: &ModelSession) -> bool {
         self.level >= 6 && !session.closed && is_lease(&session.name)
     }
@@ -327,7 +330,7 @@ impl ReferenceModel {
         self.map.remove(key).is_some()
     }
 
-    /// Deletes the keys that belong to the session of this name.
+    /// Deletes the keys attached to the named session.
     fn remove_session_keys(&mut self, name: &[u8]) {
         self.remove_keys_if(
             |expiry| matches!(expiry, ModelExpiry::Session(session) if session == name),
@@ -360,8 +363,8 @@ impl ReferenceModel {
         true
     }
 
-    /// Carries out a transaction, or undoes all of it. `value_budget` is how many more bytes of values the
-    /// answer may contain.
+    /// Executes a transaction, and rolls it back if it is rejected. `value_budget` is the number of
+    /// value bytes that the response may still contain.
     fn transact(
         &mut self,
         transaction: &Transaction<'_>,
@@ -376,7 +379,7 @@ impl ReferenceModel {
         response
     }
 
-    /// The same, but leaves what was done before a refusal.
+    /// Like `transact`, but keeps the writes made before a rejection.
     fn transact_without_rollback(
         &mut self,
         transaction: &Transaction<'_>,
@@ -443,7 +446,8 @@ impl ReferenceModel {
         Response::Transacted { matched, answers: responses }
     }
 
-    /// How the key's side of a condition compares with the other one; `None` if nothing is compared.
+    /// Compares the key's current state with the operand. Returns `None` if there is nothing to
+    /// compare.
     fn compare(
         &self,
         key: &[u8],
@@ -542,7 +546,7 @@ impl ReferenceModel {
         }
     }
 
-    /// The number that is the key's value, if it is a number.
+    /// Parses the key's value as an integer. A missing key counts as 0.
     fn integer_value(&self, key: &[u8]) -> Option<i64> {
         let value = self.map.get(key).map_or(&b"0"[..], |(value, ..)| value);
         let text = String::from_utf8_lossy(value);
@@ -560,7 +564,7 @@ impl ReferenceModel {
         version
     }
 
-    /// The state hash as docs/state-machine.md defines it, over everything.
+    /// Computes the state hash from scratch, as docs/state-machine.md defines it.
     pub(super) fn state_hash(&self) -> u128 {
         let mut elements: Vec<Vec<u8>> = Vec::new();
         for (key, (value, version, index)) in &self.map {
@@ -607,7 +611,7 @@ impl ReferenceModel {
     }
 }
 
-/// What the answer says about a key, if it may contain this many more bytes of values. Values are
+/// Describes a key for a response, with its value if that fits in `value_budget`. Values are
 /// leaked, so that the model needs no lifetime.
 fn previous_state(
     current: Option<&(Vec<u8>, u64, u64)>,

@@ -1,4 +1,4 @@
-//! Sessions that belong to the user who has opened them.
+//! Tests of session ownership: a session belongs to the user who opened it.
 
 use super::snapshots::{load_snapshot, snapshot_bytes};
 use super::*;

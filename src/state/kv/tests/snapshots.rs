@@ -1,4 +1,5 @@
-//! The content of snapshots: the same bytes for the same state, and the same state for the bytes.
+//! Tests of the snapshot encoding: equal states produce equal bytes, and loading those bytes
+//! restores the state.
 
 use proptest::prelude::*;
 use raft_model::SplitMix64;
@@ -9,7 +10,7 @@ use super::*;
 
 const STATE_VECTORS: &str = include_str!("../../../../tests/data/state-vectors.md");
 
-/// The content of a snapshot of this state, written in chunks of this size.
+/// Encodes a snapshot of `state` in chunks of `max_bytes`.
 fn snapshot_chunks(state: &State, max_bytes: usize) -> Vec<Vec<u8>> {
     let mut image = state.image();
     let mut chunks = Vec::new();
@@ -56,8 +57,8 @@ fn golden_snapshot() -> Vec<u8> {
         .collect()
 }
 
-/// A state with many keys, some too long to be stored in a tree node, a value as long as a chunk,
-/// and sessions with several answers.
+/// Returns a replica with many keys, some too long to be stored inline, a value as long as a chunk,
+/// and sessions with several cached responses.
 fn large_replica() -> TestReplica {
     let mut replica = TestReplica::at_time(SECOND);
     for number in 0..3000_u32 {
@@ -185,14 +186,16 @@ fn snapshot_preserves_session_eviction_and_expiry_order() {
     assert_eq!(has_sessions(&loaded), [false, true, false, true]);
 }
 
-/// The error for the example of tests/data/state-vectors.md after a change to its bytes.
+/// Applies `corrupt` to the example snapshot of tests/data/state-vectors.md, and returns the load
+/// error.
 fn load_error_after(corrupt: impl FnOnce(&mut Vec<u8>)) -> LoadError {
     let mut content = snapshot_bytes(&TestReplica::example().machine);
     corrupt(&mut content);
     load_error(&content)
 }
 
-/// Where the parts of the example begin: head, session, answer, three keys, end.
+/// The offsets of the example's parts: header, session, response, three keys and trailer, followed
+/// by the total length.
 const PART_OFFSETS: [usize; 8] = [0, 59, 107, 153, 230, 264, 298, 339];
 
 #[test]
@@ -347,7 +350,8 @@ fn bit_flips_are_detected_except_in_unhashed_header_fields() {
     assert!(accepted.iter().all(|byte| (5..29).contains(byte)), "{accepted:?}");
 }
 
-/// For each command: the entry that carried it out, the answer, and the state hash after it.
+/// For each command: the index of the entry that executed it, the response, and the resulting state
+/// hash.
 type Transcript = Vec<(Index, Vec<u8>, u128)>;
 
 fn record_transcript<'a>(

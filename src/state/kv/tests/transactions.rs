@@ -1,4 +1,4 @@
-//! Transactions: several changes take effect together, or none does.
+//! Tests of transactions, whose writes take effect atomically.
 
 use super::*;
 

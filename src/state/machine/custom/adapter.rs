@@ -1,4 +1,4 @@
-//! Runs a [`StateMachine`] as a [`Machine`].
+//! Adapts a [`StateMachine`] to the [`Machine`] trait.
 
 use std::cell::LazyCell;
 
@@ -7,7 +7,8 @@ use raft_model::LogTime;
 
 use crate::machine::{Context, Error, Machine, SnapshotChunks, StateMachine, default_hash};
 
-/// A machine that `Default` makes. It is made when the node first clears it, so no start makes two.
+/// Wraps a state machine that is created by `Default`. Creation is deferred until the node first
+/// clears it, so that startup never creates two instances.
 pub struct StateMachineAdapter<M>(pub LazyCell<M>);
 
 impl<M: Default> Default for StateMachineAdapter<M> {
@@ -48,7 +49,7 @@ impl<M: StateMachine> Machine for StateMachineAdapter<M> {
     }
 
     fn clear(&mut self) -> Result<(), Error> {
-        // The old machine is dropped before the new one is made.
+        // Drop the old state machine before creating the new one.
         *self = StateMachineAdapter::default();
         LazyCell::force(&self.0);
         Ok(())

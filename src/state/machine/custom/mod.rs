@@ -1,7 +1,8 @@
-//! Wraps the state machine of an embedding program, and encodes its commands, queries, replies and snapshots.
+//! Support for *custom* state machines, which an embedding application supplies, and the framing of
+//! their commands, queries, replies and snapshots.
 //!
-//! Each of these begins with the byte 48, which the key-value store never uses as a first byte. Except in a
-//! reply, the machine's name follows. The module is public only for the programs of this project.
+//! Each of these starts with the tag 48, which the key-value store never uses. Except in a reply,
+//! the state machine's name follows. The module is public only for this project's binaries.
 
 mod adapter;
 mod shared;
@@ -19,24 +20,24 @@ use super::Error;
 use super::command::SessionHeader;
 use super::users::read_name;
 
-/// The first byte of everything that belongs to such a machine.
+/// The first byte of every encoding that belongs to a custom state machine.
 pub const CUSTOM_TAG: u8 = 48;
 
-/// The first byte of a command that only the leader of one term may propose. The term and the command follow.
-/// The leader removes this prefix, so no log has it.
+/// The first byte of a command that only the leader of a given term may propose. The term and the
+/// command follow. The leader strips this prefix, so it never appears in the log.
 pub const TERM_FENCE_TAG: u8 = 49;
 
-/// The `method` by which the event `slow_machine` names the iterator of a snapshot.
+/// The `method` value that identifies the snapshot iterator in a `slow_machine` event.
 pub const SNAPSHOT_CHUNKS_METHOD: &str = "snapshot_chunks";
 
-/// The most bytes of a chunk in one part of a snapshot.
+/// The maximum number of chunk bytes in one snapshot part.
 const MAX_PART_BYTES: usize = 1 << 20;
 
-/// Appends a command for the machine of this name.
+/// Appends a command for the named state machine.
 ///
 /// # Panics
 ///
-/// If a name has more than 255 bytes.
+/// Panics if a name is longer than 255 bytes.
 pub fn encode_command(
     session: Option<&SessionHeader<'_>>,
     machine_name: &str,
@@ -48,7 +49,8 @@ pub fn encode_command(
     out.put_slice(command);
 }
 
-/// Reads what [`encode_command`] wrote, after [`split_name`]: the session, and the machine's own bytes.
+/// Splits the output of [`encode_command`], after [`split_name`], into the session header and the
+/// command body.
 pub fn split_command(command: &[u8]) -> Result<(Option<SessionHeader<'_>>, &[u8]), DecodeError> {
     let mut reader = ByteReader::new(command);
     Ok((SessionHeader::decode(&mut reader)?, reader.rest()))
@@ -60,7 +62,7 @@ pub fn put_term_fence(term: Term, out: &mut impl PutBytes) {
     out.put_u64_le(term.0);
 }
 
-/// The term to which a command is bound, if it is, and the command itself.
+/// Splits off the term to which a command is bound, if any.
 pub fn split_term_fence(bytes: &[u8]) -> (Option<Term>, &[u8]) {
     match bytes.strip_prefix(&[TERM_FENCE_TAG]).and_then(<[u8]>::split_first_chunk) {
         Some((term, command @ [CUSTOM_TAG, ..])) => {
@@ -70,23 +72,24 @@ pub fn split_term_fence(bytes: &[u8]) -> (Option<Term>, &[u8]) {
     }
 }
 
-/// Appends a query for the machine of this name.
+/// Appends a query for the named state machine.
 ///
 /// # Panics
 ///
-/// If the name has more than 255 bytes.
+/// Panics if the name is longer than 255 bytes.
 pub fn encode_query(machine_name: &str, query: &[u8], out: &mut impl PutBytes) {
     put_name(Some(machine_name), out);
     out.put_slice(query);
 }
 
-/// The machine's reply in the answer to a command or query. `None` if a session has refused it.
+/// Extracts the state machine's reply from a command or query response. Returns `None` if the
+/// session rejected the command.
 #[must_use]
 pub fn decode_reply(response: &[u8]) -> Option<&[u8]> {
     response.strip_prefix(&[CUSTOM_TAG])
 }
 
-/// Appends a machine's name. `None` is the key-value store.
+/// Appends a state machine's name. Appends nothing for `None`, the key-value store.
 pub fn put_name(machine_name: Option<&str>, out: &mut impl PutBytes) {
     if let Some(name) = machine_name {
         out.put_u8(CUSTOM_TAG);
@@ -94,8 +97,8 @@ pub fn put_name(machine_name: Option<&str>, out: &mut impl PutBytes) {
     }
 }
 
-/// The machine that a command, a query, the content of a snapshot or a cluster's first settings
-/// belong to, and the bytes after its name. `None` is the key-value store.
+/// Splits the state machine name off a command, a query, a snapshot or the bootstrap settings. The
+/// name is `None` for the key-value store.
 pub fn split_name(bytes: &[u8]) -> Result<(Option<&str>, &[u8]), DecodeError> {
     let Some(after_tag) = bytes.strip_prefix(&[CUSTOM_TAG]) else { return Ok((None, bytes)) };
     let mut reader = ByteReader::new(after_tag);
@@ -103,14 +106,14 @@ pub fn split_name(bytes: &[u8]) -> Result<(Option<&str>, &[u8]), DecodeError> {
     Ok((Some(name), reader.rest()))
 }
 
-/// Names a machine for use in a message. `None` is the key-value store.
+/// Describes a state machine for use in a message. `None` is the key-value store.
 #[must_use]
 pub fn describe_machine(machine_name: Option<&str>) -> String {
     machine_name
         .map_or("the key-value store".to_owned(), |name| format!("the state machine {name:?}"))
 }
 
-/// The CBOR of a command, a query, a reply or a state of a [`SerdeMachine`](super::SerdeMachine).
+/// Encodes a command, query, reply or state of a [`SerdeMachine`](super::SerdeMachine) as CBOR.
 #[cfg(feature = "serde")]
 pub fn to_cbor(value: &impl serde::Serialize) -> Result<Vec<u8>, Error> {
     let mut bytes = Vec::new();
@@ -118,7 +121,7 @@ pub fn to_cbor(value: &impl serde::Serialize) -> Result<Vec<u8>, Error> {
     Ok(bytes)
 }
 
-/// Reads what [`to_cbor`] wrote; nothing may follow it.
+/// Decodes the output of [`to_cbor`]. Rejects trailing bytes.
 #[cfg(feature = "serde")]
 pub fn from_cbor<T: serde::de::DeserializeOwned>(mut bytes: &[u8]) -> Result<T, Error> {
     let value = ciborium::from_reader(&mut bytes).map_err(|error| match error {

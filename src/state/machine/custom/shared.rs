@@ -1,4 +1,4 @@
-//! The one instance of a program's machine, which the node's threads use in turn.
+//! The single instance of a custom state machine, which the node's threads use one at a time.
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -9,7 +9,7 @@ use raft_model::Incarnation;
 
 use crate::machine::Error;
 
-/// Why a program's machine can't go on.
+/// A fatal failure of a custom state machine.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum MachineError {
     #[error(
@@ -26,14 +26,18 @@ pub enum MachineError {
     Retired,
 }
 
-/// Nobody waits for the mutex: the driver lets only one thread at a time work on the machine.
+/// A custom state machine shared between threads. The mutex is uncontended, because the driver lets
+/// only one thread at a time use the state machine.
 pub struct SharedMachine<M> {
     machine: Mutex<M>,
-    /// The first failure. It may have left half a change, so the machine is never called again.
+    /// The first failure. It may have left a partial update, so the state machine is never called
+    /// again.
     failure: OnceLock<MachineError>,
-    /// The data directory to which the bookmark belongs. It is set only for a machine on disk.
+    /// Identifies the data directory that the bookmark belongs to. Set only for a persistent state
+    /// machine.
     pub incarnation: OnceLock<Incarnation>,
-    /// Whether `hash` is running. The event loop can't otherwise tell it from the rest of a batch.
+    /// Whether `hash` is running. The event loop can't otherwise distinguish hashing from the rest
+    /// of a batch.
     pub is_hashing: AtomicBool,
 }
 
@@ -47,7 +51,8 @@ impl<M> SharedMachine<M> {
         }
     }
 
-    /// Calls the machine, unless it has failed. `action` completes "the state machine can't".
+    /// Calls the state machine, unless it has failed. `action` completes the message "the state
+    /// machine can't ...".
     pub fn call<T>(
         &self,
         action: &'static str,
@@ -59,7 +64,7 @@ impl<M> SharedMachine<M> {
             .inspect_err(|failure| self.record_failure(failure.clone()))
     }
 
-    /// Refuses all later calls.
+    /// Makes all later calls fail.
     pub fn retire(&self) {
         self.record_failure(MachineError::Retired);
     }
@@ -74,7 +79,7 @@ impl<M> SharedMachine<M> {
     }
 }
 
-/// Runs code of the program, and catches its panic.
+/// Runs application code, and converts an error or a panic into a `MachineError`.
 pub fn catch_panic<T>(
     action: &'static str,
     operation: impl FnOnce() -> Result<T, Error>,
@@ -86,7 +91,7 @@ pub fn catch_panic<T>(
     }
 }
 
-/// `panic!` gives a `String` or a `&str`.
+/// Extracts the message from a panic payload, which `panic!` makes a `String` or a `&str`.
 fn panic_message(payload: &(dyn Any + Send)) -> String {
     if let Some(message) = payload.downcast_ref::<String>() {
         return message.clone();

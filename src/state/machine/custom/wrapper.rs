@@ -1,4 +1,4 @@
-//! Lets a program's [`Machine`] run inside [`ReplicatedState`].
+//! Adapts a custom [`Machine`] to run inside [`ReplicatedState`].
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -17,17 +17,20 @@ use crate::machine::{Commit, Context, Error, Machine, NativeMachine, SnapshotChu
 
 const ENCODE_ACTION: &str = "encode its state";
 
-/// Keeps a machine's bytes apart from those of the node. A clone refers to the same machine.
+/// Wraps a custom state machine, and frames its data to keep it distinct from the node's. Clones
+/// refer to the same state machine.
 ///
-/// Where [`NativeMachine`] allows no error, a failure stays in [`SharedMachine`]. So check that after each entry.
+/// Where a [`NativeMachine`] method can't return an error, the failure is recorded in
+/// [`SharedMachine`], so check for one after each entry.
 pub struct CustomMachine<M> {
     pub shared: Arc<SharedMachine<M>>,
-    /// Set from [`CustomMachine::for_restore`] until the last chunk. A long chunk is stored as several parts, which this
-    /// collects.
+    /// Reassembles a long chunk that was stored as several parts. `Some` from
+    /// [`CustomMachine::for_restore`] until the last chunk.
     restore_buffer: Option<Vec<u8>>,
-    /// The machine's hash, from when it was computed until the next entry.
+    /// The state machine's hash, cached until the next entry.
     cached_hash: Option<u128>,
-    /// What the machine said at the last [`CustomMachine::refresh_stats`]. The event loop reads these, since it can't ask.
+    /// The values reported at the last [`CustomMachine::refresh_stats`]. The event loop reads
+    /// these, since it can't call the state machine.
     memory_bytes: u64,
     pub disk_bytes: u64,
     deadline: Option<LogTime>,
@@ -51,12 +54,12 @@ impl<M: Machine> CustomMachine<M> {
         }
     }
 
-    /// For a machine that was cleared, and gets a snapshot next.
+    /// Wraps a state machine that has been cleared and is about to be restored from a snapshot.
     pub fn for_restore(shared: Arc<SharedMachine<M>>) -> CustomMachine<M> {
         CustomMachine { restore_buffer: Some(Vec::new()), ..CustomMachine::new(shared) }
     }
 
-    /// Asks the machine for its size and its deadline.
+    /// Queries and caches the state machine's size and deadline.
     pub fn refresh_stats(&mut self) -> Result<(), MachineError> {
         self.memory_bytes = self.shared.call("tell its size", |machine| Ok(machine.bytes()))?;
         self.disk_bytes = self.shared.call("tell its size", M::disk_bytes)?;
@@ -74,7 +77,7 @@ impl<M: Machine> CustomMachine<M> {
         hash
     }
 
-    /// The bytes after the name, which must be this machine's.
+    /// Strips the name prefix, which must match this state machine.
     fn strip_name(bytes: &[u8]) -> Result<&[u8], Error> {
         match split_name(bytes)? {
             (Some(name), rest) if name == M::NAME => Ok(rest),
@@ -94,7 +97,7 @@ impl<M: Machine> NativeMachine for CustomMachine<M> {
     }
 
     fn apply(&mut self, context: &Context<'_>, command: M::Command<'_>, out: &mut BytesMut) {
-        // `out` may have the answers to other requests, which the machine must not touch.
+        // `out` may contain responses to other requests, which the state machine must not touch.
         let mut reply = BytesMut::new();
         let apply = |machine: &mut M| machine.apply(context, command, &mut reply);
         let _ = self.shared.call("apply a command", apply);
@@ -105,7 +108,7 @@ impl<M: Machine> NativeMachine for CustomMachine<M> {
     fn query(&self, context: &Context<'_>, query: &[u8], out: &mut BytesMut) -> Result<(), Error> {
         let query = CustomMachine::<M>::strip_name(query)?;
         let mut reply = BytesMut::new();
-        // The inner error only refuses this query.
+        // The inner error only rejects this query.
         self.shared
             .call("answer a query", |machine| Ok(machine.query(context, query, &mut reply)))??;
         if reply.len() > MAX_COMMAND_BYTES {
@@ -147,7 +150,8 @@ impl<M: Machine> NativeMachine for CustomMachine<M> {
         let chunk = mem::take(chunk);
         let restore = |machine: &mut M| Ok(machine.restore(context, &chunk));
         let result = self.shared.call("restore a snapshot", restore)?;
-        // Turn the error into text. If it kept its type, the loader might mistake it for damage to the file.
+        // Convert the error to a string. If it kept its type, the loader might mistake it for file
+        // corruption.
         result.map_err(|error| {
             format!("{} can't read it: {error}", describe_machine(Some(M::NAME))).into()
         })
@@ -182,7 +186,7 @@ impl<M: Machine> NativeMachine for CustomMachine<M> {
     }
 
     fn expire(&mut self, context: &Context<'_>) {
-        // Every entry has this call.
+        // This method is called for every entry, so invalidate the cached hash here.
         self.cached_hash = None;
         let _ = self.shared.call("do what is due", |machine| machine.expire(context));
     }
@@ -192,18 +196,19 @@ impl<M: Machine> NativeMachine for CustomMachine<M> {
     }
 }
 
-/// A machine with its sessions, and without a node. The simulator uses it as the reference for the nodes' answers.
+/// A state machine with sessions but without a node. The simulator checks the nodes' responses
+/// against it.
 pub struct ReferenceMachine<M>(ReplicatedState<CustomMachine<M>>);
 
 impl<M: Machine> ReferenceMachine<M> {
-    /// Clears the machine, as a node does.
+    /// Creates the reference, and clears the state machine as a node does.
     pub fn new(mut machine: M) -> Result<ReferenceMachine<M>, Error> {
         machine.clear()?;
         let shared = Arc::new(SharedMachine::new(machine));
         Ok(ReferenceMachine(ReplicatedState::new(CustomMachine::new(shared))))
     }
 
-    /// Applies the next entry as a batch, and returns the answer that a node sends for it.
+    /// Applies the next entry as its own batch, and returns the response that a node would send.
     pub fn apply(&mut self, entry: EntryRef<'_>) -> Result<BytesMut, Error> {
         let mut response = BytesMut::new();
         self.0.apply(entry, &mut response)?;
@@ -212,7 +217,7 @@ impl<M: Machine> ReferenceMachine<M> {
         Ok(response)
     }
 
-    /// The answer that a node sends for a query of the machine.
+    /// Returns the response that a node would send for a state machine query.
     pub fn query(&self, query: &[u8]) -> Result<BytesMut, Error> {
         let mut encoded = Vec::new();
         let mut response = BytesMut::new();

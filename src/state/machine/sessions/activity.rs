@@ -1,8 +1,8 @@
-//! The sessions in the order of their last activity. That order says which one expires or is
-//! evicted next.
+//! Orders sessions by their last activity (LRU), which determines the next session to expire or be
+//! evicted.
 //!
-//! Each entry of the log belongs to at most one session, so a session is found by the index of its
-//! last entry.
+//! Each log entry belongs to at most one session, so sessions are keyed by the index of their last
+//! entry.
 
 use raft_model::{Index, LogTime};
 
@@ -13,7 +13,8 @@ use crate::machine::tree::{Tree, TreeValue};
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ActivityIndex {
-    /// Sessions that own keys are kept apart, because they are evicted last.
+    /// Sessions with and without keys are queued separately, because sessions with keys are evicted
+    /// last.
     without_keys: ClassQueues,
     with_keys: ClassQueues,
 }
@@ -21,7 +22,8 @@ pub(crate) struct ActivityIndex {
 /// A queue for each [`SessionClass`].
 type ClassQueues = [LruQueue; SessionClass::ALL.len()];
 
-/// Sessions by the index of their last activity, so the longest inactive one is first.
+/// Sessions keyed by the index of their last activity, so the least recently active session is
+/// first.
 type LruQueue = Tree<Index, LastActivity>;
 
 #[derive(Clone, Debug)]
@@ -32,10 +34,10 @@ struct LastActivity {
 
 impl TreeValue for LastActivity {}
 
-/// Different rules of expiry and eviction apply to these.
+/// Determines which expiry and eviction rules apply to a session.
 #[derive(Clone, Copy)]
 enum SessionClass {
-    /// A session that is no [lease](super::lease).
+    /// A session that isn't a [lease](super::lease).
     Ordinary,
     LeaseWithoutTimeout,
     LeaseWithTimeout,
@@ -79,16 +81,15 @@ impl ActivityIndex {
         self.queues(&SessionClass::ALL).any(|queue| queue.get(&index).is_some())
     }
 
-    /// How many of the sessions are leases.
     pub(crate) fn lease_count(&self) -> u64 {
         let queues =
             self.queues(&[SessionClass::LeaseWithoutTimeout, SessionClass::LeaseWithTimeout]);
         queues.map(|queue| queue.len() as u64).sum()
     }
 
-    /// The longest inactive session to which the timeout of the settings applies: the time of its
-    /// last activity, and its name. Once leases have limits of their own, that timeout no longer
-    /// applies to a lease that has its own.
+    /// Returns the last activity time and the name of the least recently active session that is
+    /// subject to the cluster-wide timeout. With `has_lease_limits`, a lease with its own timeout
+    /// isn't subject to it.
     pub(crate) fn least_recently_active(&self, has_lease_limits: bool) -> Option<(LogTime, &Key)> {
         let classes: &[SessionClass] = if has_lease_limits {
             &[SessionClass::Ordinary, SessionClass::LeaseWithoutTimeout]
@@ -100,9 +101,9 @@ impl ActivityIndex {
         Some((session.time, &session.name))
     }
 
-    /// The session to evict next when there are too many. It is never the one that the entry `current_index`
-    /// belongs to, nor a lease if `exempt_leases`. Sessions without keys go first, and among them the
-    /// longest inactive one.
+    /// Returns the session to evict when there are too many: the least recently active one,
+    /// preferring sessions without keys. Never returns the session of the entry at `current_index`,
+    /// nor a lease if `exempt_leases` is set.
     pub(crate) fn next_to_evict(&self, current_index: Index, exempt_leases: bool) -> Option<&Key> {
         let classes: &[SessionClass] =
             if exempt_leases { &[SessionClass::Ordinary] } else { &SessionClass::ALL };
@@ -114,7 +115,7 @@ impl ActivityIndex {
         })
     }
 
-    /// Whether the times rise with their entries, as they must in a valid snapshot.
+    /// Whether activity times never decrease with the log index, as required in a valid snapshot.
     pub(crate) fn has_monotonic_times(&self) -> bool {
         let sessions = self.queues(&SessionClass::ALL).flat_map(Tree::iter);
         let mut times: Vec<(Index, LogTime)> =

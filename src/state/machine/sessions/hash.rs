@@ -1,19 +1,19 @@
-//! What sessions contribute to the state hash.
+//! The sessions' contribution to the state hash.
 //!
 //! The state hash is the sum of the hashes of all *elements* of the state, so a change updates it
-//! in constant time. Each session is an element, and so is each answer that it remembers. All nodes
-//! must compute the same hashes, so the fields below and their order can never change.
+//! in constant time. Each session is an element, and so is each cached response. All nodes must
+//! compute the same hashes, so the fields below and their order can never change.
 
 use raft_model::Hash128;
 
 use crate::machine::snapshot::{ResponseRecord, SessionRecord};
 
-/// The tags that tell the kinds of elements apart.
+/// The tags that distinguish the kinds of elements.
 const SESSION_TAG: u8 = 2;
 const RESPONSE_TAG: u8 = 3;
 const OWNED_SESSION_TAG: u8 = 11;
 
-/// The hash of a session, without its answers.
+/// Hashes a session, excluding its cached responses.
 pub(crate) fn session_hash(session: &SessionRecord<'_>) -> u128 {
     let hash = match session.owner {
         None => Hash128::element(SESSION_TAG),
@@ -31,7 +31,7 @@ pub(crate) fn session_hash(session: &SessionRecord<'_>) -> u128 {
         .finish()
 }
 
-/// The hash of an answer that a session remembers.
+/// Hashes a cached response.
 pub(crate) fn response_hash(session_name: &[u8], response: &ResponseRecord<'_>) -> u128 {
     Hash128::element(RESPONSE_TAG)
         .bytes(&[session_name.len() as u8])

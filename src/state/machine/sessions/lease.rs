@@ -1,8 +1,8 @@
-//! Leases: the sessions that `raft-gate` opens for the leases of etcd's clients.
+//! Leases: the sessions that `raft-gate` opens to implement etcd leases.
 //!
-//! Those clients rely on a lease for its whole time. So unlike another session, a lease is never
-//! evicted to make room; instead a new one is refused. All nodes must decide alike, so each rule
-//! begins at a feature level.
+//! etcd clients rely on a lease for its full TTL. So unlike other sessions, a lease is never
+//! evicted for capacity; new leases are rejected instead. All nodes must make the same decisions,
+//! so each rule is tied to a feature level.
 
 use std::time::Duration;
 
@@ -16,34 +16,35 @@ use crate::machine::command::{Envelope, SessionId};
 use crate::machine::settings::MAX_SESSION_TIMEOUT;
 use crate::machine::state::CommonState;
 
-/// From this feature level on, leases are counted apart from other sessions.
+/// From this feature level on, leases are counted separately from other sessions.
 const LEASES_LEVEL: u32 = 6;
 
-/// From this feature level on, leases have limits of their own: for their time, keys and number.
+/// From this feature level on, leases have separate limits for their TTL, their keys and their
+/// count.
 pub(crate) const LEASE_LIMITS_LEVEL: u32 = 8;
 
-/// The longest lease that etcd grants. Its nanoseconds, added to log time, fit into 64 bits.
+/// The maximum lease TTL that etcd grants. Added to log time in nanoseconds, it fits in 64 bits.
 pub(crate) const MAX_LEASE_TIMEOUT: Duration = Duration::from_secs(9_000_000_000);
 
-/// The most keys of one lease. One entry deletes them all.
+/// The maximum number of keys per lease. A single entry deletes them all.
 const MAX_LEASE_KEYS: u32 = 1 << 17;
 
-/// How many leases there may be for each session that the settings allow.
+/// The lease limit as a multiple of the session limit.
 const LEASES_PER_SESSION: u64 = 16;
 
-/// What a lease takes in memory, with the smallest index of keys but not the keys themselves.
+/// The memory usage of a lease, including a minimal key index but not the keys themselves.
 const LEASE_BYTES: u64 = 768;
 
-/// How the names of leases begin.
+/// The name prefix that identifies a session as a lease.
 pub const LEASE_PREFIX: &[u8] = b"etcd-lease-";
 
-/// Whether a session is a lease. `lowest_seq` is the lowest number that it remembers, which marks a
-/// closed session. That is no lease any more.
+/// Whether a session is a lease. A closed session, marked by its `lowest_seq`, no longer counts as
+/// one.
 pub(crate) fn is_lease(name: &[u8], lowest_seq: u64) -> bool {
     lowest_seq != CLOSED_SEQ && name.starts_with(LEASE_PREFIX)
 }
 
-/// The longest timeout that a session of this name can have, at the highest feature level.
+/// The maximum timeout for a session with this name, at the highest feature level.
 pub(crate) fn max_session_timeout(name: &[u8]) -> Duration {
     if name.starts_with(LEASE_PREFIX) { MAX_LEASE_TIMEOUT } else { MAX_SESSION_TIMEOUT }
 }
@@ -55,7 +56,7 @@ pub(crate) fn level_for_timeout(timeout: Option<Duration>) -> u32 {
 }
 
 impl CommonState {
-    /// Whether leases have limits of their own.
+    /// Whether the separate lease limits are in effect.
     pub(crate) const fn has_lease_limits(&self) -> bool {
         self.feature_level >= LEASE_LIMITS_LEVEL
     }
@@ -64,17 +65,17 @@ impl CommonState {
         self.has_lease_limits() && name.starts_with(LEASE_PREFIX)
     }
 
-    /// The most keys that can belong to the session of this name.
+    /// The maximum number of keys that can be attached to the named session.
     pub fn max_session_keys(&self, name: &[u8]) -> u32 {
         if self.is_lease_with_limits(name) { MAX_LEASE_KEYS } else { MAX_SESSION_KEYS }
     }
 
-    /// The longest time for which a lease is kept without a renewal.
+    /// The maximum time for which a lease lives without renewal.
     pub const fn max_lease_timeout(&self) -> Duration {
         if self.has_lease_limits() { MAX_LEASE_TIMEOUT } else { self.settings.session_timeout }
     }
 
-    /// How long after its last activity the open session of this name expires.
+    /// The idle time after which the named open session expires.
     pub fn effective_timeout(&self, name: &[u8], session: &SessionState) -> Duration {
         let default_timeout = self.settings.session_timeout;
         match session.timeout {
@@ -84,15 +85,15 @@ impl CommonState {
         }
     }
 
-    /// The timeout that a session gets if it is opened or renewed with the timeout `requested`.
+    /// The timeout that a session gets when it is opened or renewed with the `requested` timeout.
     pub(crate) fn renewed_timeout(
         &self,
         name: &[u8],
         requested: Option<Duration>,
     ) -> Option<Duration> {
         let requested = requested?;
-        // A renewal never shortens a lease. Gates of earlier versions would cut it to the timeout
-        // of the settings.
+        // A renewal never shortens a lease. Older gates would otherwise reduce it to the
+        // cluster-wide session timeout.
         if self.is_lease_with_limits(name)
             && let Some(lease) = self.session(name)
             && !lease.is_closed()
@@ -103,7 +104,7 @@ impl CommonState {
         Some(requested)
     }
 
-    /// The command that renews the session of this name, if that is a lease.
+    /// Encodes the command that renews the named session, if it is a lease.
     pub fn lease_renewal_command(&self, name: &[u8]) -> Option<BytesMut> {
         let lease = self.session(name).filter(|session| is_lease(name, session.lowest))?;
         let mut command = BytesMut::new();
@@ -111,7 +112,7 @@ impl CommonState {
         Some(command)
     }
 
-    /// What all leases take in memory, without their keys.
+    /// The memory usage of all leases, excluding their keys.
     pub fn lease_bytes(&self) -> u64 {
         self.sessions.activity.lease_count() * LEASE_BYTES
     }
@@ -121,24 +122,25 @@ impl CommonState {
         self.feature_level >= LEASES_LEVEL
     }
 
-    /// How many sessions can be evicted to make room.
+    /// The number of sessions that can be evicted for capacity.
     pub(crate) fn evictable_session_count(&self) -> u64 {
         let exempt = if self.exempts_leases() { self.sessions.activity.lease_count() } else { 0 };
         self.sessions.len() - exempt
     }
 
-    /// Why this command is refused, if it would open a lease in place of another one, or one too many.
+    /// Returns the rejection for a command that would replace an open lease or exceed the lease
+    /// limit.
     pub(crate) fn lease_rejection(
         &self,
         command: &Envelope<'_>,
         now: EntryStamp,
     ) -> Option<CommandRejection> {
-        // There is no refusal "too many leases", since clients of earlier versions couldn't read
-        // it. So existing ones stand in for it.
+        // There is no "too many leases" rejection, since older clients couldn't decode it. Existing
+        // rejections are reused instead.
         let (id, limit_rejection) = match command {
             Envelope::Open { id, .. } => (*id, CommandRejection::TooManyKeys),
-            // The first change of a session opens it, too. Here "too many keys" would promise that
-            // a retry gets the same answer.
+            // A session's first write also opens it. Here "too many keys" would promise that a
+            // retry gets the same response.
             Envelope::Command(Some(header)) if header.number == 1 => {
                 (header.id, CommandRejection::SessionForgotten)
             }

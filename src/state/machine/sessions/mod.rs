@@ -1,4 +1,4 @@
-//! Sessions: what makes a command take effect exactly once.
+//! Client sessions, which deduplicate retries so that each command takes effect exactly once.
 
 mod activity;
 pub(super) mod hash;
@@ -16,16 +16,17 @@ pub use state::{SequenceOutcome, SessionState};
 pub use table::SessionDeadline;
 pub(crate) use table::{Admission, CLOSED_SEQ, EntryStamp, SessionChange, SessionTable};
 
-/// The size of a session's window. The number of a command must be less than this above the lowest
-/// number whose answer the client still waits for.
+/// The size of a session's sequence number window. A command must satisfy
+/// `seq < lowest_seq + SESSION_WINDOW`, where `lowest_seq` is the lowest sequence number whose
+/// response the client still awaits.
 pub const SESSION_WINDOW: u64 = 1024;
 
-/// How the names of the sessions begin in which `raft-gate` makes the changes of etcd's clients.
+/// The name prefix of the sessions in which `raft-gate` performs writes for etcd clients.
 pub const GATE_SESSION_PREFIX: &str = "gate-etcd-";
 
-/// The bytes that each remembered answer counts for in addition to its own, see
+/// The bytes charged for each cached response in addition to its length. See
 /// [`Settings::max_answer_bytes`](super::settings::Settings::max_answer_bytes).
 pub const CACHED_RESPONSE_OVERHEAD: u64 = 64;
 
-/// The most keys that can belong to one session. A lease of etcd's clients can have 131,072.
+/// The maximum number of keys attached to one session. An etcd lease can have 131,072.
 pub const MAX_SESSION_KEYS: u32 = 1024;

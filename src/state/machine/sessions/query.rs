@@ -1,5 +1,5 @@
-//! The queries about sessions, and their answers. Their encodings are part of the protocol: each
-//! begins with a byte for its kind, and docs/state-machine.md describes the rest.
+//! Session queries and their responses. Their encodings are part of the protocol: each starts with
+//! a tag byte, and docs/state-machine.md describes the rest.
 
 #![allow(missing_docs, reason = "this is no stable API")]
 
@@ -17,20 +17,20 @@ const SESSION_RESPONSE: u8 = 34;
 const SESSIONS_RESPONSE: u8 = 35;
 const OUTCOME_RESPONSE: u8 = 36;
 
-/// A listed session has at least the length of its name and one byte of it.
+/// A listed session takes at least a length byte and one byte of name.
 const MIN_LIST_ITEM_BYTES: usize = 2;
 
 #[derive(Clone, Copy, Debug)]
 pub enum SessionQuery<'a> {
     /// The state of one session.
     Session { name: &'a [u8] },
-    /// A page of the sessions whose names follow this one.
+    /// A page of the sessions whose names sort after `after`.
     Sessions { after: &'a [u8] },
-    /// What has become of a session's command with this number.
+    /// The outcome of the session's command with this sequence number.
     Outcome { name: &'a [u8], seq: u64 },
 }
 
-/// The answer to the query of the same name.
+/// The response to a session query. The variants correspond by name.
 pub enum SessionResponse<'a> {
     Session(Option<SessionState>),
     Sessions(Vec<(&'a [u8], SessionState)>),
@@ -117,7 +117,7 @@ impl<'a> SessionResponse<'a> {
         }
     }
 
-    /// Reads the answer whose first byte, `tag`, was just read.
+    /// Decodes a response whose `tag` has already been read.
     pub(crate) fn decode_body(tag: u8, reader: &mut ByteReader<'a>) -> Result<Self, DecodeError> {
         Ok(match tag {
             SESSION_RESPONSE => {
@@ -140,7 +140,7 @@ impl<'a> SessionResponse<'a> {
         })
     }
 
-    /// Whether an encoded answer tells the outcome of a command.
+    /// Whether an encoded response reports the outcome of a command.
     pub(crate) fn is_outcome(response: &[u8]) -> bool {
         response.first() == Some(&OUTCOME_RESPONSE)
     }

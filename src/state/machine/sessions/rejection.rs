@@ -1,53 +1,55 @@
-//! Why a command isn't carried out.
+//! The reasons for rejecting a committed command, and their encoding.
 
 use raft_model::{ByteReader, DecodeError, LogTime, PutBytes};
 
 use super::MAX_SESSION_KEYS;
 
-/// Why a command wasn't carried out. This attempt certainly had no effect.
+/// The reason why a command wasn't executed. This attempt definitely had no effect.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum CommandRejection {
-    /// The key's value isn't a decimal number of 64 bits.
+    /// The key's value isn't a 64-bit decimal integer.
     #[error("the value isn't a decimal number of 64 bits; nothing was changed")]
     NotANumber,
     /// The result doesn't fit into 64 bits.
     #[error("the result doesn't fit into 64 bits; nothing was changed")]
     Overflow,
-    /// The session already has as many keys as may belong to one. This also refuses a lease of etcd's
-    /// clients, a session whose name begins with `etcd-lease-`, if the cluster has no room for more.
-    /// And it refuses a transaction whose ranges have millions of keys that have just expired.
+    /// The session already has the maximum number of keys. Also returned for a new etcd lease (a
+    /// session whose name starts with `etcd-lease-`) if the lease limit is reached, and for a
+    /// transaction whose ranges contain millions of keys that have just expired.
     #[error(
         "the session already has {MAX_SESSION_KEYS} keys, the maximum (or a range has millions \
          that have just expired); nothing was changed"
     )]
     TooManyKeys,
-    /// The session isn't remembered: it was closed, has expired, was evicted to make room for
-    /// others, or was never opened. Whether an earlier attempt took effect isn't known.
+    /// The session is unknown: it was closed, expired, was evicted, or was never opened. An earlier
+    /// attempt may or may not have taken effect.
     #[error(
         "the session isn't remembered; this attempt changed nothing, an earlier one may have: \
          read the keys to find out, then begin a new session"
     )]
+    #[doc(alias = "SessionExpired")]
     SessionForgotten,
-    /// The client has said that it no longer waits for this number. Whether an earlier attempt took
-    /// effect isn't known.
+    /// The sequence number is stale: the client has declared that it no longer awaits the response.
+    /// An earlier attempt may or may not have taken effect.
     #[error(
         "the number is below {lowest}, the lowest that the session waits for; this attempt \
          changed nothing, an earlier one may have"
     )]
+    #[doc(alias = "StaleSequenceNumber")]
     NumberForgotten {
-        /// The lowest number that the session waits for.
+        /// The session's lowest unacknowledged sequence number.
         lowest: u64,
     },
-    /// The number is too far above the lowest whose answer the client still waits for.
+    /// The sequence number is too far above the lowest unacknowledged one.
     #[error(
         "the number is 1,024 or more above {lowest}, the lowest that the session waits for; \
          nothing was changed: wait for the answers to lower numbers first"
     )]
     AboveWindow {
-        /// The lowest number that the session waits for.
+        /// The session's lowest unacknowledged sequence number.
         lowest: u64,
     },
-    /// A session of this name with an earlier opening time is open. Only an explicit opening
+    /// A session with this name and an earlier open time is still open. Only an explicit open
     /// replaces it.
     #[error(
         "the session's name is in use by a session with another opening time; nothing was \
@@ -57,19 +59,19 @@ pub enum CommandRejection {
         /// When that session was opened.
         opened_at: LogTime,
     },
-    /// The opening time is later than log time.
+    /// The session's open time is in the future, that is, later than log time.
     #[error(
         "the opening time is later than log time; nothing was changed: use a log time that the \
          cluster has sent"
     )]
     OpeningAhead {
-        /// The log time when it was refused.
+        /// The log time of the rejection.
         now: LogTime,
     },
 }
 
 impl CommandRejection {
-    /// The refusal's name in JSON.
+    /// The rejection's name in JSON.
     #[must_use]
     pub const fn name(&self) -> &'static str {
         match self {
@@ -84,9 +86,9 @@ impl CommandRejection {
         }
     }
 
-    /// Whether the command was refused because of the keys, not because of its session. Such a
-    /// refusal is remembered like any other answer, so no retry with the same number takes effect
-    /// either.
+    /// Whether the command was rejected because of the data rather than its session. Such a
+    /// rejection is cached like any other response, so no retry with the same sequence number takes
+    /// effect either.
     #[must_use]
     pub const fn is_final(&self) -> bool {
         matches!(
@@ -110,10 +112,10 @@ impl CommandRejection {
         }
     }
 
-    /// The first byte of an answer that is a refusal.
+    /// The first byte of a rejection response.
     pub(crate) const RESPONSE_TAG: u8 = 0;
 
-    /// Appends the whole answer.
+    /// Appends the complete response, including its tag.
     #[doc(hidden)]
     pub fn encode(&self, out: &mut impl PutBytes) {
         let (code, detail) = self.code_and_detail();
@@ -122,7 +124,7 @@ impl CommandRejection {
         out.put_u64_le(detail);
     }
 
-    /// Reads what follows the first byte.
+    /// Decodes a rejection whose tag has already been read.
     pub(crate) fn decode(reader: &mut ByteReader<'_>) -> Result<CommandRejection, DecodeError> {
         let code = reader.u8("refusal")?;
         let detail = reader.u64("detail")?;

@@ -1,4 +1,4 @@
-//! What a client is told about sessions.
+//! The session information that is reported to clients.
 
 use std::time::Duration;
 
@@ -9,36 +9,40 @@ use crate::machine::fields::{
     MAX_COMMAND_BYTES, put_capped_timeout, put_log_id, read_log_id, read_timeout,
 };
 
-/// What is remembered of a session.
+/// The state of a session.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SessionState {
-    /// The log time it was opened with.
+    /// The session's open time, in log time.
     pub opened_at: LogTime,
     /// The log time of its last command.
     pub active_at: LogTime,
-    /// The lowest number whose answer the client still waits for; [`u64::MAX`] in a closed session.
+    /// The lowest sequence number whose response the client still awaits, or [`u64::MAX`] if the
+    /// session is closed.
+    #[doc(alias = "lowest_seq")]
     pub lowest: u64,
-    /// How many answers are remembered.
+    /// The number of cached responses.
+    #[doc(alias = "cached_responses")]
     pub answers: u32,
-    /// The session's own timeout, if it was opened with one: the session expires after this much
-    /// log time without a command. The timeout of the settings counts instead if it is shorter,
-    /// except for a lease of etcd's clients. A node tells at most 366 days.
+    /// The per-session timeout, if one was requested: the session expires after this much log time
+    /// without a command. The cluster-wide timeout applies instead if it is shorter, except for an
+    /// etcd lease. A node reports at most 366 days.
     pub timeout: Option<Duration>,
 }
 
-/// What became of one command of a session.
+/// The outcome of the command with a given sequence number in a session.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SequenceOutcome<'a> {
-    /// It isn't known: the session isn't remembered, or the client has said that it no longer waits
-    /// for this number.
+    /// The outcome is unknown: the session no longer exists, or the client has declared that it no
+    /// longer awaits this response.
+    #[doc(alias = "Unknown")]
     Forgotten,
-    /// The command wasn't carried out. If it is still on its way, it may be later.
+    /// The command hasn't been executed. If it is still in flight, it may be executed later.
     NotDone,
-    /// The command was carried out.
+    /// The command was executed.
     Done {
-        /// The entry that carried it out.
+        /// The entry that executed the command.
         id: LogId,
-        /// The answer, encoded.
+        /// The encoded response.
         answer: &'a [u8],
     },
 }

@@ -1,8 +1,9 @@
-//! The sessions that are remembered, with their answers.
+//! The session table and its response cache.
 //!
-//! A session is a name and an opening time. Each of its commands carries a number. The answer is
-//! remembered, so a retry with the same number gets that answer and isn't carried out again.
-//! Nothing here reads a clock: the log decides which sessions expire, and when.
+//! A session is identified by a name and an open time. Each of its commands carries a sequence
+//! number. The response is cached, so a retry with the same sequence number gets that response and
+//! isn't executed again. Nothing here reads a clock: the log determines which sessions expire, and
+//! when.
 
 mod diff;
 
@@ -26,51 +27,53 @@ use crate::machine::settings::{MIN_RESPONSE_CACHE_BYTES, Settings};
 use crate::machine::snapshot::{ResponseRecord, SessionRecord};
 use crate::machine::tree::{Tree, TreeValue};
 
-/// The lowest number of a closed session: above every number that a command can have.
+/// The `lowest_seq` of a closed session, which is above every valid sequence number.
 pub(crate) const CLOSED_SEQ: u64 = u64::MAX;
 
-// If no other session has answers, a session never drops one that its client still waits for.
+// If no other session has cached responses, a session never evicts a response that its client still
+// awaits.
 const _: () = assert!(
     SESSION_WINDOW * (MAX_CACHED_RESPONSE_BYTES + CACHED_RESPONSE_OVERHEAD)
         <= MIN_RESPONSE_CACHE_BYTES
 );
 
-/// Why a session that is in one map is in the others, too.
+/// The `expect` message for the invariant that all indexes contain the same sessions.
 const INDEXES_IN_SYNC: &str = "all maps hold the same sessions";
 
-/// When a session expires, and the entry of its last activity.
+/// A session's expiry time, and the log index of its last activity.
 pub type SessionDeadline = (LogTime, Index);
 
-/// All sessions that are remembered. Cloning it takes no time.
+/// All known sessions. Cloning takes constant time.
 #[derive(Clone, Debug, Default)]
 pub struct SessionTable {
     by_name: Tree<Key, Session>,
     pub(crate) activity: ActivityIndex,
-    /// The sessions with their own timeout.
+    /// The sessions that have a per-session timeout, ordered by deadline.
     by_deadline: Tree<SessionDeadline, Key>,
-    /// The latest opening time of an evicted session. No session opens with this time or an earlier
-    /// one.
+    /// The latest open time of an evicted session. No session can be opened with this time or an
+    /// earlier one.
     eviction_watermark: LogTime,
     cached_response_bytes: u64,
     hash_sum: u128,
     /// The sessions that have ended and whose keys are still to be deleted.
     ended: Vec<Key>,
-    /// How many sessions and answers were removed since the last [`SessionTable::take_removed_count`]. The
-    /// one answer that most commands drop isn't counted.
+    /// The number of sessions and responses removed since the last
+    /// [`SessionTable::take_removed_count`], excluding the single response that most commands drop.
     removed_count: usize,
 }
 
 #[derive(Clone, Debug)]
 struct Session {
     opened_at: LogTime,
+    /// The lowest sequence number whose response the client still awaits, or `CLOSED_SEQ`.
     lowest_seq: u64,
     active_index: Index,
     active_at: LogTime,
-    /// The session's own timeout, if it has one.
+    /// The per-session timeout, if any.
     timeout: Option<Duration>,
-    /// The user who has opened it, until it is closed.
+    /// The user who opened the session. Cleared when it is closed.
     owner: Option<Arc<str>>,
-    /// Whether keys belong to it.
+    /// Whether any keys are attached to the session.
     has_keys: bool,
     responses: Tree<u64, CachedResponse>,
 }
@@ -87,35 +90,35 @@ impl TreeValue for Key {}
 
 impl TreeValue for CachedResponse {
     fn prefetch_refcount(&self) {
-        // The count lies just before the bytes.
+        // The reference count is stored just before the bytes.
         prefetch(&self.response, 1);
     }
 }
 
-/// The entry that is being applied.
+/// The id and log time of the entry being applied.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct EntryStamp {
     pub(crate) id: LogId,
     pub(crate) time: LogTime,
 }
 
-/// What to do with a command of a session that isn't refused.
+/// How to handle a command that its session has admitted.
 #[derive(Debug)]
 pub(crate) enum Admission {
-    /// It is the first with its number: carry it out and remember the answer.
+    /// The sequence number is new: execute the command and cache the response.
     FirstAttempt,
-    /// This entry has carried it out before, with this answer.
+    /// The entry `id` has already executed the command, with this response.
     Retry { id: LogId, response: Arc<[u8]> },
 }
 
 /// Whether a command may open a session.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum OpenMode {
-    /// It may not.
+    /// The session must already exist.
     Never,
-    /// It may, unless another session of the same name is open.
+    /// Open the session, unless another session with the same name is open.
     IfFree,
-    /// It may, and replaces an earlier session of the same name.
+    /// Open the session, replacing an earlier session with the same name.
     Replace,
 }
 
@@ -127,7 +130,7 @@ pub(crate) enum SessionLookup {
 }
 
 impl SessionTable {
-    /// Decides whether the command of `header` is to be carried out. A refusal changes nothing.
+    /// Decides whether to execute the command with this header. A rejection changes nothing.
     pub(crate) fn admit(
         &mut self,
         header: &SessionHeader<'_>,
@@ -168,8 +171,8 @@ impl SessionTable {
         })
     }
 
-    /// Remembers the answer to the command of `header`, which was just carried out. If all answers
-    /// together now exceed `max_bytes`, this session drops earlier ones; the others keep theirs.
+    /// Caches the response to a command that was just executed. If the cache then exceeds
+    /// `max_bytes`, this session evicts its older responses; other sessions are unaffected.
     pub(crate) fn cache_response(
         &mut self,
         header: &SessionHeader<'_>,
@@ -184,8 +187,8 @@ impl SessionTable {
         }
     }
 
-    /// Drops the session's answers to lower numbers than that of `header`, the lowest first, until
-    /// this has freed `bytes` or none is left.
+    /// Evicts the session's responses below the sequence number of `header`, lowest first, until
+    /// `bytes` are freed or none remain.
     fn evict_responses(&mut self, header: &SessionHeader<'_>, bytes: u64, now: EntryStamp) {
         let session = self.by_name.get(header.id.name).expect("it has just got an answer");
         let (mut lowest_seq, mut freed_bytes) = (session.lowest_seq, 0);
@@ -215,7 +218,7 @@ impl SessionTable {
                 if lowest_seq == CLOSED_SEQ {
                     return Err(CommandRejection::SessionForgotten);
                 }
-                // In this order, because `touch` files the session by its timeout.
+                // The order matters, because `touch` indexes the session by its timeout.
                 self.set_timeout(id.name, timeout);
                 self.touch(id.name, lowest_seq, now);
             }
@@ -223,10 +226,10 @@ impl SessionTable {
         Ok(())
     }
 
-    /// Closes a session: from now on none of its commands takes effect, nor does its opening. The
-    /// closed session is remembered until it expires or is evicted like any other. Dropping it and
-    /// raising `forgotten` at once would refuse clients that are about to open a session with a
-    /// slightly earlier time.
+    /// Closes a session, so that none of its commands takes effect and it can't be reopened. It
+    /// stays in the table as a tombstone until it expires or is evicted like any other session.
+    /// Removing it and raising `eviction_watermark` immediately would reject clients that are about
+    /// to open a session with a slightly earlier time.
     pub(crate) fn close(
         &mut self,
         id: SessionId<'_>,
@@ -235,7 +238,8 @@ impl SessionTable {
         match self.look_up(id, OpenMode::IfFree, now) {
             Ok(SessionLookup::New) => self.create(id, CLOSED_SEQ, None, None, now),
             Ok(SessionLookup::Existing) => {
-                // A client repeats this after a lost answer, and the session ends only once.
+                // A client retries the close after a lost response, but the session must end only
+                // once.
                 self.ended.extend(self.opened_at(id.name).map(|_| Key::new(id.name)));
                 self.touch(id.name, CLOSED_SEQ, now);
             }
@@ -263,25 +267,25 @@ impl SessionTable {
         true
     }
 
-    /// Takes one of the sessions that have ended or were replaced.
+    /// Pops the name of a session that has ended or was replaced.
     pub(crate) fn pop_ended(&mut self) -> Option<Key> {
         self.ended.pop()
     }
 
-    /// How many sessions and answers were removed since the last call, without the one answer that
-    /// most commands drop.
+    /// Returns the number of sessions and responses removed since the last call, excluding the
+    /// single response that most commands drop.
     pub(crate) const fn take_removed_count(&mut self) -> usize {
         std::mem::replace(&mut self.removed_count, 0)
     }
 
-    /// Evicts a session to make room, when there are several: the longest inactive one without
-    /// keys, or with keys if there is no other. The one that the entry `current_index` belongs to stays.
+    /// Evicts the least recently active session, preferring sessions without keys. The session of
+    /// the entry at `current_index` is never evicted, so there must be another.
     pub(crate) fn evict_one(&mut self, current_index: Index, exempt_leases: bool) {
         let name = self.activity.next_to_evict(current_index, exempt_leases).cloned();
         self.evict(&name.expect("there are several"));
     }
 
-    /// Records whether keys belong to the session of this name, if there is one.
+    /// Records whether the named session has attached keys. Does nothing if it doesn't exist.
     pub(crate) fn set_has_keys(&mut self, name: &[u8], has_keys: bool) {
         if self.by_name.get(name).is_none_or(|session| session.has_keys == has_keys) {
             return;
@@ -312,18 +316,19 @@ impl SessionTable {
             .min()
     }
 
-    /// What is remembered of the session of this name.
+    /// Returns the state of the named session.
     pub(crate) fn state(&self, name: &[u8]) -> Option<SessionState> {
         self.by_name.get(name).map(Session::state)
     }
 
-    /// What is remembered of the sessions after `name`, in the order of their names.
+    /// Iterates over the states of the sessions after `name`, in name order.
     pub fn states_after(&self, name: &[u8]) -> impl Iterator<Item = (&[u8], SessionState)> {
         let sessions = self.by_name.iter_from(Bound::Excluded(name));
         sessions.map(|(name, session)| (name.as_bytes(), session.state()))
     }
 
-    /// The names of the sessions with their own timeout that expire after `deadline`, the earliest first.
+    /// Iterates over the sessions with a per-session timeout that expire after `deadline`, earliest
+    /// first.
     pub fn expiring_after(
         &self,
         deadline: SessionDeadline,
@@ -333,7 +338,7 @@ impl SessionTable {
             .map(|(deadline, name)| (*deadline, name.as_bytes()))
     }
 
-    /// What became of the command with this number.
+    /// Returns the outcome of the command with sequence number `seq`.
     pub(crate) fn outcome(&self, name: &[u8], seq: u64) -> SequenceOutcome<'_> {
         let Some(session) = self.by_name.get(name) else { return SequenceOutcome::Forgotten };
         match session.responses.get(&seq) {
@@ -345,39 +350,39 @@ impl SessionTable {
         }
     }
 
-    /// When the open session of this name was opened, if there is one.
+    /// Returns the open time of the named session, if it is open.
     pub fn opened_at(&self, name: &[u8]) -> Option<LogTime> {
         let open = self.by_name.get(name).filter(|session| session.lowest_seq != CLOSED_SEQ);
         open.map(|session| session.opened_at)
     }
 
-    /// The user to whom the session of this name belongs, if it has an owner.
+    /// Returns the owner of the named session, if it has one.
     pub(crate) fn owner(&self, name: &[u8]) -> Option<&str> {
         self.by_name.get(name)?.owner.as_deref()
     }
 
-    /// How many sessions are remembered, closed ones included.
+    /// The number of sessions, including closed ones.
     pub(crate) fn len(&self) -> u64 {
         self.by_name.len() as u64
     }
 
-    /// What the remembered answers count for, see [`Settings::max_answer_bytes`].
+    /// The bytes that cached responses count toward [`Settings::max_answer_bytes`].
     pub(crate) const fn cached_response_bytes(&self) -> u64 {
         self.cached_response_bytes
     }
 
-    /// The sum of the hashes of all sessions and their answers.
+    /// The sum of the hashes of all sessions and their cached responses.
     pub(crate) const fn hash_sum(&self) -> u128 {
         self.hash_sum
     }
 
-    /// The latest opening time of an evicted session.
+    /// The latest open time of an evicted session.
     pub(crate) const fn eviction_watermark(&self) -> LogTime {
         self.eviction_watermark
     }
 
-    /// The sessions after `name` in the order of their names, each with its answers in the order of
-    /// their numbers.
+    /// Iterates over the sessions after `name` in name order, each with its cached responses in
+    /// sequence order.
     pub(crate) fn records_after(
         &self,
         name: &[u8],
@@ -389,13 +394,13 @@ impl SessionTable {
         })
     }
 
-    /// No sessions, but the latest opening time of an evicted one.
+    /// Creates an empty table with the given eviction watermark.
     pub(crate) fn with_eviction_watermark(eviction_watermark: LogTime) -> SessionTable {
         SessionTable { eviction_watermark, ..SessionTable::default() }
     }
 
-    /// Adds a session from a snapshot, still without its answers. Returns false if another one has
-    /// the same name or was last active at the same entry.
+    /// Adds a session from a snapshot, without its cached responses. Returns false if another
+    /// session has the same name or was last active at the same entry.
     pub(crate) fn restore(&mut self, record: &SessionRecord<'_>) -> bool {
         let is_new =
             self.by_name.get(record.name).is_none() && !self.activity.contains(record.active_index);
@@ -405,7 +410,7 @@ impl SessionTable {
         is_new
     }
 
-    /// Adds a session without keys and answers.
+    /// Inserts a session with no keys and no cached responses.
     fn insert_record(&mut self, record: &SessionRecord<'_>) {
         let name = Key::new(record.name);
         let session = Session {
@@ -426,18 +431,18 @@ impl SessionTable {
         self.by_name.insert(name, session);
     }
 
-    /// Adds an answer of a session that was restored.
+    /// Adds a cached response to a restored session.
     pub(crate) fn restore_response(&mut self, name: &[u8], record: &ResponseRecord<'_>) {
         let cached = CachedResponse { id: record.id, response: record.response.into() };
         self.insert_response(name, record.seq, cached);
     }
 
-    /// Whether the times of the last activities are in the order of their entries.
+    /// Whether the sessions' activity times never decrease with the log index.
     pub(crate) fn has_monotonic_times(&self) -> bool {
         self.activity.has_monotonic_times()
     }
 
-    /// Looks up the session of a command: it exists, or the command may open it, or it is refused.
+    /// Looks up a command's session. Fails if it doesn't exist and the command may not open it.
     pub(crate) fn look_up(
         &self,
         id: SessionId<'_>,
@@ -468,8 +473,8 @@ impl SessionTable {
         }
     }
 
-    /// Creates a session and removes an earlier one of the same name. As long as the new one is
-    /// remembered, its later opening time is the reason to refuse the earlier one's commands.
+    /// Creates a session, replacing an earlier one with the same name. While the new session is in
+    /// the table, its later open time causes the earlier session's commands to be rejected.
     fn create(
         &mut self,
         id: SessionId<'_>,
@@ -491,7 +496,7 @@ impl SessionTable {
         });
     }
 
-    /// Adds an answer to the session of this name, which exists and doesn't have it yet.
+    /// Adds a response to the named session, which must exist and must not have one for `seq` yet.
     fn insert_response(&mut self, name: &[u8], seq: u64, cached: CachedResponse) {
         let session = self.by_name.get_mut(name).expect("the caller has found or made it");
         self.hash_sum = self.hash_sum.wrapping_add(response_hash(name, &cached.to_record(seq)));
@@ -499,7 +504,7 @@ impl SessionTable {
         session.responses.insert(seq, cached);
     }
 
-    /// Records that a known session is active, and drops the answers below `lowest_seq`.
+    /// Marks an existing session as active, and drops its cached responses below `lowest_seq`.
     fn touch(&mut self, name: &[u8], lowest_seq: u64, now: EntryStamp) {
         let session = self.by_name.get_mut(name).expect("it was just looked up");
         self.hash_sum = self.hash_sum.wrapping_sub(session_hash(&session.to_record(name)));
@@ -512,7 +517,7 @@ impl SessionTable {
             session.responses.remove(&seq);
             dropped += 1;
         }
-        // As a rule, each new answer replaces one.
+        // Normally each new response replaces one old response, which isn't counted.
         self.removed_count += dropped.saturating_sub(1);
         let (previous, old_deadline) = (session.active_index, session.deadline());
         session.lowest_seq = lowest_seq;
@@ -530,7 +535,7 @@ impl SessionTable {
         self.activity.insert(has_keys, &session.to_record(name), key);
     }
 
-    /// Sets the timeout of a known session.
+    /// Sets the timeout of an existing session.
     fn set_timeout(&mut self, name: &[u8], timeout: Option<Duration>) {
         let session = self.by_name.get_mut(name).expect("it was just looked up");
         if session.timeout == timeout {
@@ -587,7 +592,7 @@ impl Session {
         }
     }
 
-    /// The session's key in `by_due`, if it has its own timeout.
+    /// The session's key in `by_deadline`, if it has a per-session timeout.
     fn deadline(&self) -> Option<SessionDeadline> {
         self.timeout.map(|timeout| (self.active_at + timeout, self.active_index))
     }

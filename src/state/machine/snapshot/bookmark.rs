@@ -1,15 +1,17 @@
-//! The bookmark of a machine on disk. This is a stored format.
+//! The *bookmark*: the node's state that a persistent state machine stores with its own data, so
+//! that it can resume after a restart. This is an on-disk format.
 //!
-//! It holds the [parts](SnapshotPart) of a snapshot that aren't the machine's, each under a key of its own. So a commit
-//! writes only what has changed, and the [`ImageLoader`] checks a bookmark as it does a snapshot.
+//! It holds the snapshot [parts](SnapshotPart) that don't belong to the state machine, each under a
+//! separate key. A commit therefore writes only what changed, and the [`ImageLoader`] validates a
+//! bookmark just like a snapshot.
 //!
 //! ```text
-//! key                              value
-//! SEAL                             a `BookmarkManifest`
-//! HEAD                             the machine's name, and the head
-//! PERMISSIONS                      the users and roles, if there are any
-//! SESSION  name  0 (8)             a session
-//! SESSION  name  number (8, big-endian)   its answer to that number
+//! key                                  value
+//! MANIFEST                             a `BookmarkManifest`
+//! HEADER                               the state machine's name and the header
+//! PERMISSIONS                          the users and roles, if there are any
+//! SESSION  name  0 (8)                 a session
+//! SESSION  name  seq (8, big-endian)   its cached response for that seq
 //! ```
 
 use std::sync::Arc;
@@ -31,25 +33,26 @@ const HEADER: u8 = 1;
 const PERMISSIONS: u8 = 2;
 const SESSION: u8 = 3;
 
-/// No answer has this number, so it stands for the session itself.
+/// No response has this sequence number, so it identifies the session record itself.
 const SESSION_RECORD_SEQ: u64 = 0;
 
 const FORMAT_VERSION: u8 = 1;
 
-/// Ties a bookmark to its data directory, and to the machine's state.
+/// Ties a bookmark to its data directory and to the state machine's state.
 #[derive(Clone, Copy, Debug)]
 pub struct BookmarkManifest {
     /// The data directory that the bookmark belongs to.
     pub incarnation: Incarnation,
     state_hash: u128,
-    /// The checksum of the head. The state hash covers neither the last entry nor its time.
+    /// The checksum of the header. The state hash covers neither the last applied entry nor its
+    /// time.
     header_crc: u32,
-    /// What the node has reported at its last checkpoint.
+    /// The node's report for its last checkpoint.
     pub checkpoint: Option<CheckpointReport>,
 }
 
 impl BookmarkManifest {
-    /// Seals the given state.
+    /// Creates the manifest for the given state.
     pub fn new(
         incarnation: Incarnation,
         state: &CommonState,
@@ -59,13 +62,13 @@ impl BookmarkManifest {
         BookmarkManifest { incarnation, state_hash, header_crc: header_crc(state), checkpoint }
     }
 
-    /// `None` if the bookmark has no seal that this version can read.
+    /// Returns `None` if the bookmark has no manifest that this version can decode.
     pub fn from_bookmark(bookmark: &Bookmark) -> Option<BookmarkManifest> {
         let (_, value) = bookmark.iter().find(|(key, _)| key == &[MANIFEST])?;
         BookmarkManifest::decode(value.strip_prefix(&[FORMAT_VERSION])?).ok()
     }
 
-    /// The change after which a bookmark can't be used.
+    /// Returns the change that invalidates a bookmark by deleting its manifest.
     pub fn invalidation() -> BookmarkChanges {
         vec![(vec![MANIFEST], None)]
     }
@@ -96,7 +99,7 @@ impl BookmarkManifest {
 }
 
 impl<M: NativeMachine> ReplicatedState<M> {
-    /// What turns the bookmark of the state `stored` into that of this one.
+    /// Returns the changes that update the bookmark from the state `stored` to this state.
     pub fn bookmark_changes(
         &self,
         stored: &CommonState,
@@ -126,14 +129,14 @@ impl<M: NativeMachine> ReplicatedState<M> {
         changes
     }
 
-    /// The state around a machine that has returned this bookmark. Fails unless the two together have the hash
-    /// in the seal.
+    /// Rebuilds the replicated state from a state machine and its bookmark. Fails unless their
+    /// combined hash matches the manifest.
     pub fn from_bookmark(
         machine: M,
         mut bookmark: Bookmark,
         manifest: &BookmarkManifest,
     ) -> Result<ReplicatedState<M>, Error> {
-        // This is the order of a snapshot.
+        // Sort the parts into snapshot order.
         bookmark.sort_by(|(left, _), (right, _)| split_seq(left).cmp(&split_seq(right)));
         let mut loader = ImageLoader::new(machine);
         let mut trailer = ImageTrailer { hash: manifest.state_hash, ..ImageTrailer::default() };
@@ -161,7 +164,7 @@ fn header_crc(state: &CommonState) -> u32 {
     crc32fast::hash(&header)
 }
 
-/// Splits the number off a key. Only the keys of sessions are long enough for one.
+/// Splits the sequence number off a key. Only session keys are long enough to have one.
 fn split_seq(key: &[u8]) -> (&[u8], Option<u64>) {
     match key.split_last_chunk() {
         Some((rest, seq)) => (rest, Some(u64::from_be_bytes(*seq))),

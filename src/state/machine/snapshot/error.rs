@@ -1,18 +1,18 @@
-//! Why the content of a snapshot can't be loaded.
+//! Errors from loading a snapshot.
 
 use raft_model::DecodeError;
 
-/// Why a part can't be in a snapshot. The loader adds where it is.
+/// An invalid snapshot part. The loader adds its offset.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 #[error("{self:?}")]
 pub(crate) enum PartError {
-    /// This field can't have this value.
+    /// The named field has this invalid value.
     InvalidField(&'static str, u64),
-    /// This can't follow what comes before it.
+    /// The named part can't follow the preceding part.
     OutOfOrder(&'static str),
 }
 
-/// Fails unless a condition about a field `is_valid`. `value` is the field's value.
+/// Fails unless `is_valid` is true. `field` and its `value` are reported in the error.
 pub(crate) const fn ensure_field(
     is_valid: bool,
     field: &'static str,
@@ -21,17 +21,17 @@ pub(crate) const fn ensure_field(
     if is_valid { Ok(()) } else { Err(PartError::InvalidField(field, value)) }
 }
 
-/// Why bytes aren't the content of a snapshot. Offsets count from the first byte of the content.
+/// An error loading a snapshot. Offsets are relative to the first byte of the snapshot's content.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum LoadError {
-    /// This version doesn't know the layout of the content.
+    /// The content has an unknown format version.
     #[error(
         "the snapshot's content has layout {layout}, which version {} can't read; nothing is \
          lost: start a newer version of raft on this directory",
         env!("CARGO_PKG_VERSION")
     )]
     UnknownLayout {
-        /// The layout.
+        /// The format version.
         layout: u8,
     },
     /// The feature level is above that of this version.
@@ -44,71 +44,74 @@ pub enum LoadError {
         /// The feature level.
         level: u32,
     },
-    /// A part can't be read.
+    /// A part can't be decoded.
     #[error(
         "the snapshot's content is damaged: in the part at offset {offset}, {error}; nothing of it \
          is used"
     )]
     Malformed {
-        /// What is wrong with it. The offset in it counts from the beginning of the part, or of
-        /// the settings.
+        /// The decoding error. Its offset is relative to the start of the part, or of the settings.
         error: DecodeError,
-        /// Where the part begins.
+        /// The offset of the part.
         offset: u64,
     },
-    /// A field has a value that contradicts what came before it.
+    /// A field is invalid: its value contradicts the preceding data.
     #[error(
         "the snapshot's content is damaged: in the part at offset {offset}, {field} can't be \
          {found}; nothing of it is used"
     )]
+    #[doc(alias = "InvalidField")]
     Impossible {
         /// The field.
         field: &'static str,
         /// Its value.
         found: u64,
-        /// Where the part begins.
+        /// The offset of the part.
         offset: u64,
     },
-    /// A part is out of place: the keys, the names of sessions or the numbers of a session's
-    /// answers aren't in ascending order, or this kind of part can't follow the one before.
+    /// A part is out of order: keys, session names or a session's sequence numbers aren't
+    /// ascending, or this kind of part can't follow the previous one.
     #[error(
         "the snapshot's content is damaged: the {part} at offset {offset} can't follow what \
          comes before it; nothing of it is used"
     )]
     OutOfOrder {
-        /// What it is.
+        /// The kind of part.
         part: &'static str,
-        /// Where it begins.
+        /// The offset of the part.
         offset: u64,
     },
-    /// The content has more or fewer sessions, answers or keys than it says at its end.
+    /// The number of sessions, cached responses or keys doesn't match the trailer.
     #[error(
         "the snapshot's content is damaged: it should have {told} {parts} and has {found}; \
          nothing of it is used"
     )]
     WrongCount {
-        /// What was counted.
+        /// The kind of item that was counted.
         parts: &'static str,
-        /// How many there should be.
+        /// The expected count.
+        #[doc(alias = "expected")]
         told: u64,
-        /// How many there are.
+        /// The actual count.
         found: u64,
     },
-    /// The state doesn't have the hash that the content records.
+    /// The loaded state's hash doesn't match the trailer.
     #[error(
         "the snapshot's content is damaged: its state hash should be {told:032x} and is \
          {found:032x}; nothing of it is used"
     )]
     WrongHash {
-        /// The hash that the content records.
+        /// The expected hash, as recorded in the snapshot.
+        #[doc(alias = "expected")]
         told: u128,
-        /// The hash of the state that was read.
+        /// The actual hash of the loaded state.
         found: u128,
     },
-    /// The content ends before its last part.
+    /// The content is truncated.
     #[error("the snapshot's content ends too early, at offset {offset}; nothing of it is used")]
+    #[doc(alias = "Truncated")]
     Cut {
-        /// How many bytes there are.
+        /// The length of the content.
         offset: u64,
     },
 }

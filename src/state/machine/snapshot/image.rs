@@ -1,4 +1,4 @@
-//! Writes the content of a snapshot, in chunks of any size. [`SnapshotPart`] describes the content.
+//! Encodes a snapshot in chunks of any size. [`SnapshotPart`] describes the format.
 
 use std::fmt;
 use std::sync::Mutex;
@@ -12,17 +12,17 @@ use crate::machine::sessions::hash;
 use crate::machine::state::{CommonState, ReplicatedState};
 use crate::machine::{NativeMachine, SnapshotChunks, users};
 
-/// The state at one index as bytes, which [`ImageLoader`](crate::kv::ImageLoader) reads: the content of a
-/// snapshot.
+/// A streaming encoder for a snapshot of the state at one log index.
+/// [`ImageLoader`](crate::kv::ImageLoader) reads its output.
 ///
-/// Replicas that have the same state after the same entry write the same bytes, whatever commands
-/// led to it. An image holds a clone of the state, which costs nothing at first; see
+/// Replicas with the same state after the same entry produce the same bytes, whichever commands led
+/// to it. An image holds a copy-on-write clone of the state, which is initially free; see
 /// [`State`](crate::kv::State).
 ///
 /// ```
 /// # mod raft_node { pub use raft_state::kv; }
 /// use bytes::BytesMut;
-/// use raft_node::kv::{ImageLoader, Machine};
+/// use raft_node::kv::{Loader, Machine};
 ///
 /// let mut image = Machine::new().image();
 /// let mut loader = ImageLoader::new();
@@ -40,26 +40,26 @@ pub struct SnapshotImage {
     common: CommonState,
     /// The name of the state machine; `None` for the key-value store.
     machine_name: Option<&'static str>,
-    /// The machine's own parts. The mutex is never locked: it only makes an image `Sync`.
+    /// The state machine's parts. The mutex is never locked: it only makes an image `Sync`.
     chunks: Mutex<SnapshotChunks>,
-    /// The bytes of all keys and values; 0 for a program's own machine.
+    /// The total size of all keys and values; 0 for a custom state machine.
     state_bytes: u64,
     stage: EncodeStage,
     /// Bytes that are encoded already but didn't fit into the last chunk.
     pending: Bytes,
-    /// The last part, with the answers written so far.
+    /// The last part. Its response count grows as responses are written.
     trailer: ImageTrailer,
-    /// The sum of the hashes of the settings, users, sessions and answers written so far. See
+    /// The sum of the hashes of the settings, users, sessions and responses written so far. See
     /// [`SnapshotImage::is_intact`].
     hash_sum: u128,
-    /// Whether the machine has found its own part damaged.
+    /// Whether the state machine detected corruption in its own data.
     is_corrupt: bool,
-    /// Why a program's own machine has broken off its chunks.
+    /// The error with which a custom state machine aborted its snapshot.
     #[doc(hidden)]
     pub failure: Option<String>,
 }
 
-/// What is written next.
+/// The section of the snapshot to encode next.
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum EncodeStage {
     Header,
@@ -70,7 +70,7 @@ enum EncodeStage {
 }
 
 impl<M: NativeMachine> ReplicatedState<M> {
-    /// The content of a snapshot of this state.
+    /// Starts a snapshot of this state.
     #[must_use]
     pub fn image(&self) -> SnapshotImage {
         self.image_with_hash(self.state_hash())
@@ -83,7 +83,7 @@ impl<M: NativeMachine> ReplicatedState<M> {
             common: self.common.clone(),
             machine_name: M::CUSTOM_NAME,
             chunks: Mutex::new(self.machine.snapshot()),
-            // A program's own machine reports its memory, which may be more than its snapshot has.
+            // A custom state machine reports its memory usage, which may exceed its snapshot size.
             state_bytes: if M::CUSTOM_NAME.is_none() { self.machine.bytes() } else { 0 },
             stage: EncodeStage::Header,
             pending: Bytes::new(),
@@ -96,7 +96,7 @@ impl<M: NativeMachine> ReplicatedState<M> {
 }
 
 impl CommonState {
-    /// Appends the machine's name and the head.
+    /// Appends the state machine's name and the header.
     pub(super) fn put_header(&self, machine_name: Option<&str>, out: &mut Vec<u8>) {
         put_name(machine_name, out);
         let CommonState { feature_level, applied, log_time, .. } = *self;
@@ -122,10 +122,11 @@ impl CommonState {
 
 impl SnapshotImage {
     /// Appends the next chunk to `out`, and returns whether there are more. The chunk has
-    /// `max_bytes` bytes (at least 1), or all that are left. Its size doesn't change the content.
+    /// `max_bytes` bytes (at least 1), or all remaining bytes. The chunk size doesn't affect the
+    /// content.
     ///
-    /// This takes as long as copying these bytes and finding one key in the state. If a value, or a
-    /// session with its answers, is longer than the chunk, it is copied whole: 8 MiB at most.
+    /// The cost is that of copying these bytes, plus one key lookup. A value, or a session with its
+    /// cached responses, that is longer than the chunk is copied in full: 8 MiB at most.
     pub fn next_chunk(&mut self, out: &mut BytesMut, max_bytes: usize) -> bool {
         let chunk_end = out.len() + max_bytes;
         loop {
@@ -142,21 +143,21 @@ impl SnapshotImage {
         }
     }
 
-    /// The bytes of all keys and values. The content is longer.
+    /// The total size of all keys and values. The encoded snapshot is larger.
     #[must_use]
     pub const fn state_bytes(&self) -> u64 {
         self.state_bytes
     }
 
-    /// Whether the content is what the entries have made: the hashes of everything written add up
-    /// to the state hash, which was updated with each change. They don't if memory was damaged, and
-    /// then the content must not be used. Call this after the last chunk.
+    /// Whether the hashes of everything written add up to the incrementally maintained state hash.
+    /// A mismatch indicates memory corruption, and the snapshot must not be used. Call this after
+    /// the last chunk.
     #[must_use]
     pub fn is_intact(&self) -> bool {
         !self.is_corrupt && self.failure.is_none() && self.hash_sum == self.common.hash_sum()
     }
 
-    /// Encodes what comes next, and moves the position on.
+    /// Encodes the next parts, and advances the stage.
     fn encode_next_parts(&mut self) -> Vec<u8> {
         let mut parts = Vec::new();
         self.stage = match std::mem::replace(&mut self.stage, EncodeStage::Finished) {
@@ -202,7 +203,8 @@ impl SnapshotImage {
         }
     }
 
-    /// Appends the first session after this name with its answers, if there is one, and returns its name.
+    /// Appends the first session that sorts after `after`, with its cached responses. Returns its
+    /// name, or `None` if there is none.
     fn put_next_session(&mut self, after: &[u8], out: &mut Vec<u8>) -> Option<Vec<u8>> {
         let (session, responses) = self.common.sessions.records_after(after).next()?;
         self.hash_sum = self.hash_sum.wrapping_add(hash::session_hash(&session));

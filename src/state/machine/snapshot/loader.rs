@@ -1,13 +1,13 @@
-//! Reads the content of a snapshot, and checks that a real state could have written it. [`SnapshotPart`]
-//! describes the content.
+//! Decodes a snapshot, and checks that a valid state could have produced it. [`SnapshotPart`]
+//! describes the format.
 //!
-//! The content is a sequence of *parts*, and arrives in *chunks* that may end in the middle of a part.
-//! [`ImageLoader::feed`] loads each part as soon as it is complete, and keeps the beginning of an incomplete
-//! one. The last part has the counts and the state hash, against which the whole result is checked.
+//! A snapshot is a sequence of *parts*, and arrives in *chunks* that may end in the middle of a
+//! part. [`ImageLoader::feed`] loads each part as soon as it is complete, and buffers an incomplete
+//! one. The trailer holds the counts and the state hash, against which the result is verified.
 //!
-//! The functions that load a part return boxed errors, since the machine's own can be of any type.
-//! [`ImageLoader::try_load_part`] sorts them: the part is only incomplete, the content is damaged, or the machine
-//! can't read it.
+//! The functions that load a part return boxed errors, since a state machine's errors can have any
+//! type. [`ImageLoader::try_load_part`] classifies them: the part is incomplete, the snapshot is
+//! corrupt, or the state machine can't read it.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -26,34 +26,35 @@ use crate::machine::state::{CommonState, ReplicatedState};
 use crate::machine::users::{PERMISSIONS_LEVEL, Permissions, SESSION_OWNERS_LEVEL};
 use crate::machine::{Context, Error, NativeMachine};
 
-/// Builds a state from the bytes of an [`SnapshotImage`](super::SnapshotImage), which may arrive in chunks of any
-/// size. An error that is no [`LoadError`] means that the content is intact, but not for this machine.
+/// Builds a state from the bytes of a [`SnapshotImage`](super::SnapshotImage), which may arrive in
+/// chunks of any size. An error other than [`LoadError`] means that the snapshot is intact, but
+/// incompatible with this state machine.
 #[derive(Debug, Default)]
 pub struct ImageLoader<M> {
     state: ReplicatedState<M>,
     expected: ExpectedPart,
-    /// The beginning of a part whose rest hasn't arrived yet.
+    /// The buffered start of an incomplete part.
     partial: Vec<u8>,
-    /// Where `partial` begins in the content.
+    /// The offset of `partial` in the snapshot.
     offset: u64,
-    /// The name of the last session, to which the next answers belong.
+    /// The name of the last loaded session, to which the following responses belong.
     session_name: Vec<u8>,
-    /// The numbers that its next answer may have.
+    /// The valid sequence numbers for that session's next response.
     valid_seqs: Range<u64>,
-    /// How many sessions and answers were read.
+    /// The numbers of sessions and responses loaded so far.
     counts: ImageTrailer,
 }
 
 /// Which parts may come next.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum ExpectedPart {
-    /// The machine's name. The key-value store has none, and begins with the head.
+    /// The state machine's name. A key-value store snapshot has none, and starts with the header.
     #[default]
     Name,
     Header,
-    /// The permissions, the sessions with their answers, or any part that follows those.
+    /// The permissions, the sessions with their responses, or any later part.
     Sessions,
-    /// Further parts of the machine, or the end.
+    /// More state machine parts, or the trailer.
     Machine,
     /// Nothing may follow.
     Finished,
@@ -71,7 +72,7 @@ enum PartStatus {
 #[error("{self:?}")]
 struct IncompletePartError(usize);
 
-/// Bytes that end too early are no damage here, since more may follow.
+/// Treats truncated input as incomplete rather than corrupt, since more bytes may follow.
 fn short_as_incomplete(error: DecodeError) -> Error {
     match error {
         DecodeError::Short { offset, needed, .. } => IncompletePartError(offset + needed).into(),
@@ -79,8 +80,8 @@ fn short_as_incomplete(error: DecodeError) -> Error {
     }
 }
 
-/// Turns the error about a part into a [`LoadError`] with the part's offset. An error of the
-/// machine's own stays.
+/// Converts a part's error into a [`LoadError`] with the part's offset. State machine errors pass
+/// through unchanged.
 fn with_offset(error: Error, offset: u64) -> Error {
     match error.downcast_ref() {
         Some(&PartError::InvalidField(field, found)) => {
@@ -108,10 +109,10 @@ impl<M: NativeMachine> ImageLoader<M> {
         }
     }
 
-    /// Reads the next bytes. After an error, the loader is of no further use.
+    /// Consumes the next chunk. After an error, the loader must not be used again.
     pub fn feed(&mut self, mut bytes: &[u8]) -> Result<(), Error> {
-        // First complete the part that the last chunk has begun. Only the bytes that it needs are
-        // copied.
+        // First complete the part left over from the previous chunk, copying only the bytes that it
+        // needs.
         let mut partial = std::mem::take(&mut self.partial);
         while !partial.is_empty() {
             match self.try_load_part(&partial)? {
@@ -125,7 +126,7 @@ impl<M: NativeMachine> ImageLoader<M> {
                 }
             }
         }
-        // Then read whole parts in place, and keep the beginning of the last one.
+        // Then load complete parts in place, and buffer any incomplete remainder.
         while !bytes.is_empty() {
             match self.try_load_part(bytes)? {
                 PartStatus::Loaded { length } => bytes = &bytes[length..],
@@ -137,7 +138,7 @@ impl<M: NativeMachine> ImageLoader<M> {
         Ok(())
     }
 
-    /// The state, once all bytes have been read.
+    /// Returns the loaded state. Fails if the snapshot is truncated.
     #[doc(hidden)]
     pub fn finish(self) -> Result<ReplicatedState<M>, LoadError> {
         match self.expected {
@@ -239,7 +240,7 @@ impl<M: NativeMachine> ImageLoader<M> {
 
     fn load_session(&mut self, session: &SessionRecord<'_>) -> Result<(), Error> {
         self.check_session(session)?;
-        // Sessions come in the order of their names.
+        // Sessions must be sorted by name.
         if session.name <= &self.session_name[..] {
             return Err(PartError::OutOfOrder("session").into());
         }
@@ -250,7 +251,7 @@ impl<M: NativeMachine> ImageLoader<M> {
         self.session_name.clear();
         self.session_name.extend_from_slice(session.name);
         self.valid_seqs = match session.lowest_seq {
-            // A closed session has no answers.
+            // A closed session has no cached responses.
             CLOSED_SEQ => CLOSED_SEQ..CLOSED_SEQ,
             lowest_seq => lowest_seq..lowest_seq.saturating_add(SESSION_WINDOW),
         };
@@ -258,7 +259,7 @@ impl<M: NativeMachine> ImageLoader<M> {
         Ok(())
     }
 
-    /// Checks a session's fields against each other and against the head.
+    /// Checks a session's fields against each other and against the header.
     fn check_session(&self, session: &SessionRecord<'_>) -> Result<(), PartError> {
         let SessionRecord { opened_at, active_index, active_at, .. } = *session;
         ensure_field(active_at <= self.state.log_time, "time of the last activity", active_at.0)?;
@@ -292,14 +293,14 @@ impl<M: NativeMachine> ImageLoader<M> {
         let applied = self.state.applied;
         ensure_field(response.id.index <= applied.index, "index", response.id.index.0)?;
         ensure_field(response.id.term <= applied.term, "term", response.id.term.0)?;
-        // Answers come in the order of their numbers.
+        // Responses must be sorted by sequence number.
         self.valid_seqs.start = response.seq + 1;
         self.state.common.sessions.restore_response(&self.session_name, response);
         self.counts.responses += 1;
         Ok(())
     }
 
-    /// Completes the state, and compares it with what the last part says about it.
+    /// Finishes the restore, and verifies the state against the trailer.
     fn load_trailer(&mut self, trailer: &ImageTrailer) -> Result<(), Error> {
         if !self.state.sessions.has_monotonic_times() {
             return Err(PartError::OutOfOrder("activity of a session").into());
@@ -324,7 +325,7 @@ impl<M: NativeMachine> ImageLoader<M> {
         if M::CUSTOM_NAME.is_none() {
             return Err(LoadError::WrongHash { told: trailer.hash, found: hash }.into());
         }
-        // The file has passed its checksums, so a program's own machine is the likelier cause.
+        // The file passed its checksums, so the custom state machine is the more likely cause.
         let message = format!(
             "{} has another hash after `restore` than it had at the `snapshot`: it restores \
              something else, or this version encodes or hashes the same state differently",
@@ -334,13 +335,13 @@ impl<M: NativeMachine> ImageLoader<M> {
     }
 }
 
-/// Checks that the machine `M` has written the content that begins with these bytes. Returns the
-/// length of the part with its name; `None` for the key-value store, whose content has no such
+/// Checks that the snapshot that starts with `bytes` was written by the state machine `M`. Returns
+/// the length of the name part, or `None` for the key-value store, whose snapshots have no such
 /// part.
 fn check_machine_name<M: NativeMachine>(bytes: &[u8]) -> Result<Option<usize>, Error> {
     let (name, rest) = split_name(bytes).map_err(short_as_incomplete)?;
-    // Content that begins with neither a name nor a head isn't the store's. It gets the error about
-    // its layout.
+    // A snapshot that starts with neither a name nor a header doesn't come from the store. The
+    // caller reports it as an unknown format version.
     let is_unknown_layout = name.is_none() && bytes[0] != LAYOUT;
     if name != M::CUSTOM_NAME && !is_unknown_layout {
         let writer = describe_machine(name);

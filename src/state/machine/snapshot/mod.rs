@@ -1,4 +1,5 @@
-//! The content of a snapshot: the parts that every machine has, around those of the machine itself.
+//! Snapshot encoding and loading: the parts common to all state machines, which surround the state
+//! machine's own data.
 
 mod bookmark;
 mod error;

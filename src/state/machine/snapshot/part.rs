@@ -1,8 +1,8 @@
-//! The parts of a snapshot's content, and their encoding. This is a stored format. The parts come
-//! in this order:
+//! The parts of a snapshot, and their encoding. This is an on-disk format. The parts appear in this
+//! order:
 //!
 //! ```text
-//! [name of the machine]  head  [permissions]  { session { answer } }  { part of the machine }  end
+//! [state machine name]  header  [permissions]  { session { response } }  { state machine part }  trailer
 //! ```
 
 use std::time::Duration;
@@ -16,11 +16,11 @@ use crate::machine::fields::{
 use crate::machine::sessions::MAX_LEASE_TIMEOUT;
 use crate::machine::users::read_name;
 
-/// The layout of the content that this version writes and reads.
+/// The snapshot format version that this release writes and reads.
 pub const LAYOUT: u8 = 1;
 
-/// The first byte of each part. The head is the first part, and its first byte the layout. Parts with
-/// other first bytes are the machine's.
+/// The tag byte of each part. The header comes first, and its tag doubles as the format version.
+/// Parts with any other tag belong to the state machine.
 const HEADER: u8 = LAYOUT;
 const SESSION: u8 = 2;
 const RESPONSE: u8 = 3;
@@ -28,19 +28,20 @@ const TRAILER: u8 = 5;
 const PERMISSIONS: u8 = 7;
 const OWNED_SESSION: u8 = 9;
 
-/// A part, borrowed from its encoding or from the state. Its fields have the order of the encoding.
+/// A snapshot part, borrowed from its encoding or from the state. Fields are declared in encoding
+/// order.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum SnapshotPart<'a> {
     Header(ImageHeader<'a>),
     /// The encoded users and roles, if there are any.
     Permissions(&'a [u8]),
     Session(SessionRecord<'a>),
-    /// It belongs to the session before it.
+    /// A cached response of the preceding session.
     Response(ResponseRecord<'a>),
     Trailer(ImageTrailer),
 }
 
-/// Everything except the sessions, the users and the machine.
+/// All state except the sessions, the users and the state machine's data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct ImageHeader<'a> {
     pub(crate) feature_level: u32,
@@ -52,27 +53,28 @@ pub(crate) struct ImageHeader<'a> {
     pub(crate) settings: &'a [u8],
 }
 
-/// What is remembered of a session, without its answers.
+/// A session, excluding its cached responses.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct SessionRecord<'a> {
     pub(crate) opened_at: LogTime,
-    /// The lowest number whose answer the client may still ask for; `CLOSED` if the session is closed.
+    /// The lowest sequence number whose response the client may still request, or `CLOSED_SEQ` if
+    /// the session is closed.
     pub(crate) lowest_seq: u64,
     /// The last entry that belonged to the session, and its time.
     pub(crate) active_index: Index,
     pub(crate) active_at: LogTime,
-    /// The session's own timeout, if it has one.
+    /// The per-session timeout, if any.
     pub(crate) timeout: Option<Duration>,
     pub(crate) name: &'a [u8],
     /// The only user who may use the session, if there is one.
     pub(crate) owner: Option<&'a str>,
 }
 
-/// A remembered answer.
+/// A cached response.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct ResponseRecord<'a> {
     pub(crate) seq: u64,
-    /// The entry that carried the command out.
+    /// The entry that executed the command.
     pub(crate) id: LogId,
     pub(crate) response: &'a [u8],
 }
@@ -130,8 +132,8 @@ impl<'a> SnapshotPart<'a> {
         }
     }
 
-    /// Reads the part at the beginning of `bytes`, and returns its length. `None` if it is the
-    /// machine's. If the part is incomplete, the error is [`DecodeError::Short`].
+    /// Decodes the part at the start of `bytes`, and returns it with its length. Returns `None` if
+    /// it belongs to the state machine, and [`DecodeError::Short`] if it is incomplete.
     pub(crate) fn decode(
         bytes: &'a [u8],
     ) -> Result<Option<(SnapshotPart<'a>, usize)>, DecodeError> {

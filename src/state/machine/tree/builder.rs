@@ -1,4 +1,4 @@
-//! Builds a tree from the bottom up, without a search. Only the last node of each level isn't full.
+//! Bulk-loads a tree bottom-up from sorted items. Every node is full except the last of each level.
 
 use std::mem;
 
@@ -7,7 +7,7 @@ use super::{Branch, Child, Leaf, Tree, TreeValue, branch_as_child, leaf_as_child
 #[derive(Clone, Debug)]
 pub(crate) struct TreeBuilder<K, V> {
     leaf: Leaf<K, V>,
-    /// The branch that is being filled on each level, the lowest first. None is empty.
+    /// The branch being filled on each level, lowest first. These branches are never empty.
     branches: Vec<Branch<K, V>>,
 }
 
@@ -22,7 +22,7 @@ impl<K: Ord + Clone, V: TreeValue> TreeBuilder<K, V> {
         self.leaf.is_empty()
     }
 
-    /// Adds an item whose key is greater than all before.
+    /// Appends an item, whose key must be greater than all previous keys.
     pub(crate) fn push(&mut self, key: K, value: V) {
         debug_assert!(self.leaf.last().is_none_or(|(last, _)| *last < key));
         if self.leaf.is_full() {
@@ -32,7 +32,7 @@ impl<K: Ord + Clone, V: TreeValue> TreeBuilder<K, V> {
         self.leaf.push((key, value));
     }
 
-    /// Adds a child to the lowest branch. A full branch first moves into the one above it.
+    /// Adds a child to the lowest branch. A full branch is first pushed into its parent.
     fn push_child(&mut self, mut child: Child<K, V>) {
         for branch in &mut self.branches {
             if !branch.is_full() {

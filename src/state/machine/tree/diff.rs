@@ -1,4 +1,5 @@
-//! Compares a tree with an earlier clone of it, in a time that depends on the changes and not on the size.
+//! Diffs a tree against an earlier clone of itself. The cost depends on the number of changes, not
+//! on the tree's size.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +14,8 @@ pub(crate) struct ValueDiff<'a, V> {
 }
 
 impl<K: Ord + Clone, V: TreeValue> Tree<K, V> {
-    /// The keys that may differ from those in `old`: all that have changed, and their neighbours in the same leaves.
+    /// Returns the keys that may differ from `old`: all changed keys, plus the other keys in the
+    /// same leaves.
     pub(crate) fn diff_candidates<'a>(
         &'a self,
         old: &'a Self,
@@ -28,7 +30,7 @@ impl<K: Ord + Clone, V: TreeValue> Tree<K, V> {
         candidates
     }
 
-    /// Visits the items of the leaves that `other` doesn't have.
+    /// Visits the items of the leaves that aren't shared with `other`.
     fn visit_unshared<'a>(&'a self, other: &Self, visit: &mut impl FnMut(&'a K, &'a V)) {
         let mut pending = Vec::from_iter(&self.root);
         while let Some(node) = pending.pop() {
@@ -40,7 +42,8 @@ impl<K: Ord + Clone, V: TreeValue> Tree<K, V> {
         }
     }
 
-    /// Whether this very node is a part of the tree. It then lies on the path to its own first key.
+    /// Whether the tree contains `target`, by pointer identity. If so, the node lies on the path to
+    /// its own first key.
     fn contains_node(&self, target: &Node<K, V>) -> bool {
         let (key, _) = target.first();
         let Some(mut node) = self.root.as_ref() else { return false };

@@ -1,9 +1,9 @@
-//! A tree used as a map of ranges: each item stands for all keys from its own up to that of the
-//! next item.
+//! Floor lookups, for using a tree as a range map in which each item covers the keys from its own
+//! key up to the next item's.
 //!
-//! The *floor* of a key is the item that stands for it: the last one whose key isn't greater. It is
-//! always in the leaf that a search for the key reaches, since a branch has exactly the least key
-//! below each child.
+//! The *floor* of a key is the last item whose key is less than or equal to it. It is always in the
+//! leaf that a search for the key reaches, since a branch stores the exact minimum key of each
+//! child.
 
 use super::{Insertion, KeyComparator, Leaf, Node, Tree, TreeValue, child_for, partition_point};
 
@@ -21,8 +21,8 @@ impl<K: Ord + Clone, V: TreeValue> Tree<K, V> {
         }
     }
 
-    /// Lets `update` change the floor of a key, which must have one. If it returns an item, that is
-    /// inserted after the floor.
+    /// Calls `update` on the floor of `key`, which must exist. If the closure returns an item, it
+    /// is inserted after the floor.
     pub(crate) fn update_floor<Q: KeyComparator<K> + ?Sized>(
         &mut self,
         key: &Q,

@@ -1,5 +1,5 @@
-//! Positions in a tree. Each node knows the [weight](TreeValue::weight) of all items below it, so
-//! finding the *rank* of a key, which is the weight of the items before it, takes logarithmic time.
+//! Order statistics. The *rank* of a key is the total [weight](TreeValue::weight) of the items
+//! before it. Each node stores its subtree's weight, so finding a rank takes logarithmic time.
 
 use triomphe::Arc;
 
@@ -67,7 +67,7 @@ impl<K, V: TreeValue> Node<K, V> {
         Node::Branch(sum_child_weights(&children), Arc::new(children))
     }
 
-    /// The weight of all items below it.
+    /// The total weight of this subtree.
     pub(super) const fn total_weight(&self) -> u32 {
         let (Node::Leaf(weight, _) | Node::Branch(weight, _)) = self;
         *weight

@@ -1,4 +1,4 @@
-//! Compares the tree with the standard library's map.
+//! Tests the tree against the standard library's `BTreeMap`.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use super::*;
 impl TreeValue for usize {}
 
 impl<V: TreeValue> Tree<u32, V> {
-    /// Checks the invariants of the tree, and returns how full its leaves are.
+    /// Checks the tree's invariants, and returns the fill factor of its leaves.
     fn check_invariants(&self) -> f64 {
         let mut leaf_count = 0;
         if let Some(root) = &self.root {
@@ -27,7 +27,7 @@ impl<V: TreeValue> Tree<u32, V> {
 }
 
 impl<V: TreeValue> Node<u32, V> {
-    /// Returns the node's height.
+    /// Checks the subtree's invariants, and returns its height.
     fn check_invariants(
         &self,
         low: Option<u32>,
@@ -127,7 +127,7 @@ fn sequential_inserts_fill_leaves_and_allow_updates() {
 enum TreeOp {
     Insert(u32),
     Remove(u32),
-    /// Inserts this many keys in order, beginning with this one.
+    /// Inserts consecutive keys: `InsertRun(first key, count)`.
     InsertRun(u32, u32),
     RemoveRun(u32, u32),
     Update(u32),

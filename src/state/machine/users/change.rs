@@ -1,4 +1,4 @@
-//! Changes of the users and roles, and the answers to them.
+//! The commands that change users and roles, and their responses.
 
 use std::collections::BTreeSet;
 
@@ -10,22 +10,22 @@ use super::role::Role;
 use super::token::TokenHash;
 use crate::machine::fields::{read_bounded_u8, reader_after_tag};
 
-/// The most users of a cluster.
+/// The maximum number of users in a cluster.
 pub const MAX_USERS: u16 = 1024;
 
-/// The most roles of a cluster.
+/// The maximum number of roles in a cluster.
 pub const MAX_ROLES: u16 = 256;
 
-/// The most roles of one user.
+/// The maximum number of roles per user.
 pub const MAX_ROLES_PER_USER: u8 = 16;
 
-/// The most tokens of one user.
+/// The maximum number of tokens per user.
 pub const MAX_TOKENS: u8 = 8;
 
 /// The feature level that a cluster needs for users and roles.
 pub const PERMISSIONS_LEVEL: u32 = 4;
 
-/// The first byte of the command, and that of its answer.
+/// The first bytes of the command and of its response.
 const COMMAND_TAG: u8 = 9;
 const RESPONSE_TAG: u8 = 18;
 
@@ -44,22 +44,21 @@ const _: () = assert!(
     "a log must know the entries that turn permissions on"
 );
 
-/// A change of who may do what, borrowed from its encoding.
+/// A change to the users, the roles or their enforcement, borrowed from its encoding.
 ///
-/// If the outcome of a change is unknown, look at the users and roles before you repeat it. Otherwise
-/// a change that somebody has made in between is undone, or what was already removed is reported as
-/// missing.
+/// If the outcome of a change is unknown, check the users and roles before retrying. Otherwise the
+/// retry may undo a concurrent change, or report an already removed item as missing.
 ///
-/// It is sent like a [`Command`](crate::kv::Command). A cluster refuses it until all members support
-/// [`PERMISSIONS_LEVEL`].
+/// It is sent like a [`Command`](crate::kv::Command). A cluster rejects it until all members
+/// support [`PERMISSIONS_LEVEL`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum PermissionChange<'a> {
-    /// Creates a role, or replaces what it permits.
+    /// Creates a role, or replaces its permissions.
     SetRole {
         /// The name of the role.
         name: &'a str,
-        /// What it permits.
+        /// The role's permissions.
         role: Role,
     },
     /// Removes a role that no user has.
@@ -79,7 +78,7 @@ pub enum PermissionChange<'a> {
         /// The name of the user.
         name: &'a str,
     },
-    /// Adds a token with which programs can prove that they are this user.
+    /// Adds a token with which clients can authenticate as this user.
     AddToken {
         /// The name of the user.
         user: &'a str,
@@ -93,17 +92,17 @@ pub enum PermissionChange<'a> {
         /// The hash of the token.
         token: TokenHash,
     },
-    /// From now on, users may only do what their roles permit, and others nothing. The request must
-    /// come from this user, who must be an admin.
+    /// Enables access control: users may do only what their roles permit, and unauthenticated
+    /// clients nothing. The request must come from the user `by`, who must be an admin.
     Enable {
         /// The name of the user.
         by: &'a str,
     },
-    /// From now on, everybody may do everything. Users and roles stay.
+    /// Disables access control, so that every client may do everything. Users and roles are kept.
     Disable,
 }
 
-/// Why the users and roles weren't changed.
+/// The reason why a permission change was rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum PermissionRejection {
@@ -113,10 +112,10 @@ pub enum PermissionRejection {
     /// There is no role of this name.
     #[error("there is no such role; nothing was changed")]
     NoSuchRole,
-    /// Users have the role.
+    /// The role is still assigned to users.
     #[error("users have this role; nothing was changed: give them other roles first")]
     RoleInUse,
-    /// There are as many users, roles or tokens as there may be.
+    /// The limit on users, roles or tokens is reached.
     #[error(
         "there are too many: a cluster has at most {MAX_USERS} users and {MAX_ROLES} roles, and a \
          user {MAX_TOKENS} tokens; nothing was changed"
@@ -128,7 +127,7 @@ pub enum PermissionRejection {
     /// The user isn't an admin.
     #[error("the user has no role with `admin`; nothing was changed")]
     NotAdmin,
-    /// Permissions are on, and nobody could change them any more.
+    /// Permissions are enabled, and the change would lock out all admins.
     #[error(
         "no admin, or none with a token, would be left; nothing was changed: give another user \
          these first"
@@ -137,7 +136,7 @@ pub enum PermissionRejection {
 }
 
 impl PermissionRejection {
-    /// All refusals. The first has the number 1 in the encoding of an answer.
+    /// All rejections, ordered by their code in a response, which starts at 1.
     const ALL: &[PermissionRejection] = &[
         PermissionRejection::NoSuchUser,
         PermissionRejection::NoSuchRole,
@@ -148,7 +147,7 @@ impl PermissionRejection {
         PermissionRejection::LastAdmin,
     ];
 
-    /// The refusal's name in JSON.
+    /// The rejection's name in JSON.
     #[must_use]
     pub const fn name(&self) -> &'static str {
         match self {
@@ -182,7 +181,7 @@ impl<'a> PermissionChange<'a> {
         }
     }
 
-    /// The change's name in listings of the log.
+    /// The change's name in log listings.
     #[must_use]
     pub const fn name(&self) -> &'static str {
         match self {
@@ -214,12 +213,11 @@ impl<'a> PermissionChange<'a> {
 
     /// Appends the encoding to `out`. docs/state-machine.md describes it byte by byte.
     ///
-    /// Names and counts aren't checked here: [`PermissionChange::decode`] refuses wrong ones.
+    /// Names and counts aren't validated here: [`PermissionChange::decode`] rejects invalid ones.
     ///
     /// # Panics
     ///
-    /// If a name or prefix has more than 255 bytes, or a list more than 255 items: that has no
-    /// encoding.
+    /// Panics if a name or prefix is longer than 255 bytes, or a list has more than 255 items.
     pub fn encode(&self, out: &mut impl PutBytes) {
         out.put_u8(COMMAND_TAG);
         out.put_u8(match self {
@@ -247,7 +245,7 @@ impl<'a> PermissionChange<'a> {
         }
     }
 
-    /// Reads what [`PermissionChange::encode`] wrote; nothing may follow it.
+    /// Decodes the output of [`PermissionChange::encode`]. Rejects trailing bytes.
     pub fn decode(bytes: &'a [u8]) -> Result<PermissionChange<'a>, DecodeError> {
         let mut reader = reader_after_tag(COMMAND_TAG, "operation", bytes)?;
         let kind = reader.u8("change")?;
@@ -274,7 +272,7 @@ impl<'a> PermissionChange<'a> {
         Ok(change)
     }
 
-    /// Reads the answer to a change.
+    /// Decodes the response to a change.
     pub fn decode_response(
         response: &[u8],
     ) -> Result<Result<(), PermissionRejection>, DecodeError> {
@@ -323,7 +321,7 @@ pub(crate) fn put_names<'a>(
     names.for_each(|name| out.put_short_bytes(name.as_bytes()));
 }
 
-/// The names of a user's roles, which come in order.
+/// Reads a user's role names, which must be sorted.
 pub(crate) fn read_names<'a>(
     reader: &mut ByteReader<'a>,
 ) -> Result<BTreeSet<&'a str>, DecodeError> {

@@ -1,7 +1,7 @@
-//! A command together with the user who has sent it, and the sessions that this user may not use.
+//! Commands tagged with the user who sent them, for enforcing session ownership.
 //!
-//! The state machine decides that, and not the leader: when a command arrives, another user's opening
-//! of the same name may be in the log and not applied yet.
+//! Ownership is checked at apply time rather than by the leader: when a command arrives, another
+//! user's command that opens a session with the same name may be in the log but not yet applied.
 
 use raft_model::{ByteReader, DecodeError, EntryKind, EntryRef, PutBytes};
 
@@ -10,17 +10,17 @@ use super::change::read_name;
 /// The feature level from which sessions have owners.
 pub const SESSION_OWNERS_LEVEL: u32 = 6;
 
-/// The whole answer to a command that uses another user's session. No client gets it: the node
-/// refuses the request instead.
+/// The complete response to a command that uses another user's session. Clients never receive it:
+/// the node rejects the request instead.
 pub const FOREIGN_SESSION_RESPONSE: &[u8] = &[19];
 
-/// The payload of an entry of the kind [`EntryKind::USER_COMMAND`]. Only a leader makes one.
+/// The payload of an [`EntryKind::USER_COMMAND`] entry. Only a leader creates one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct UserCommand<'a> {
     /// Whether a session that the command opens has no owner.
     pub opens_shared: bool,
-    /// The user who has sent the command.
+    /// The user who sent the command.
     pub user: &'a str,
     /// The encoded command, as the client sent it.
     pub command: &'a [u8],
@@ -43,7 +43,7 @@ impl<'a> UserCommand<'a> {
         out
     }
 
-    /// Reads the payload of an entry, except for the command itself.
+    /// Decodes an entry's payload, leaving the inner command encoded.
     pub fn decode(payload: &'a [u8]) -> Result<UserCommand<'a>, DecodeError> {
         let mut reader = ByteReader::new(payload);
         let opens_shared = reader.bool("opens a shared session")?;

@@ -1,4 +1,4 @@
-//! Users, their roles and tokens, and the entries that name them.
+//! Role-based access control: users, roles, tokens, and the log entries that refer to them.
 
 mod change;
 mod command;

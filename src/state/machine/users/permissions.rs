@@ -1,4 +1,4 @@
-//! Who may do what: the users and roles of a cluster. They are a part of the replicated state.
+//! The users and roles of a cluster, which are part of the replicated state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,14 +13,14 @@ use super::role::Role;
 use super::token::TokenHash;
 use crate::machine::fields::read_bounded_u8;
 
-/// The tag of their element in the state hash.
+/// The tag of the permissions element in the state hash.
 const HASH_TAG: u8 = 9;
 
-/// The first byte of the query for them, and that of its answer.
+/// The first bytes of the permissions query and of its response.
 const QUERY_TAG: u8 = 8;
 const RESPONSE_TAG: u8 = 39;
 
-/// The users and roles of a cluster, and whether they are in force.
+/// The users and roles of a cluster, and whether they are enforced.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Permissions {
     is_enabled: bool,
@@ -34,15 +34,15 @@ pub struct Permissions {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct User {
-    /// The names of the user's roles. Together they say what the user may do.
+    /// The names of the user's roles. The user has the union of their permissions.
     pub roles: BTreeSet<String>,
     /// The hashes of the user's tokens.
     pub tokens: BTreeSet<TokenHash>,
 }
 
 impl Permissions {
-    /// The query for the users and roles. It is answered with what [`Permissions::decode_response`]
-    /// reads.
+    /// Encodes the query for the users and roles. Decode its response with
+    /// [`Permissions::decode_response`].
     #[must_use]
     pub fn query() -> Vec<u8> {
         vec![QUERY_TAG]
@@ -70,7 +70,7 @@ impl Permissions {
         self.users.iter().map(|(name, user)| (name.as_str(), user))
     }
 
-    /// The user of this name.
+    /// Looks up a user by name.
     #[must_use]
     pub fn user(&self, name: &str) -> Option<&User> {
         self.users.get(name)
@@ -89,7 +89,7 @@ impl Permissions {
         Some(user.roles.iter().filter_map(|name| self.roles.get(name)).cloned().collect())
     }
 
-    /// The users and roles after a change.
+    /// Returns a copy with `change` applied.
     #[doc(hidden)]
     pub fn with_change(
         &self,
@@ -106,7 +106,8 @@ impl Permissions {
         Ok(updated)
     }
 
-    /// A copy without privileges, which clients before version 0.8 can't read.
+    /// Returns a copy without privileges, for clients older than version 0.8, which can't decode
+    /// them.
     #[doc(hidden)]
     pub fn without_privileges(&self) -> Permissions {
         let mut stripped = self.clone();
@@ -116,7 +117,7 @@ impl Permissions {
         stripped
     }
 
-    /// How many users, roles and tokens there are. Each change copies them.
+    /// The total number of users, roles and tokens. Each change copies all of them.
     pub(crate) fn item_count(&self) -> usize {
         self.users.len() + self.roles.len() + self.token_owners.len()
     }
@@ -183,14 +184,14 @@ impl Permissions {
         })
     }
 
-    /// Whether the cluster has never had any users or roles, or has none left.
+    /// Whether permissions are disabled and there are no users or roles.
     #[doc(hidden)]
     pub fn is_empty(&self) -> bool {
         !self.is_enabled && self.roles.is_empty() && self.users.is_empty()
     }
 
-    /// Their part of the state hash. 0 if there are none, so a cluster that doesn't use them has the
-    /// hash that it had in earlier versions.
+    /// The contribution to the state hash. It is 0 for empty permissions, so a cluster that doesn't
+    /// use them has the same hash as in earlier versions.
     pub(crate) fn hash_sum(&self) -> u128 {
         if self.is_empty() {
             return 0;
@@ -217,8 +218,8 @@ impl Permissions {
         }
     }
 
-    /// Reads what [`Permissions::encode`] wrote; nothing may follow it. Only what changes can lead to
-    /// is accepted.
+    /// Decodes the output of [`Permissions::encode`]. Rejects trailing bytes, and states that no
+    /// sequence of changes can produce.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Permissions, DecodeError> {
         let mut reader = ByteReader::new(bytes);
         let mut permissions =
@@ -247,7 +248,7 @@ impl Permissions {
         Ok(permissions)
     }
 
-    /// Reads the tokens of a user, which come in order and belong to nobody else.
+    /// Reads a user's tokens, which must be sorted and must not belong to another user.
     fn read_tokens(
         &mut self,
         user: &str,
@@ -266,14 +267,14 @@ impl Permissions {
         Ok(tokens)
     }
 
-    /// Appends the answer to [`Permissions::query`].
+    /// Appends the response to [`Permissions::query`].
     #[doc(hidden)]
     pub fn encode_response(&self, out: &mut impl PutBytes) {
         out.put_u8(RESPONSE_TAG);
         self.encode(out);
     }
 
-    /// Reads the answer to [`Permissions::query`].
+    /// Decodes the response to [`Permissions::query`].
     pub fn decode_response(response: &[u8]) -> Result<Permissions, DecodeError> {
         match response.split_first() {
             Some((&RESPONSE_TAG, encoded)) => {
@@ -287,14 +288,14 @@ impl Permissions {
     }
 }
 
-/// Whether anybody can change users and roles while they are in force.
+/// Whether any user could still change users and roles while they are enforced.
 #[derive(Clone, Copy, Debug, Default)]
 struct AdminStatus {
     has_admin: bool,
     has_admin_token: bool,
 }
 
-/// The hash of the element with these encoded users and roles.
+/// Hashes the encoded users and roles as an element of the state hash.
 pub(crate) fn permissions_hash(encoded: &[u8]) -> u128 {
     Hash128::element(HASH_TAG).bytes(encoded).finish()
 }

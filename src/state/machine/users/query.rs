@@ -1,4 +1,5 @@
-//! The query for who is who: the user that a client is, and the users to whom tokens belong.
+//! The identity query, which returns the client's authenticated user and the owners of given
+//! tokens.
 
 use raft_model::names::{MAX_NAME_BYTES, is_valid_name};
 use raft_model::{ByteReader, DecodeError, PutBytes};
@@ -8,27 +9,27 @@ use super::permissions::Permissions;
 use super::token::TokenHash;
 use crate::machine::fields::{MAX_KEYS, reader_after_tag};
 
-/// The first byte of the query, and that of its answer.
+/// The first bytes of the query and of its response.
 const QUERY_TAG: u8 = 15;
 const RESPONSE_TAG: u8 = 47;
 
-/// Asks which user the client itself is, and to whom some tokens belong. Any client may ask that, since
-/// only those who have a token know its hash.
+/// Queries the client's authenticated user, and the owners of some tokens. Any client may send it,
+/// since only the holder of a token knows its hash.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct UserQuery {
     /// The hashes of the tokens, at most [`MAX_KEYS`].
     pub tokens: Vec<TokenHash>,
 }
 
-/// The answer to a [`UserQuery`].
+/// The response to a [`UserQuery`].
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct UserQueryResponse {
-    /// Whether permissions are on. Otherwise everybody may do everything.
+    /// Whether permissions are enabled. Otherwise every client may do everything.
     pub is_enabled: bool,
-    /// The user that the client is, if it has shown that it is one.
+    /// The user that the client has authenticated as, if any.
     pub client: Option<String>,
-    /// The user of each token, in the order of the query. `None` if nobody has the token.
+    /// The owner of each token, in query order. `None` for an unknown token.
     pub owners: Vec<Option<String>>,
 }
 
@@ -40,7 +41,7 @@ impl UserQuery {
         self.tokens.iter().for_each(|token| out.put_slice(&token.0));
     }
 
-    /// Reads what [`UserQuery::encode`] wrote; nothing may follow it.
+    /// Decodes the output of [`UserQuery::encode`]. Rejects trailing bytes.
     pub fn decode(bytes: &[u8]) -> Result<UserQuery, DecodeError> {
         let mut reader = reader_after_tag(QUERY_TAG, "query", bytes)?;
         let count = reader.count("tokens", MAX_KEYS, TokenHash::BYTES)?;
@@ -52,13 +53,13 @@ impl UserQuery {
         Ok(UserQuery { tokens })
     }
 
-    /// Whether an encoded query is one for users.
+    /// Whether an encoded query is a user query.
     #[must_use]
     pub fn matches_tag(query: &[u8]) -> bool {
         query.first() == Some(&QUERY_TAG)
     }
 
-    /// Appends the answer to `out`. `client` is the user that asks.
+    /// Appends the response to `out`. `client` is the requesting user.
     pub fn execute(
         &self,
         client: Option<&str>,
@@ -74,7 +75,7 @@ impl UserQuery {
 }
 
 impl UserQueryResponse {
-    /// Reads the answer to a [`UserQuery`].
+    /// Decodes the response to a [`UserQuery`].
     pub fn decode(response: &[u8]) -> Result<UserQueryResponse, DecodeError> {
         let mut reader = reader_after_tag(RESPONSE_TAG, "answer", response)?;
         let is_enabled = reader.bool("enabled")?;
@@ -89,7 +90,7 @@ impl UserQueryResponse {
     }
 }
 
-/// Nobody has an empty name.
+/// Encodes `None` as the empty name, which no user can have.
 fn put_user(user: Option<&str>, out: &mut impl PutBytes) {
     out.put_short_bytes(user.unwrap_or_default().as_bytes());
 }

@@ -1,10 +1,10 @@
-//! The range of keys that a watch covers.
+//! Key ranges, as used by watches and permission checks.
 
 use raft_model::{ByteReader, DecodeError, PutBytes};
 
 use crate::machine::fields::MAX_KEY_BYTES;
 
-/// A range of keys in order. It includes its first key and excludes its end.
+/// A half-open range of keys: the start is inclusive and the end is exclusive.
 ///
 /// ```
 /// # mod raft_node { pub use raft_state::kv; }
@@ -17,7 +17,7 @@ use crate::machine::fields::MAX_KEY_BYTES;
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct KeyRange {
     start: Vec<u8>,
-    /// Empty if the range has no end.
+    /// Empty if the range has no upper bound.
     end: Vec<u8>,
 }
 
@@ -47,7 +47,7 @@ impl KeyRange {
         KeyRange { start: prefix.to_vec(), end }
     }
 
-    /// The keys from `start`, included, to `end`, excluded. An empty `end` means that there is no end.
+    /// The keys from `start` (inclusive) to `end` (exclusive). An empty `end` means no upper bound.
     #[must_use]
     pub fn between(start: &[u8], end: &[u8]) -> KeyRange {
         KeyRange { start: start.to_vec(), end: end.to_vec() }
@@ -59,7 +59,7 @@ impl KeyRange {
         &self.start
     }
 
-    /// The first key after the range; `None` if the range has no end.
+    /// The exclusive upper bound, or `None` if the range is unbounded.
     #[must_use]
     pub fn end(&self) -> Option<&[u8]> {
         Some(&self.end[..]).filter(|end| !end.is_empty())
@@ -82,13 +82,13 @@ impl KeyRange {
     ///
     /// # Panics
     ///
-    /// If `from` or `to` has 4 GiB or more: that has no encoding.
+    /// Panics if either bound is 4 GiB or longer.
     pub fn encode(&self, out: &mut impl PutBytes) {
         out.put_long_bytes(&self.start);
         out.put_long_bytes(&self.end);
     }
 
-    /// Reads what [`KeyRange::encode`] wrote; nothing may follow it.
+    /// Decodes the output of [`KeyRange::encode`]. Rejects trailing bytes.
     pub fn decode(bytes: &[u8]) -> Result<KeyRange, DecodeError> {
         let mut reader = ByteReader::new(bytes);
         let range = KeyRange::decode_from(&mut reader)?;
@@ -98,7 +98,7 @@ impl KeyRange {
 
     pub(crate) fn decode_from(reader: &mut ByteReader<'_>) -> Result<KeyRange, DecodeError> {
         let start = reader.long_bytes("from", MAX_KEY_BYTES)?.to_vec();
-        // A range of one key ends at that key with one more byte.
+        // A single-key range ends at that key plus one byte.
         let end = reader.long_bytes("to", MAX_KEY_BYTES + 1)?.to_vec();
         Ok(KeyRange { start, end })
     }

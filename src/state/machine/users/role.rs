@@ -1,4 +1,4 @@
-//! Roles: what their users may do.
+//! Roles, which grant access rights on key prefixes and cluster-wide privileges.
 
 use std::collections::BTreeMap;
 
@@ -7,16 +7,16 @@ use raft_model::{ByteReader, DecodeError, PutBytes};
 use super::range::KeyRange;
 use crate::machine::fields::read_bounded_u8;
 
-/// The longest prefix of keys in a role, in bytes.
+/// The maximum length of a key prefix in a role, in bytes.
 pub const MAX_PREFIX_BYTES: u8 = u8::MAX;
 
-/// The most prefixes of keys in a role.
+/// The maximum number of key prefixes in a role.
 pub const MAX_PREFIXES: u8 = 32;
 
-/// What can be permitted for keys.
+/// A kind of access to keys.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum AccessRight {
-    /// See keys, values and changes.
+    /// Read keys, values and changes.
     Read = 1,
     /// Create, change and delete keys.
     Write = 2,
@@ -25,10 +25,10 @@ pub enum AccessRight {
 /// The feature level that a cluster needs for a role with a [`Privilege`].
 pub const PRIVILEGES_LEVEL: u32 = 9;
 
-/// The bit of `admin` in the first byte of a role. The others are those of [`Privilege`].
+/// The `admin` bit in the first byte of an encoded role. The other bits are [`Privilege`] flags.
 const ADMIN_FLAG: u8 = 1;
 
-/// What can be permitted beside keys, short of everything.
+/// A cluster-wide permission that is narrower than admin access.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 #[non_exhaustive]
 pub enum Privilege {
@@ -66,9 +66,9 @@ impl Privilege {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Role {
     is_admin: bool,
-    /// Each is a bit.
+    /// A bit set of privileges.
     privileges: u8,
-    /// The permitted rights, each a bit, by the prefix of the keys.
+    /// A bit set of access rights for each key prefix.
     prefixes: BTreeMap<Vec<u8>, u8>,
 }
 
@@ -80,30 +80,29 @@ impl Role {
         Role { is_admin: true, privileges: 0, prefixes: BTreeMap::new() }
     }
 
-    /// Also permits this for all keys with this prefix. The empty prefix stands for all keys.
+    /// Grants `right` on all keys with `prefix`. The empty prefix matches all keys.
     pub fn permit(&mut self, prefix: &[u8], right: AccessRight) -> &mut Role {
         *self.prefixes.entry(prefix.to_vec()).or_default() |= right as u8;
         self
     }
 
-    /// Also permits this. A cluster refuses such a role until all members run version 0.8.
+    /// Grants a privilege. A cluster rejects such a role until all members run version 0.8.
     pub const fn grant(&mut self, privilege: Privilege) -> &mut Role {
         self.privileges |= privilege as u8;
         self
     }
 
-    /// Whether this was granted to the role. An admin needs no grant.
+    /// Whether `privilege` was explicitly granted. An admin needs no grant.
     #[must_use]
     pub const fn has_privilege(&self, privilege: Privilege) -> bool {
         self.privileges & privilege as u8 != 0
     }
 
-    /// The role without its privileges.
     pub(super) fn without_privileges(&self) -> Role {
         Role { privileges: 0, ..self.clone() }
     }
 
-    /// What the role permits, in words that name no keys.
+    /// Summarizes the role's permissions without revealing any key prefixes.
     #[doc(hidden)]
     #[must_use]
     pub fn summary(&self) -> String {
@@ -131,19 +130,20 @@ impl Role {
         self.is_admin
     }
 
-    /// The prefixes for which the role permits this, in order.
+    /// The prefixes on which the role grants `right`, in order.
     pub fn prefixes(&self, right: AccessRight) -> impl Iterator<Item = &[u8]> {
         let permitted = self.prefixes.iter().filter(move |(_, rights)| **rights & right as u8 != 0);
         permitted.map(|(prefix, _)| prefix.as_slice())
     }
 
-    /// Whether the role permits this for `key`.
+    /// Whether the role grants `right` on `key`.
     #[must_use]
     pub fn permits_key(&self, right: AccessRight, key: &[u8]) -> bool {
         self.is_admin || self.prefixes(right).any(|prefix| key.starts_with(prefix))
     }
 
-    /// If the role permits this for `key`, a range around it for which it does, too.
+    /// If the role grants `right` on `key`, returns a range that contains `key` and is permitted in
+    /// full.
     #[must_use]
     pub fn permitted_range(&self, right: AccessRight, key: &[u8]) -> Option<KeyRange> {
         if self.is_admin {
@@ -152,7 +152,8 @@ impl Role {
         self.prefixes(right).find(|prefix| key.starts_with(prefix)).map(KeyRange::prefix)
     }
 
-    /// Whether the role permits this for all keys of a range. One prefix must cover all of them.
+    /// Whether the role grants `right` on all keys of a range. A single prefix must cover the whole
+    /// range.
     #[must_use]
     pub fn permits_range(&self, right: AccessRight, keys: &KeyRange) -> bool {
         self.is_admin || self.prefixes(right).any(|prefix| KeyRange::prefix(prefix).covers(keys))
@@ -162,7 +163,7 @@ impl Role {
     ///
     /// # Panics
     ///
-    /// If there are more than 255 prefixes, or one has more than 255 bytes: that has no encoding.
+    /// Panics if there are more than 255 prefixes, or a prefix is longer than 255 bytes.
     pub(crate) fn encode(&self, out: &mut impl PutBytes) {
         out.put_u8(u8::from(self.is_admin) | self.privileges);
         out.put_u8(u8::try_from(self.prefixes.len()).expect("a role has at most 255 prefixes"));
@@ -174,7 +175,8 @@ impl Role {
 
     pub(crate) fn decode(reader: &mut ByteReader<'_>) -> Result<Role, DecodeError> {
         let flags = reader.u8("admin")?;
-        // The privileges are further bits of the byte that once was only a boolean.
+        // The privilege bits share a byte with the admin flag, which older versions read as a
+        // boolean.
         let is_admin = flags & ADMIN_FLAG != 0;
         let privileges = flags & !ADMIN_FLAG;
         if privileges & !(Privilege::Monitor as u8 | Privilege::Backup as u8) != 0 {

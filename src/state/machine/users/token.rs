@@ -1,4 +1,4 @@
-//! Tokens, with which a program proves which user it is.
+//! Authentication tokens, with which a client proves its identity.
 
 use std::fmt;
 
@@ -12,7 +12,7 @@ pub struct TokenHash(pub(crate) [u8; TokenHash::BYTES]);
 impl TokenHash {
     pub(crate) const BYTES: usize = 32;
 
-    /// The hash of a token, which is the text that its user has, without a line break.
+    /// Hashes a token, given as its text without a line break.
     ///
     /// ```
     /// # mod raft_node { pub use raft_state::kv; }

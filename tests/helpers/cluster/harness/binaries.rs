@@ -1,4 +1,4 @@
-//! The programs, which are other packages' binaries.
+//! Builds and runs the project's binaries, in particular `raft-ctl`.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -8,7 +8,7 @@ use super::{
     Cluster, Process, WAIT_TIMEOUT, cargo, deadline, isolated_command, repo_path, wait_until,
 };
 
-/// The exit code of a program, and what it has printed.
+/// The exit code and output of a process.
 #[derive(Debug)]
 pub struct ProcessOutput {
     pub code: i32,
@@ -17,7 +17,7 @@ pub struct ProcessOutput {
 }
 
 impl ProcessOutput {
-    /// Checks the exit code, and returns the standard output.
+    /// Asserts the exit code, and returns the standard output.
     #[track_caller]
     pub fn expect_code(self, code: i32) -> String {
         assert_eq!(self.code, code, "{}", self.combined());
@@ -30,7 +30,7 @@ impl ProcessOutput {
     }
 }
 
-/// Runs a program to its end.
+/// Runs a command to completion.
 #[track_caller]
 pub fn run(command: &mut Command) -> ProcessOutput {
     let output =
@@ -41,8 +41,8 @@ pub fn run(command: &mut Command) -> ProcessOutput {
 }
 
 impl Cluster {
-    /// `raft-ctl` with the words of this line. Without `--timeout` in it, no answer comes too late
-    /// only because the machine is busy.
+    /// Returns a `raft-ctl` command with the space-separated arguments in `line`. Unless they
+    /// include `--timeout`, the timeout is long enough for a busy host.
     pub fn ctl_command(&self, line: &str) -> Command {
         let mut command = raft_ctl(self);
         command.env("RAFT_TIMEOUT", format!("{}s", WAIT_TIMEOUT.as_secs())).args(line.split(' '));
@@ -64,19 +64,19 @@ impl Cluster {
     }
 }
 
-/// The tool, set to use the nodes of `cluster` and to run in its directory.
+/// Returns a `raft-ctl` command that uses the configuration of `cluster` and runs in its directory.
 pub fn raft_ctl(cluster: &Cluster) -> Command {
     raft_ctl_with_binary(cluster, &binary_path("raft-ctl"))
 }
 
-/// The same for the `raft-ctl` at this path.
+/// Like `raft_ctl`, but runs the binary at `path`.
 pub(super) fn raft_ctl_with_binary(cluster: &Cluster, path: &Path) -> Command {
     let mut command = isolated_command(path);
     command.current_dir(cluster.directory()).arg("--config").arg(cluster.config_path());
     command
 }
 
-/// Transfers leadership to a node, and waits until it leads.
+/// Transfers leadership to node `id`, and waits until it is the leader.
 #[track_caller]
 pub fn make_leader(cluster: &Cluster, id: u16) {
     wait_until("the node to lead", || {
@@ -85,8 +85,8 @@ pub fn make_leader(cluster: &Cluster, id: u16) {
     });
 }
 
-/// Checks that `raft-ctl health` finds nothing except slow syncs, which are due to other tests on
-/// the same machine. They may cause an election, too, so it asks again.
+/// Asserts that `raft-ctl health` reports nothing but slow syncs, which other tests on the same
+/// host cause. Slow syncs may also trigger an election, so the check is retried.
 #[track_caller]
 pub fn assert_healthy(cluster: &Cluster) {
     wait_until("the cluster to be healthy", || {
@@ -98,13 +98,14 @@ pub fn assert_healthy(cluster: &Cluster) {
     });
 }
 
-/// The path of `raft`, `raft-ctl` or `raft-gate`. A test run of one package doesn't build the binaries
-/// of others, so this builds them first. That takes no time if they are up to date, but may take minutes
-/// if not: call this before anything that has a time limit.
+/// Returns the path of `raft`, `raft-ctl` or `raft-gate`. Testing one package doesn't build the
+/// binaries of other packages, so this function builds them first. That is quick if they are up to
+/// date, but may take minutes if not: call it before starting anything that has a timeout.
 pub fn binary_path(name: &str) -> PathBuf {
     static BIN_DIR: OnceLock<PathBuf> = OnceLock::new();
     deadline::start();
-    // With the examples, the dependencies have the same features as for the tests, and aren't built again.
+    // With `--examples`, the dependencies get the same features as for the tests, and aren't
+    // rebuilt.
     let build = || {
         if cfg!(debug_assertions) {
             build_binaries("debug", &["--examples"])
@@ -115,7 +116,7 @@ pub fn binary_path(name: &str) -> PathBuf {
     BIN_DIR.get_or_init(build).join(name)
 }
 
-/// Builds the programs that users run, and returns their folder.
+/// Builds the release binaries, and returns their directory.
 pub fn build_release_binaries() -> PathBuf {
     build_binaries("release", &["--release"])
 }

@@ -11,7 +11,7 @@ use raft_wire::{Consistency, StatusReply, StatusRole};
 
 use super::{Cluster, WAIT_TIMEOUT, wait_for, wait_until};
 
-/// How a change ended.
+/// The outcome of a write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum WriteOutcome {
     Acknowledged,
@@ -23,30 +23,31 @@ pub enum WriteOutcome {
 pub struct TextClient(raft_client::Client);
 
 impl TextClient {
-    /// Puts a value, and returns how that ended.
+    /// Puts a value, and returns the outcome.
     pub fn put(&mut self, key: &str, value: &str) -> WriteOutcome {
         write_outcome(self.0.put(key.as_bytes(), value.as_bytes()))
     }
 
-    /// Repeats a put until it is acknowledged. Putting the same value again is harmless.
+    /// Retries a put until it is acknowledged. Putting the same value again is harmless.
     #[track_caller]
     pub fn put_until_acked(&mut self, key: &str, value: &str) {
         wait_until("a put to be done", || self.put(key, value) == WriteOutcome::Acknowledged);
     }
 
-    /// The present value of `key`. Retries until there is an answer.
+    /// Returns the current value of `key`. Retries until the read succeeds.
     #[track_caller]
     pub fn get(&mut self, key: &str) -> Option<String> {
         wait_for("a get to be answered", || self.try_get(key).ok())
     }
 
-    /// The present value of `key`, without retries.
+    /// Returns the current value of `key`, without retries.
     pub fn try_get(&mut self, key: &str) -> Result<Option<String>, ClientError> {
         let response = self.0.get(&[key.as_bytes()])?;
         Ok(response.answer.into_iter().next().flatten().map(|value| into_string(value.value)))
     }
 
-    /// All keys and values. This is the present state only if nothing changes meanwhile.
+    /// Returns all keys and values. The result is the current state only if there are no concurrent
+    /// writes.
     #[track_caller]
     pub fn scan(&mut self) -> BTreeMap<String, String> {
         let mut pairs = BTreeMap::new();
@@ -84,12 +85,12 @@ impl Cluster {
         TextClient(self.library_client())
     }
 
-    /// The same, but the library's own type.
+    /// Like `client`, but returns the client library's type.
     pub fn library_client(&self) -> raft_client::Client {
         raft_client::Client::new(self.client_options(self.ids()))
     }
 
-    /// The options of a client that retries until the result of a call is known.
+    /// Options for a client that retries until the outcome of a request is known.
     pub fn retrying_options(&self) -> Options {
         Options { timeout: WAIT_TIMEOUT, ..self.client_options(self.ids()) }
     }
@@ -109,7 +110,7 @@ impl Cluster {
         TextClient(raft_client::Client::new(Options { fixed: true, ..self.client_options(ids) }))
     }
 
-    /// A client that pipelines many changes, in a session of this name.
+    /// A client that pipelines writes in a session called `name`.
     #[track_caller]
     pub fn pipeline(&self, name: &str) -> Pipeline {
         wait_for("a session to be opened", || {
@@ -117,7 +118,7 @@ impl Cluster {
         })
     }
 
-    /// The options of a client of these nodes.
+    /// Options for a client of the given nodes.
     pub fn client_options(&self, ids: impl IntoIterator<Item = u16>) -> Options {
         let endpoint = |id| {
             let (host, port) = self.address(id);
@@ -127,26 +128,26 @@ impl Cluster {
         Options::new(ids.into_iter().map(endpoint).collect())
     }
 
-    /// The status of a node, if it answers.
+    /// Returns the status of a node, or `None` if it doesn't respond.
     pub fn status(&self, id: u16) -> Option<StatusReply> {
         let timeout = Duration::from_secs(2);
         let options = Options { fixed: true, patient: false, timeout, ..self.client_options([id]) };
         raft_client::Client::new(options).status().ok().map(|status| *status)
     }
 
-    /// The status of a node, once it answers.
+    /// Waits until a node responds, and returns its status.
     #[track_caller]
     pub fn wait_for_status(&self, id: u16) -> StatusReply {
         wait_for("the node to answer", || self.status(id))
     }
 
-    /// Waits until there is a leader that has applied all committed entries. Returns its number.
+    /// Waits until there is a leader that has applied all committed entries. Returns its node id.
     #[track_caller]
     pub fn wait_for_leader(&self) -> u16 {
         self.wait_for_leader_status().node.id.number()
     }
 
-    /// The same, but returns the leader's status.
+    /// Like `wait_for_leader`, but returns the leader's status.
     #[track_caller]
     pub fn wait_for_leader_status(&self) -> StatusReply {
         wait_for("a leader", || {
@@ -158,21 +159,21 @@ impl Cluster {
         })
     }
 
-    /// Waits for a leader, and returns the other nodes in the order of their numbers.
+    /// Waits for a leader, and returns the ids of the other nodes in ascending order.
     #[track_caller]
     pub fn wait_for_followers(&self) -> Vec<u16> {
         let leader = self.wait_for_leader();
         self.ids().filter(|id| *id != leader).collect()
     }
 
-    /// Waits until every node answers.
+    /// Waits until every node responds to status requests.
     #[track_caller]
     pub fn wait_until_all_respond(&self) {
         wait_until("all nodes to answer", || self.ids().all(|id| self.status(id).is_some()));
     }
 
-    /// Waits until another node than `old_leader` leads. Returns its status. `old_leader` isn't asked, since it may
-    /// be paused.
+    /// Waits for a leader other than `old_leader`, and returns its status. `old_leader` isn't
+    /// queried, since it may be paused.
     #[track_caller]
     pub fn wait_for_successor(&self, old_leader: u16) -> StatusReply {
         wait_for("another leader", || {
@@ -182,8 +183,9 @@ impl Cluster {
         })
     }
 
-    /// Waits until all nodes know a leader and have applied the same entries, and checks that they have
-    /// the same state. Nodes that were restored from a backup have the same entries before there is a leader.
+    /// Waits until all nodes know a leader and have applied the same entries, then asserts that
+    /// their state hashes match. Equal entries alone aren't enough: nodes restored from a backup
+    /// have them before there is a leader.
     #[track_caller]
     pub fn wait_for_convergence(&self) {
         let hashes = wait_for("all nodes to have the same entries", || {

@@ -11,29 +11,29 @@ use tempfile::TempDir;
 
 use super::{Process, isolated_command, raft_command, wrapped_raft_command};
 
-/// The name of the configuration that the cluster is formed with.
+/// The configuration file that the cluster is bootstrapped with.
 const DEFAULT_CONFIG_FILE: &str = "raft.ini";
 
-/// The name of the configuration that contains the spare nodes, too.
+/// The configuration file that also lists the spare nodes.
 pub const EXPANDED_CONFIG_FILE: &str = "grown.ini";
 
-/// No entries before a snapshot stay in the log, not even for followers that lag.
+/// Settings that compact the log right up to each snapshot, even if followers lag.
 pub const NO_LOG_RETENTION: &str = "[Snapshot]\nKeepEntries = 0\nMaxLagSize = 0B";
 
-/// How a cluster differs from the usual one.
+/// The size and settings of a test cluster.
 #[derive(Clone)]
 pub struct ClusterSpec {
-    /// How many nodes it has.
+    /// The number of initial members.
     pub nodes: u16,
-    /// How many further nodes may join it. They have the next numbers, and a separate configuration
-    /// that contains all nodes.
+    /// The number of additional nodes that may join. They get the next node ids, and use a separate
+    /// configuration file that lists all nodes.
     pub spares: u16,
     /// The name of the cluster.
     pub name: &'static str,
-    /// The election timeout. On an overloaded machine, a node may pause for longer than the usual
-    /// one. Tests that need the same leader from beginning to end set a longer one.
+    /// The election timeout. On an overloaded host, a node may pause for longer than the default.
+    /// Tests that need the same leader throughout set a longer timeout.
     pub election_timeout: &'static str,
-    /// Further lines of `[Cluster]`.
+    /// Additional lines for the `[Cluster]` section.
     pub extra_settings: &'static str,
 }
 
@@ -46,7 +46,7 @@ impl ClusterSpec {
         extra_settings: "",
     };
     pub const SINGLE_NODE: ClusterSpec = ClusterSpec { nodes: 1, ..ClusterSpec::DEFAULT };
-    /// No election happens only because the machine is busy.
+    /// A long election timeout, so that a busy host doesn't cause elections.
     pub const STABLE_LEADER: ClusterSpec =
         ClusterSpec { election_timeout: "3s", ..ClusterSpec::DEFAULT };
 }
@@ -57,24 +57,24 @@ impl Default for ClusterSpec {
     }
 }
 
-/// A temporary directory with a raft.ini, and the processes that were started from it. Dropping it
-/// ends the processes and removes the directory.
+/// A temporary directory with a raft.ini, and the processes that were started from it. Dropping the
+/// cluster kills the processes and removes the directory.
 pub struct Cluster {
-    /// Dropped before the directory in which they run.
+    /// Declared first, so that the processes are dropped before their working directory.
     nodes: Vec<Option<Process>>,
     initial_members: u16,
     directory: TempDir,
     ports: Vec<u16>,
-    /// The search for free ports goes on here.
+    /// Where the search for a free port resumes.
     next_port: AtomicU16,
     host: IpAddr,
     start_count: AtomicU32,
-    /// What its nodes run, at first `raft`.
+    /// The binary that the nodes run. Defaults to `raft`.
     pub node_binary: PathBuf,
 }
 
 impl Cluster {
-    /// A cluster whose nodes haven't been started yet.
+    /// Creates a cluster without starting its nodes.
     pub fn new(spec: &ClusterSpec) -> Cluster {
         let ClusterSpec { name, election_timeout, extra_settings, .. } = spec;
         let settings = format!(
@@ -84,8 +84,8 @@ impl Cluster {
         Cluster::with_settings(spec.nodes, spec.spares, &settings)
     }
 
-    /// The same without the settings of the tests, as benchmarks need it. `settings`
-    /// has lines of `[Cluster]`, then any further sections. All other keys keep their defaults.
+    /// Like `new`, but without the test settings, for benchmarks. `settings` holds lines for
+    /// `[Cluster]`, followed by any other sections. All other keys keep their defaults.
     pub fn with_settings(initial_members: u16, spares: u16, settings: &str) -> Cluster {
         let directory = tempfile::Builder::new()
             .prefix("raft-")
@@ -117,19 +117,19 @@ impl Cluster {
         }
     }
 
-    /// Adds lines to the configuration. A running node reads them only when it is told to.
+    /// Appends lines to raft.ini. A running node sees them only when it reloads the file.
     pub fn append_config(&self, lines: &str) {
         self.write_config(&format!("{}\n{lines}\n", self.config()));
     }
 
-    /// Replaces a text in the configuration.
+    /// Replaces `from`, which must be present, with `to` in raft.ini.
     #[track_caller]
     pub fn replace_in_config(&self, from: &str, to: &str) {
         assert!(self.config().contains(from), "{from}");
         self.write_config(&self.config().replace(from, to));
     }
 
-    /// Gives each node another port, also in the configuration.
+    /// Gives each node a new port, and updates raft.ini.
     pub fn reassign_ports(&mut self) {
         for index in 0..self.ports.len() {
             let port = self.allocate_port();
@@ -141,7 +141,8 @@ impl Cluster {
         }
     }
 
-    /// A cluster with this mode of TLS and the files of `raft-ctl tls init`. No node runs yet.
+    /// Creates a cluster with the given TLS mode and runs `raft-ctl tls init`, without starting the
+    /// nodes.
     pub fn with_tls(spec: &ClusterSpec, mode: &str) -> Cluster {
         let cluster = Cluster::new(spec);
         let directory = cluster.directory().join("tls");
@@ -151,12 +152,12 @@ impl Cluster {
         cluster
     }
 
-    /// A cluster whose nodes have all been started.
+    /// Creates a cluster and starts its initial members.
     pub fn start(spec: &ClusterSpec) -> Cluster {
         Cluster::start_with(spec, "")
     }
 
-    /// The same with further lines in the configuration.
+    /// Like `start`, with additional lines in raft.ini.
     pub fn start_with(spec: &ClusterSpec, lines: &str) -> Cluster {
         let mut cluster = Cluster::new(spec);
         cluster.append_config(lines);
@@ -164,7 +165,7 @@ impl Cluster {
         cluster
     }
 
-    /// A cluster that has a leader.
+    /// Starts a cluster and waits until it has a leader.
     #[track_caller]
     pub fn start_and_elect(spec: &ClusterSpec) -> Cluster {
         let cluster = Cluster::start(spec);
@@ -172,7 +173,7 @@ impl Cluster {
         cluster
     }
 
-    /// Sends all nodes a signal at once. Returns their exit codes.
+    /// Sends `signal` to all nodes, then waits for them to exit. Returns their exit codes.
     #[track_caller]
     pub fn stop_all(&mut self, signal: Signal) -> Vec<i32> {
         self.ids().for_each(|id| self.node(id).signal(signal));
@@ -192,26 +193,25 @@ impl Cluster {
         self.start_node_with(id, &[]);
     }
 
-    /// Starts a node with further flags.
+    /// Starts a node with additional flags.
     pub fn start_node_with(&mut self, id: u16, flags: &[&str]) {
         let config_file =
             if id > self.initial_members { EXPANDED_CONFIG_FILE } else { DEFAULT_CONFIG_FILE };
         self.start_node_with_config(id, config_file, flags);
     }
 
-    /// Starts a node with another configuration.
+    /// Starts a node with the given configuration file.
     pub fn start_node_with_config(&mut self, id: u16, config_file: &str, flags: &[&str]) {
         self.start_node_with_command(isolated_command(&self.node_binary), id, config_file, flags);
     }
 
-    /// Starts a node of another version, whose program is at this path.
+    /// Starts a node from the binary at `path`, such as that of another release.
     pub fn start_node_with_binary(&mut self, id: u16, path: &Path) {
         self.start_node_with_command(isolated_command(path), id, DEFAULT_CONFIG_FILE, &[]);
     }
 
-    /// Starts a node through another program, which gets the node's command line as its last
-    /// arguments. The program must replace itself with the node, so that ending this process ends
-    /// the node.
+    /// Starts a node through a wrapper program, which gets the node's command line as its last
+    /// arguments. The wrapper must `exec` the node, so that killing the process kills the node.
     pub fn start_node_with_wrapper(&mut self, id: u16, wrapper: &[&str]) {
         self.start_node_with_command(wrapped_raft_command(wrapper), id, DEFAULT_CONFIG_FILE, &[]);
     }
@@ -227,7 +227,7 @@ impl Cluster {
         self.nodes[usize::from(id) - 1] = Some(self.spawn(command, id, config_file, flags));
     }
 
-    /// Writes a configuration that contains only this node.
+    /// Writes a configuration file that lists only node `id`, and returns its name.
     pub fn write_single_node_config(&self, id: u16) -> String {
         let (host, port) = self.address(id);
         let lines = self.config();
@@ -241,7 +241,7 @@ impl Cluster {
         config_file
     }
 
-    /// A process that is started as node `id`, in addition to the cluster's own node `id`.
+    /// Starts an additional process as node `id`. The cluster doesn't track it.
     pub fn spawn_node(&mut self, id: u16, flags: &[&str]) -> Process {
         self.spawn(isolated_command(&self.node_binary), id, DEFAULT_CONFIG_FILE, flags)
     }
@@ -251,7 +251,7 @@ impl Cluster {
         self.launch(command, &format!("node {id}"))
     }
 
-    /// Starts all nodes under one supervisor, which this command runs.
+    /// Runs `command` with `--all`, which starts all nodes under one supervisor.
     pub fn supervise(&self, mut command: Command, flags: &[&str]) -> Process {
         command.args(["-c", DEFAULT_CONFIG_FILE, "--all"]).args(flags);
         self.launch(command, "all nodes")
@@ -292,7 +292,7 @@ impl Cluster {
         fs::read_to_string(self.config_path()).expect("the file is there")
     }
 
-    /// Replaces raft.ini at once, so that a node that is starting doesn't read half of it.
+    /// Replaces raft.ini atomically, so that a starting node doesn't read a partial file.
     pub fn write_config(&self, text: &str) {
         let temp_path = self.directory.path().join("raft.ini.new");
         fs::write(&temp_path, text).expect("it can be written");
@@ -303,19 +303,19 @@ impl Cluster {
         self.directory.path().join("data").join(id.to_string())
     }
 
-    /// Where node `id` is reached.
+    /// The host and port of node `id`.
     pub fn address(&self, id: u16) -> (IpAddr, u16) {
         (self.host, self.ports[usize::from(id) - 1])
     }
 
-    /// A port at the nodes' address that nothing else in this test uses.
+    /// Returns a port on the nodes' IP address that nothing else in this test uses.
     pub fn allocate_port(&self) -> u16 {
         free_port(self.host, &self.next_port)
     }
 }
 
-/// An address of the loopback network that no other test on this machine uses, so that ports never
-/// collide, outgoing ones included.
+/// Returns a loopback address that no other test on this host uses, so that ports never collide,
+/// including those of outbound connections.
 fn unique_loopback_address() -> IpAddr {
     static CLUSTER_COUNT: AtomicU32 = AtomicU32::new(0);
     let cluster_index = CLUSTER_COUNT.fetch_add(1, Ordering::Relaxed);
@@ -324,11 +324,10 @@ fn unique_loopback_address() -> IpAddr {
     IpAddr::V4(Ipv4Addr::new(127, high, middle, low))
 }
 
-/// The first port that a node gets. It lies outside the range from which the system chooses ports,
-/// since it could choose that of a node that isn't running at the moment.
+/// The first port assigned to a node. It is outside the ephemeral range, since the OS could
+/// otherwise hand out the port of a stopped node.
 const FIRST_PORT: u16 = 20_000;
 
-/// The next free port.
 fn free_port(host: IpAddr, next: &AtomicU16) -> u16 {
     loop {
         let port = next.fetch_add(1, Ordering::Relaxed);
@@ -350,7 +349,7 @@ fn render_config(settings: &str, host: IpAddr, ports: &[u16], data_dir: &Path) -
     text
 }
 
-/// Node 1 is A, as in the raft.ini that comes with the project.
+/// Returns the label of a node. Node 1 is A, as in the project's sample raft.ini.
 pub fn node_label(id: u16) -> char {
     char::from(b'A' + id as u8 - 1)
 }

@@ -1,4 +1,4 @@
-//! A fake node, with which a test decides what the node receives and sends.
+//! A fake peer, with which a test controls the bootstrap handshake of a real node.
 
 use std::io::Write;
 use std::net::{IpAddr, TcpListener, TcpStream};
@@ -15,7 +15,7 @@ use raft_wire::{
 use super::raw::fill_reader;
 use super::{WAIT_TIMEOUT, wait_for};
 
-/// A fake member that listens on the address of a node that doesn't run.
+/// A fake member that listens on the address of a node that isn't running.
 pub struct FakePeer {
     listener: TcpListener,
     member: Member,
@@ -29,8 +29,8 @@ impl FakePeer {
         FakePeer { listener, member, cluster: None }
     }
 
-    /// Plays an empty node until another node offers it a bootstrap entry. The other node never
-    /// gets an answer.
+    /// Acts as an empty node until another node offers it a bootstrap entry. Never replies to the
+    /// offer.
     pub fn wait_for_offer(self) -> BootstrapEntry {
         loop {
             let mut connection = self.accept();
@@ -42,7 +42,7 @@ impl FakePeer {
         }
     }
 
-    /// Accepts the bootstrap entry that it is offered, and votes for the founder. Returns the
+    /// Accepts the offered bootstrap entry, and votes for the node that created it. Returns the
     /// connection.
     pub fn join_and_vote(mut self) -> TcpStream {
         loop {
@@ -75,7 +75,7 @@ impl FakePeer {
         }
     }
 
-    /// Accepts the next connection and answers the hello.
+    /// Accepts the next connection and completes the handshake.
     fn accept(&self) -> InboundConnection {
         let (stream, _) = wait_for("somebody to call", || self.listener.accept().ok());
         stream.set_nonblocking(false).expect("a socket can be made to wait");
@@ -97,7 +97,7 @@ impl FakePeer {
         connection
     }
 
-    /// The answer of a node with the same configuration file.
+    /// Builds the reply that a node with the same configuration file would send.
     fn hello_reply(&self, hello: &Hello) -> HelloReply {
         let dialer = hello.party.member.expect("a node calls");
         let peer_info = PeerInfo {
@@ -129,7 +129,7 @@ struct InboundConnection {
 }
 
 impl InboundConnection {
-    /// The next message; `None` once the other node has closed the connection.
+    /// Returns the next message, or `None` once the other node has closed the connection.
     fn receive(&mut self) -> Option<DecodedFrame> {
         loop {
             let frame: Option<Frame> =
@@ -150,7 +150,7 @@ impl InboundConnection {
     }
 
     fn send_bytes(&mut self, bytes: &[u8]) {
-        // The other node may have closed the connection. Then it connects again.
+        // The other node may have closed the connection, in which case it reconnects.
         let _ = self.stream.write_all(bytes);
     }
 }

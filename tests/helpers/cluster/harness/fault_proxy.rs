@@ -1,4 +1,4 @@
-//! Taps: proxies between the members of a cluster that can withhold certain messages.
+//! TCP proxies between the members of a cluster that can delay traffic or drop selected messages.
 
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, Shutdown, TcpListener, TcpStream};
@@ -14,14 +14,15 @@ use raft_wire::{
     ConnectionKind, DecodedFrame, FrameReader, Hello, HelloReply, TrafficKind, WireError,
 };
 
-/// What a tap withholds, together with everything after it on the same connection.
+/// Selects the messages that a proxy drops. Everything after a match on the same connection is
+/// dropped too.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DropRule {
-    /// The configuration that begins a change of voters.
+    /// The configuration that starts a membership change.
     PreparedConfig,
     /// The joint configuration, which has two sets of voters.
     JointConfig,
-    /// The configuration that ends a change.
+    /// The configuration that completes a membership change.
     FinalConfig,
     /// Any entry for this node.
     EntriesFor(u16),
@@ -31,21 +32,21 @@ pub enum DropRule {
     Between(u16, u16),
 }
 
-/// All taps of a cluster.
+/// Controls all proxies of a cluster.
 #[derive(Clone, Default)]
 pub struct FaultInjector(Arc<Mutex<FaultState>>);
 
 #[derive(Default)]
 struct FaultState {
     drop_rule: Option<DropRule>,
-    /// The sender of a message that was withheld.
+    /// The sender of the last message that matched the rule.
     dropped_sender: Option<u16>,
     delay: Duration,
 }
 
 impl FaultInjector {
-    /// Forwards connections to a node in both directions. The tap has the node's address, and the
-    /// node listens on another one.
+    /// Starts a proxy for a node. The proxy listens on the node's advertised `address`, and
+    /// forwards connections to `target`, where the node really listens.
     pub fn start_proxy(&self, address: (IpAddr, u16), target: (IpAddr, u16)) -> FaultProxy {
         let listener = TcpListener::bind(address).expect("the port is free");
         let (injector, stop) = (self.clone(), Arc::new(AtomicBool::default()));
@@ -62,18 +63,18 @@ impl FaultInjector {
         proxy
     }
 
-    /// Withholds this from now on, or nothing if it is `None`. Withheld messages are lost.
+    /// Drops the messages that match `rule` from now on, or none if it is `None`.
     pub fn set_drop_rule(&self, rule: Option<DropRule>) {
         let mut state = self.state();
         (state.drop_rule, state.dropped_sender) = (rule, None);
     }
 
-    /// Forwards everything so much later from now on.
+    /// Delays all forwarded traffic from now on.
     pub fn set_delay(&self, delay: Duration) {
         self.state().delay = delay;
     }
 
-    /// The node whose message was withheld, if there was one.
+    /// The node whose message was dropped, if any.
     pub fn dropped_sender(&self) -> Option<u16> {
         self.state().dropped_sender
     }
@@ -95,7 +96,7 @@ impl FaultInjector {
         }
     }
 
-    /// Forwards messages until one is to be withheld.
+    /// Forwards messages until one matches the drop rule.
     fn forward(
         &self,
         mut decoder: StreamDecoder,
@@ -141,7 +142,7 @@ impl FaultInjector {
     }
 }
 
-/// The tap at the address of a node.
+/// The proxy in front of one node. It stops accepting connections when dropped.
 pub struct FaultProxy {
     address: (IpAddr, u16),
     stop: Arc<AtomicBool>,
@@ -150,7 +151,7 @@ pub struct FaultProxy {
 impl Drop for FaultProxy {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
-        // The thread is waiting for a connection.
+        // Wake the thread, which is blocked in `accept`.
         let _ = TcpStream::connect(self.address);
     }
 }
@@ -160,7 +161,7 @@ struct StreamDecoder {
     reader: FrameReader,
     sender: Option<u16>,
     recipient: Option<u16>,
-    /// The sender isn't a member.
+    /// Set if the connection isn't between two members, or can't be decoded.
     is_disabled: bool,
 }
 
@@ -214,7 +215,8 @@ impl DropRule {
         }
     }
 
-    /// The step of a membership change that an entry begins.
+    /// Returns the rule for the membership change step that `entry` starts, if it is a
+    /// configuration entry.
     fn for_config_entry(entry: EntryRef<'_>) -> Option<DropRule> {
         if entry.kind() != EntryKind::CONFIGURATION {
             return None;

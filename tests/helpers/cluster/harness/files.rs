@@ -1,4 +1,4 @@
-//! Finds, copies and damages files.
+//! Finds, copies and corrupts files.
 
 use std::fs::{self, OpenOptions};
 use std::os::unix::fs::FileExt;
@@ -7,7 +7,8 @@ use std::process::Command;
 
 use super::{Cluster, run};
 
-/// The files with this extension in a folder of a node's directory, the oldest first.
+/// Returns the files with the given extension in a subdirectory of a node's data directory, oldest
+/// first.
 pub fn data_files(cluster: &Cluster, id: u16, subdirectory: &str, extension: &str) -> Vec<PathBuf> {
     let entries = fs::read_dir(cluster.data_directory(id).join(subdirectory)).expect("it is there");
     let paths = entries.flatten().map(|entry| entry.path());
@@ -17,7 +18,7 @@ pub fn data_files(cluster: &Cluster, id: u16, subdirectory: &str, extension: &st
     found
 }
 
-/// Where a file contains this text first.
+/// Returns the offset of the first occurrence of `text` in a file.
 pub fn find_in_file(path: &Path, text: &str) -> u64 {
     let bytes = fs::read(path).expect("it can be read");
     let offset = bytes.windows(text.len()).position(|window| window == text.as_bytes());

@@ -1,4 +1,4 @@
-//! The harness of the tests and benchmarks with real processes.
+//! The harness for tests and benchmarks that run nodes as real processes.
 
 mod binaries;
 mod client;
@@ -29,7 +29,7 @@ pub use raft_test_support::wait::{WAIT_TIMEOUT, wait_for, wait_until, wait_up_to
 pub use releases::{Release, ReleaseCheckout};
 pub use volume::TestVolume;
 
-/// Waits until other threads have counted so many more successes.
+/// Waits until other threads have increased `successes` by `count`.
 #[track_caller]
 pub fn wait_for_more_successes(successes: &AtomicU64, count: u64) {
     let target = successes.load(Ordering::Relaxed) + count;
@@ -43,13 +43,13 @@ pub fn assert_contains(text: &str, parts: &[&str]) {
     }
 }
 
-/// The first field of this name in JSON that is a string.
+/// Returns the value of the first string field called `name` in `json`.
 pub fn json_string_field<'a>(json: &'a str, name: &str) -> Option<&'a str> {
     let (_, rest) = json.split_once(&format!("\"{name}\":\""))?;
     rest.split('"').next()
 }
 
-/// The whole number that follows the first `name` in a text.
+/// Returns the integer that follows the first occurrence of `name` in `text`.
 #[track_caller]
 pub fn number_after(text: &str, name: &str) -> u64 {
     let (_, rest) = text.split_once(name).expect(text);
@@ -57,25 +57,26 @@ pub fn number_after(text: &str, name: &str) -> u64 {
     digits.parse().expect(text)
 }
 
-/// The path of a file of this repository.
+/// Resolves a path relative to the repository root.
 pub fn repo_path(path: &str) -> PathBuf {
     let manifest_dir = Path::new(env!("CARGO_MANIFEST_DIR"));
     manifest_dir.ancestors().nth(3).expect("the helpers are in the repository").join(path)
 }
 
-/// The binary under test, started by a program that gets it as its last argument.
+/// Returns a command that runs `wrapper` with the path of the `raft` binary as its last argument.
 pub fn wrapped_raft_command(wrapper: &[&str]) -> Command {
     let mut command = isolated_command(Path::new(wrapper[0]));
     command.args(&wrapper[1..]).arg(raft_command().get_program());
     command
 }
 
-/// The binary under test.
+/// Returns a command that runs the `raft` binary.
 pub fn raft_command() -> Command {
     isolated_command(&binary_path("raft"))
 }
 
-/// A program of this project, without the environment variables that choose a configuration.
+/// Returns a command that runs the binary at `path` without colors and without inherited `RAFT_*`
+/// variables, which would affect its configuration.
 pub fn isolated_command(path: &Path) -> Command {
     deadline::start();
     let mut command = Command::new(path);

@@ -1,4 +1,4 @@
-//! Raw connections, for what no client of the library does.
+//! Raw wire-protocol connections, for behaviour that the client library can't produce.
 
 use std::io::{ErrorKind, Write};
 use std::net::TcpStream;
@@ -14,12 +14,12 @@ use raft_wire::{
 
 use super::{Cluster, WAIT_TIMEOUT, wait_for};
 
-/// The hello of a client.
+/// Encodes a client's hello (handshake message).
 pub fn client_hello() -> BytesMut {
     client_hello_with(|_| {})
 }
 
-/// The hello of a client after a change.
+/// Encodes a client's hello after applying `modify` to it.
 pub fn client_hello_with(modify: impl FnOnce(&mut Hello)) -> BytesMut {
     let (mut bytes, mut reader) = (Vec::new(), FrameReader::inbound());
     let mut channel = Channel::new(&HandshakeOptions::new(None, StartNumber(1)), None);
@@ -32,28 +32,29 @@ pub fn client_hello_with(modify: impl FnOnce(&mut Hello)) -> BytesMut {
     bytes
 }
 
-/// A connection to node `id` on which nothing has been sent.
+/// Connects to node `id` without sending anything.
 pub fn connect(cluster: &Cluster, id: u16) -> TcpStream {
     let stream = TcpStream::connect(cluster.address(id)).expect("the node listens");
     stream.set_read_timeout(Some(WAIT_TIMEOUT)).expect("a timeout can be set");
     stream
 }
 
-/// A connection to node `id` on which a client has sent its hello.
+/// Connects to node `id` and sends a client's hello.
 pub fn connect_with_hello(cluster: &Cluster, id: u16) -> TcpStream {
     let mut stream = connect(cluster, id);
     stream.write_all(&client_hello()).expect("the kernel takes it");
     stream
 }
 
-/// The same request many times.
+/// Encodes `count` copies of a request, with consecutive ids.
 pub fn repeat_request(count: u64, body: &RequestBody) -> BytesMut {
     let mut bytes = BytesMut::new();
     (0..count).for_each(|id| Request { id, timeout_ms: 0, body: body.clone() }.encode(&mut bytes));
     bytes
 }
 
-/// Waits for some bytes of a blocking socket. Returns false once the other side has closed it.
+/// Blocks until bytes arrive, and feeds them to `reader`. Returns false once the peer has closed
+/// the connection.
 #[track_caller]
 pub(super) fn fill_reader(reader: &mut FrameReader, mut stream: &TcpStream) -> bool {
     match stream.peek(&mut [0; 64 << 10]) {
@@ -64,7 +65,7 @@ pub(super) fn fill_reader(reader: &mut FrameReader, mut stream: &TcpStream) -> b
     }
 }
 
-/// A client that sends each request once, and reads the replies when the test wants.
+/// A client that never retries, and reads replies only on demand.
 pub struct Client {
     stream: TcpStream,
     reader: FrameReader,
@@ -86,7 +87,7 @@ impl Client {
         Client { stream, reader, last_id: 0 }
     }
 
-    /// Sends a request, and returns its number.
+    /// Sends a request, and returns its id.
     pub fn send(&mut self, body: RequestBody) -> u64 {
         self.last_id += 1;
         let (mut bytes, timeout_ms) = (BytesMut::new(), WAIT_TIMEOUT.as_millis() as u32);
@@ -111,7 +112,7 @@ impl Client {
     }
 }
 
-/// Waits for the answer to the hello. A refusal is an error with its text.
+/// Waits for the hello reply. If the node rejects the hello, returns its message as the error.
 #[track_caller]
 pub fn read_hello_reply(stream: &mut TcpStream) -> Result<(), String> {
     stream.set_read_timeout(Some(Duration::from_millis(20))).expect("a timeout can be set");

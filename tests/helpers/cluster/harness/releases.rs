@@ -1,4 +1,4 @@
-//! The releases, whose sources are in the history of this project.
+//! Extracts earlier releases from the git history and builds them, for compatibility tests.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -14,13 +14,15 @@ use super::{Cluster, deadline, repo_path, run};
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Release {
     V0_1,
-    /// The first one with a gate, users and TLS.
+    /// The first release with the gate, users and TLS.
     V0_4,
-    /// The first one with collections, etcd's gRPC, and a library for own state machines.
+    /// The first release with collections, etcd's gRPC API, and a library for custom state
+    /// machines.
     V0_8,
-    /// The first one with the continuous backup, `AutoJoin` and state machines on disk.
+    /// The first release with continuous backup, `AutoJoin` and on-disk state machines.
     V0_9,
-    /// The first one with the Sentinel port, merged archive files and detection of copied data directories.
+    /// The first release with the Sentinel port, merged archive files and detection of copied data
+    /// directories.
     V0_10,
 }
 
@@ -50,10 +52,10 @@ impl Release {
     }
 }
 
-/// The sources of a release, and its programs once they are built.
+/// The sources of a release, and its binaries once they are built.
 pub struct ReleaseCheckout {
     pub release: Release,
-    /// Everything about it is below this folder of the target directory.
+    /// The subdirectory of the target directory that holds the sources and binaries.
     directory: PathBuf,
 }
 
@@ -68,7 +70,7 @@ impl ReleaseCheckout {
         &CHECKOUTS.get_or_init(|| Release::ALL.map(unpack))[release as usize]
     }
 
-    /// This release and all later ones.
+    /// Returns the sources of `first` and all later releases.
     pub fn unpacked_since(first: Release) -> impl Iterator<Item = &'static ReleaseCheckout> {
         Release::ALL
             .into_iter()
@@ -76,14 +78,15 @@ impl ReleaseCheckout {
             .map(ReleaseCheckout::unpacked)
     }
 
-    /// A release whose programs are built, which takes minutes the first time.
+    /// Returns a release after building its binaries, which takes minutes the first time.
     pub fn built(release: Release) -> &'static ReleaseCheckout {
         let checkout = ReleaseCheckout::unpacked(release);
         checkout.build();
         checkout
     }
 
-    /// The newest release, built. Under `tools/test --full`, all releases from this one on.
+    /// Builds and returns the newest release or, under `tools/test --full`, `first` and all later
+    /// releases.
     pub fn built_since(first: Release) -> impl Iterator<Item = &'static ReleaseCheckout> {
         let is_full = std::env::var_os("FULL_TESTS").is_some();
         let first = if is_full { first } else { Release::NEWEST };
@@ -96,14 +99,14 @@ impl ReleaseCheckout {
         let mut cargo = self.cargo("sources", &["build", "--workspace"]);
         for (package, binary) in &binaries[..if self.release == Release::V0_1 { 2 } else { 3 }] {
             cargo.args(["--bin", binary]);
-            // Compiling them is most of the time, and they needn't be fast.
+            // These packages dominate the build time, and needn't run fast.
             cargo.args(["--config", &format!("profile.dev.package.{package}.opt-level=0")]);
         }
         run(&mut cargo).expect_code(0);
     }
 
-    /// Compiles its examples with the present library, and the `raft-ctl` of version 0.1. The tools of
-    /// later releases use much of what any version may change.
+    /// Checks that the release's examples compile against the current library, and for version 0.1
+    /// also its `raft-ctl`. The tools of later releases depend heavily on unstable API.
     pub fn check_api_compatibility(&self) {
         let (root, workspace) = (repo_path(""), self.directory.join("programs"));
         let sources = self.directory.join("sources");
@@ -115,7 +118,8 @@ impl ReleaseCheckout {
         let manifest = manifest.replace("\nmissing_docs", "\ndeprecated = \"allow\"\nmissing_docs");
         // The `raft-ctl` of an earlier release has no inner crates.
         let manifest = manifest.replace("    \"tools/raft-ctl/", "# ");
-        // A write would go through a link that an earlier run has left. A rename replaces it.
+        // A direct write would follow a symlink left by an earlier run. A rename replaces the
+        // symlink.
         fs::write(workspace.join("manifest"), manifest).expect("it can be written");
         fs::rename(workspace.join("manifest"), workspace.join("Cargo.toml"))
             .expect("it can be renamed");
@@ -124,7 +128,8 @@ impl ReleaseCheckout {
         }
         ensure_symlink(&sources.join("examples"), &workspace.join("examples"));
         let mut cargo = self.cargo("programs", &["check", "--package", "raft-node", "--examples"]);
-        // The same packages for each release ask for the same features of the dependencies.
+        // Selecting the same packages for every release keeps the features of the dependencies the
+        // same.
         cargo.args(["--package", "raft-ctl"]);
         if self.release == Release::V0_1 {
             ensure_symlink(&sources.join("tools/raft-ctl"), &workspace.join("tools/raft-ctl"));
@@ -135,7 +140,7 @@ impl ReleaseCheckout {
         run(&mut cargo).expect_code(0);
     }
 
-    /// The text of one of its files.
+    /// Reads a file from the release's source tree.
     pub fn read_source(&self, path: &str) -> String {
         fs::read_to_string(self.directory.join("sources").join(path)).expect("it had this file")
     }
@@ -148,21 +153,23 @@ impl ReleaseCheckout {
         self.directory.join("debug/raft-gate")
     }
 
-    /// Its `raft-ctl`, set to use the nodes of `cluster`.
+    /// Returns a command that runs the release's `raft-ctl` against `cluster`.
     pub fn raft_ctl(&self, cluster: &Cluster) -> Command {
         binaries::raft_ctl_with_binary(cluster, &self.directory.join("debug/raft-ctl"))
     }
 
-    /// Cargo in one of the folders. It shares the dependencies that are already built.
+    /// Returns a cargo command for the subdirectory `workspace`. It reuses the dependencies that
+    /// are already built.
     fn cargo(&self, workspace: &str, args: &[&str]) -> Command {
         let mut cargo = super::cargo::command();
-        // In the sources of 0.8, cargo would find other flags for the C compiler. It would build the shared `ring`
-        // and mimalloc again, and so would the next command of a developer, with all that depends on them.
+        // If run inside the sources of 0.8, cargo would pick up different C compiler flags. It
+        // would rebuild the shared `ring` and mimalloc and all their dependents, and so would the
+        // developer's next command.
         cargo.current_dir(&self.directory).args(args);
         cargo.arg("--manifest-path").arg(self.directory.join(workspace).join("Cargo.toml"));
         cargo.args(["--quiet", "--target-dir"]).arg(&self.directory);
         cargo.env("CARGO_BUILD_BUILD_DIR", target_dir());
-        // With another profile, cargo would build the dependencies again.
+        // With different profile settings, cargo would rebuild the dependencies.
         let manifest = fs::read_to_string(repo_path("Cargo.toml")).expect("it is there");
         for section in manifest.split("\n[").filter(|section| section.starts_with("profile.dev")) {
             let (name, lines) = section.split_once("]\n").expect("the header ends");
@@ -171,8 +178,8 @@ impl ReleaseCheckout {
             }
         }
         cargo.env("CARGO_INCREMENTAL", "0");
-        // Cargo tells builds apart by version and profile, not by folder. Without a profile for each
-        // release, it would take the build of other sources for an up-to-date one of these.
+        // Cargo distinguishes builds by version and profile, not by directory. Without a distinct
+        // profile per release, it would consider a build of different sources up to date.
         let codegen_units = 200 + self.release as u32;
         let crates = manifest.lines().filter(|line| line.contains(" = { path = "));
         for package in crates.filter_map(|line| line.split(' ').next()) {

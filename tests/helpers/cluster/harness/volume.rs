@@ -1,4 +1,4 @@
-//! Small file systems, which can be frozen, shut down and filled.
+//! Small file systems for injecting disk faults: they can be frozen, shut down abruptly and filled.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -22,7 +22,7 @@ for handle in handles:
 ";
 
 impl TestVolume {
-    /// Creates one and mounts it at `path`, which needs root.
+    /// Creates an ext4 image and mounts it at `path`. Requires root.
     pub fn mount(path: &Path, size_mib: u64) -> TestVolume {
         fs::create_dir_all(path).expect("a directory can be made");
         let file = path.with_extension("ext4");
@@ -36,7 +36,7 @@ impl TestVolume {
         image
     }
 
-    /// The same in memory. It can only be filled.
+    /// Mounts a tmpfs at `path`. It can be filled, but not frozen or shut down.
     pub fn mount_tmpfs(path: &Path, size_mib: u64) -> TestVolume {
         fs::create_dir_all(path).expect("a directory can be made");
         let options = ["-t", "tmpfs", "-o", &format!("size={size_mib}m"), "raft-test"];
@@ -50,23 +50,23 @@ impl TestVolume {
         run_quietly(Command::new("mount").args(["-o", "loop"]).arg(file).arg(&self.mount_point))
     }
 
-    /// Brings the power back: unmounts the file system and mounts it again, which replays its
+    /// Recovers from a power loss: unmounts the file system and mounts it again, which replays its
     /// journal.
     pub fn remount(&self) {
-        // The kernel may still be closing the files of a process that has ended.
+        // The kernel may still be closing the files of a process that has exited.
         let unmount = || run_quietly(Command::new("umount").arg(&self.mount_point));
         wait_until("the file system not to be busy", unmount);
         wait_until("the file system to be mounted", || self.try_mount());
     }
 
-    /// Cuts the power of all of these at once.
+    /// Simulates a simultaneous power loss on all `volumes`.
     pub fn simulate_power_loss(volumes: &[TestVolume]) {
         let paths = volumes.iter().map(|volume| &volume.mount_point);
         let result = Command::new("python3").arg("-c").arg(SHUTDOWN_SCRIPT).args(paths).status();
         assert!(result.is_ok_and(|status| status.success()), "python3 and ext4 are there");
     }
 
-    /// Freezes the file system: every write waits.
+    /// Freezes the file system, so that every write blocks.
     pub fn freeze(&self) {
         assert!(
             run_quietly(Command::new("fsfreeze").arg("-f").arg(&self.mount_point)),
@@ -89,6 +89,7 @@ impl TestVolume {
         }
     }
 
+    /// Removes the file that fills the free space.
     pub fn release_space(&self) {
         fs::remove_file(self.filler_path()).expect("the filler is there");
     }
@@ -99,7 +100,7 @@ impl TestVolume {
 }
 
 impl Cluster {
-    /// A running cluster whose node 1 has a small file system of its own.
+    /// Starts a cluster in which node 1 stores its data on a small, separate volume.
     pub fn start_on_volume(
         spec: &ClusterSpec,
         mount: fn(&Path, u64) -> TestVolume,
@@ -111,7 +112,8 @@ impl Cluster {
         (cluster, volume)
     }
 
-    /// Fills that file system, and then the files that node 1 has allocated already.
+    /// Fills the volume, then writes until node 1 has used up its preallocated files and reports a
+    /// full disk.
     #[track_caller]
     pub fn fill_volume(&mut self, volume: &TestVolume) {
         volume.fill();

@@ -1,4 +1,5 @@
-//! Runs every Redis command with the largest counts that it takes, and measures what it allocates.
+//! Runs Redis commands with the largest counts that they accept, and checks that their allocations
+//! stay within the memory budget.
 
 mod streaming;
 
@@ -12,27 +13,28 @@ use raft_commands::redis::{
 };
 use raft_model::{LogId, Term};
 
-/// How many elements each collection has, and how often the words between braces are repeated.
+/// The number of elements in each collection, and of repetitions of the arguments between braces.
 const ELEMENT_COUNT: usize = 40_000;
 
-/// The allowances with which each command runs. The largest is enough for most.
+/// The memory budgets with which each command runs. The largest is enough for most commands.
 const MEMORY_BUDGETS: [usize; 3] = [256 << 10, 4 << 20, 24 << 20];
 
-/// What a command may take beyond its allowance: its error, and the few nodes of trees on the way to its key.
+/// What a command may allocate beyond its budget: its error message, and the few tree nodes on the
+/// path to its key.
 const SLACK_BYTES: usize = 64 << 10;
 
-/// The commands that remove many keys or elements one by one. That is exempt from the allowance, and takes at most
-/// `REMOVAL_BYTES` here.
+/// The commands that remove many keys or elements one by one. Removal is exempt from the budget,
+/// and allocates at most `REMOVAL_BYTES` here.
 const REMOVAL_COMMANDS: [&str; 8] =
     ["del", "unlink", "flush", "raft.flush", "lrem", "xgroup", "zremrange", "xtrim"];
 const REMOVAL_BYTES: usize = ELEMENT_COUNT * 512;
 
-/// These must succeed with the largest allowance.
+/// The commands that must succeed with the largest budget.
 const MUST_FIT_COMMANDS: [&str; 6] =
     ["append long x", "copy long new", "flushdb", "get long", "lrange list 0 -1", "smembers set"];
 
-/// The commands whose memory depends on the data or on their words. `#` between braces is the number of the
-/// repetition, and `MAX` the highest count.
+/// The commands whose memory use depends on the data or on their arguments. `#` between braces
+/// stands for the repetition index, and `MAX` for the highest count.
 const VARIABLE_MEMORY_COMMANDS: &str = "append long x; bitcount long; bitfield long \
                                         {incrby u8 # 1}; bitfield_ro long {get u8 #}; bitop or \
                                         new {absent} long; bitpos long 0; blmpop 0 1 list left \
@@ -90,7 +92,8 @@ const VARIABLE_MEMORY_COMMANDS: &str = "append long x; bitcount long; bitfield l
                                         zrevrangebyscore zset +inf -inf; zscan zset 0 count MAX; \
                                         zunion 2 zset set withscores; zunionstore new 2 zset set";
 
-/// The commands that handle one element or key, and those of scripts, which tests/suites/redis limits.
+/// The commands that handle a single element or key, and the script commands, whose limits
+/// tests/suites/redis checks.
 const OTHER_COMMANDS: &str = "blmove brpoplpush dbsize decr decrby delex echo evalsha evalsha_ro \
                               expire expireat expiretime getbit hexists hget hincrby hincrbyfloat \
                               hlen hsetnx hstrlen incr incrby incrbyfloat lindex llen lmove lset \
@@ -100,12 +103,12 @@ const OTHER_COMMANDS: &str = "blmove brpoplpush dbsize decr decrby delex echo ev
                               sismember smove spublish strlen time ttl type unwatch xlen xsetid \
                               zcard zcount zincrby zlexcount zrank zrevrank zscore";
 
-/// The words of a line, with those between braces repeated.
+/// Splits a command line into arguments, repeating the part between braces.
 fn expand_args(line: &str) -> Vec<Bytes> {
     let line = line.replace("MAX", &(i64::MAX / 2).to_string());
     let (before, rest) = line.split_once('{').unwrap_or((&line, "}"));
     let (repeated, after) = rest.split_once('}').expect("the brace is closed");
-    // `SORT` has its own meaning for this sign.
+    // `#` has a special meaning in `SORT`.
     let repetition = |index: usize| match repeated {
         "get #" => format!("{repeated} "),
         _ => format!("{} ", repeated.replace('#', &index.to_string())),
@@ -137,7 +140,8 @@ fn large_store() -> LocalExecutor {
     store
 }
 
-/// Executes a batch without applying it. Returns its error, if any, and the most bytes that it has taken.
+/// Executes a batch without applying it. Returns its error, if any, and its peak allocation in
+/// bytes.
 fn measure_batch(
     store: &mut LocalExecutor,
     batch: &Batch,

@@ -1,11 +1,11 @@
-//! The replies that a node encodes in parts.
+//! Large replies, which a node encodes and sends incrementally.
 
 use bytes::BytesMut;
 use raft_commands::redis::{BatchReadResponse, ChunkedReply, read_chunked};
 
 use super::*;
 
-/// The memory of these reads doesn't depend on the length of their replies.
+/// Reads whose memory use doesn't depend on the length of the reply.
 const STREAMED_READS: &str = "lrange list 0 -1; lrange list 7 -9; hgetall hash; hkeys hash; hvals \
                               hash; hgetall wide; smembers set; zrange zset 0 -1; zrange zset 5 \
                               -3 rev withscores; zrangebyscore zset (3 +inf limit 9 35000; \
@@ -31,7 +31,7 @@ fn batch(lines: &[&str]) -> Batch {
     Batch { calls, ..Batch::default() }
 }
 
-/// Reads as the executor thread does. `None` if the answer is built whole.
+/// Runs a read as the executor thread does. Returns `None` if the response isn't streamed.
 fn start_streamed_read(store: &mut LocalExecutor, batch: &Batch) -> Option<ChunkedReply> {
     let scripts = Some(&mut *store.scripts);
     match read_chunked(&store.machine, store.log_time, batch, &store.env, scripts) {

@@ -12,7 +12,7 @@ use super::{CLIENT, Cluster};
 use crate::permissions::{encoded, write};
 
 impl Cluster {
-    /// The client reads its replies again, beginning with those that wait for it.
+    /// Makes a stalled client read again, starting with its queued replies.
     pub(crate) fn resume_client(&mut self, client: ClientId) {
         self.stalled_clients.remove(&client);
         for (node_id, recipient, chunk) in std::mem::take(&mut self.unread_replies) {
@@ -24,7 +24,7 @@ impl Cluster {
         }
     }
 
-    /// How many bytes of replies wait for clients that don't read them.
+    /// The total size of the replies queued for stalled clients.
     pub(crate) fn unread_bytes(&self) -> usize {
         self.unread_replies.iter().map(|(_, _, chunk)| chunk.len()).sum()
     }
@@ -64,7 +64,7 @@ impl Cluster {
         }
     }
 
-    /// Sends a request to a node. Returns the request's number.
+    /// Sends a request to a node without waiting. Returns the request id.
     pub(crate) fn send(&mut self, node_id: u16, timeout_ms: u32, body: RequestBody) -> u64 {
         self.send_as(CLIENT, node_id, timeout_ms, body)
     }
@@ -88,7 +88,7 @@ impl Cluster {
         self.last_request_id
     }
 
-    /// Tells the node how the client has proved who it is.
+    /// Reports the client's authenticated identity to the node.
     pub(crate) fn authenticate(
         &mut self,
         client: ClientId,
@@ -116,8 +116,8 @@ impl Cluster {
         self.send(node_id, 0, RequestBody::Read { consistency, query })
     }
 
-    /// The outcome of a request in a word, if it has one yet: `done`, the value that was read
-    /// (`absent` if there is none), `unknown`, or the name of the refusal.
+    /// Summarizes the outcome of a request, if it has one yet: `done`, the value that was read
+    /// (`absent` if there is none), `unknown`, or the name of the rejection code.
     pub(crate) fn outcome(&self, request_id: u64) -> Option<String> {
         Some(match &self.replies.get(&request_id)?.body {
             ReplyBody::Done { .. } => "done".to_owned(),
@@ -135,7 +135,7 @@ impl Cluster {
         self.outcome(request_id).expect("there is a reply")
     }
 
-    /// Waits for the last reply to a request.
+    /// Waits for the final reply to a request.
     #[track_caller]
     pub(crate) fn wait_for_reply(&mut self, request_id: u64) -> ReplyBody {
         self.run_until("a reply", |cluster| cluster.replies.contains_key(&request_id));

@@ -1,4 +1,5 @@
-//! Earlier revisions and previous values, whoever has changed the keys.
+//! Tests reads at earlier revisions and previous values, including for keys written by non-etcd
+//! clients. Both come from the store's change journal.
 
 use raft_state::kv::{Event, EventKind, KeyRange, Operation};
 

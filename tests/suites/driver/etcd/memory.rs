@@ -1,4 +1,4 @@
-//! Calls whose answers are large for the node's memory.
+//! Tests etcd requests whose responses are large compared with the node's memory.
 
 use raft_commands::etcd::error::NO_MEMORY;
 use raft_state::kv::ExecutionResult;
@@ -13,7 +13,7 @@ const KEY_COUNT: usize = 500;
 /// With 30 MB of data, this leaves only the reserve of 24 MiB for replies.
 const MAX_MEMORY: u64 = 72 << 20;
 
-/// Sets all keys to values of this letter.
+/// Sets every key to a large value that repeats `letter`.
 fn write_all(etcd: &mut EtcdClient, letter: &str) {
     let value = letter.repeat(VALUE_BYTES);
     for index in 0..KEY_COUNT {
@@ -32,7 +32,7 @@ fn nearly_full_node() -> EtcdClient {
     etcd
 }
 
-/// Asks for all keys as a client that doesn't read, and waits for the first part.
+/// Requests all keys as a client that doesn't read its replies, and waits for the first part.
 fn start_stalled_range(etcd: &mut EtcdClient, client: ClientId) -> u64 {
     etcd.cluster.stalled_clients.insert(client);
     let request = etcd.cluster.send_as(
@@ -99,7 +99,7 @@ fn range_pinning_overwritten_values_is_aborted_under_memory_pressure() {
     assert_eq!(etcd.cluster.wait_for_outcome(request), "busy");
 }
 
-/// Executes a request with so much memory, on a store with 100 keys.
+/// Executes a request with the given memory budget, on a store with 100 keys.
 fn execute_with_budget(memory_bytes: usize, request: &Request) -> ExecutionResult {
     let mut etcd = EtcdClient::start(ClusterSpec::single_node());
     etcd.write((0..100).map(|index| put(&format!("k{index:02}"), "")).collect());

@@ -1,4 +1,5 @@
-//! The archives that are recorded in `tests/data/versions`: intact, and with each kind of bad file.
+//! Tests with the archive fixtures in `tests/data/versions`, both intact and with each kind of bad
+//! file.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,7 +12,7 @@ use raft_test_cluster::harness::{
 
 use super::{Archive, find_files, json_u64, log_file_containing};
 
-/// A copy of the archive. The cluster only lends its directory: no node runs.
+/// An unpacked copy of the fixture. The cluster only provides a directory; no node runs.
 struct ArchiveFixture {
     cluster: Cluster,
     full_backups: Vec<PathBuf>,
@@ -41,13 +42,15 @@ impl ArchiveFixture {
         }
     }
 
-    /// The file that has the put of this value. The second base follows `value-2`.
+    /// Returns the log file that contains the put of `value`. The second full backup follows
+    /// `value-2`.
     fn log_file_containing(&self, value: &str) -> &Path {
         let path = log_file_containing(&self.cluster, value);
         self.logs.iter().find(|log| **log == path).expect("it was unpacked")
     }
 
-    /// Checks that `verify` names exactly these files, and that the last moment which it offers has this value.
+    /// Checks that `verify` reports exactly `files`, and that the latest restorable state has
+    /// `last_value`.
     #[track_caller]
     fn assert_verify_reports(&self, kind: &str, files: &[&Path], last_value: &str) {
         let archive = Archive::local();
@@ -65,7 +68,7 @@ impl ArchiveFixture {
                 archive.run(&self.cluster, &format!("export --until {until}")).expect_code(0);
             assert_eq!(json_string_field(&keys, "value"), Some(last_value));
         }
-        // A restore never takes an older state for the newest.
+        // A restore must fail rather than pass off an older state as the newest.
         let code = if last_value == "value-5" { 0 } else { 7 };
         archive.run(&self.cluster, "restore newest.snap").expect_code(code);
     }
@@ -197,7 +200,7 @@ fn only_the_private_key_reads_an_encrypted_archive() {
     };
     let public_key = shell("age-keygen -o right; age-keygen -o wrong; age-keygen -y right");
     let archive = Archive::local();
-    // The second archiver continues what it can't read.
+    // The second archiver continues an archive that it can't decrypt.
     for key in ["in-base", "in-log"] {
         cluster.client().put_until_acked(key, "classified");
         let _archiver =
@@ -229,7 +232,7 @@ fn only_the_private_key_reads_an_encrypted_archive() {
         &["damaged"],
     );
 
-    // The first key may be lost, so another one gets a base at once.
+    // The first key may have been lost, so a new recipient gets a full backup immediately.
     let options = format!("--recipient {}", shell("age-keygen -y wrong").trim());
     archive.start_archiver(&cluster, &options).wait_for_output("stored a base");
     assert_contains(&archive.run(&cluster, "export --identity wrong").expect_code(0), &["in-log"]);

@@ -1,4 +1,5 @@
-//! An archive that is ahead of the surviving node: the recipes of docs/lost-majority.md.
+//! Tests the procedures of docs/lost-majority.md for an archive that is ahead of the surviving
+//! node.
 
 use std::fs;
 
@@ -9,7 +10,7 @@ use raft_test_cluster::harness::{
 use super::{Archive, json_u64, restore_cluster};
 use crate::recovery::destroy_nodes;
 
-/// Only node 3 is left, and it has missed the last writes.
+/// Returns a cluster of which only node 3 survives, and that node has missed the last writes.
 fn lose_majority(archive: &Archive) -> Cluster {
     let mut cluster = Cluster::start_and_elect(&ClusterSpec::DEFAULT);
     let _archiver = archive.start_archiver(&cluster, "");

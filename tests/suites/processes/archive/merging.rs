@@ -1,4 +1,4 @@
-//! Small log files become one.
+//! Tests that the archiver merges small log files into larger ones.
 
 use raft_test_cluster::harness::{Cluster, ClusterSpec, find_in_file, flip_file_bit, wait_until};
 
@@ -46,7 +46,7 @@ fn merged_files_keep_dates_checkpoints_and_encryption() {
     let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
     let (mock, archive) = populated_encrypted_archive(&cluster);
     let last = json_u64(&archive.periods(&cluster)[0], "last_index");
-    // A restore tells the last checkpoint that it has matched.
+    // A restore reports the last checkpoint whose hash it has matched.
     let describe_archive = || {
         ["log", "restore any.snap --dry-run"].map(|command| {
             archive.run(&cluster, &format!("{command} --until {last} --json")).expect_code(0)

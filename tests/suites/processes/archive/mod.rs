@@ -1,4 +1,8 @@
-//! The continuous backup, as docs/continuous-backup.md describes it.
+//! Tests of the continuous backup, as described in docs/continuous-backup.md.
+//!
+//! The archiver (`raft-ctl backup follow`) stores full backups ("bases" in its output) and log
+//! files in a target, which is a directory or an S3 bucket. A period is a gapless range of entries
+//! that can be restored.
 
 pub(crate) mod corruption;
 mod lost_majority;
@@ -31,31 +35,31 @@ use rustix::process::Signal;
 use crate::gate::{Gate, redis_query};
 use crate::load::Load;
 
-/// The archiver prints this once the nodes have answered its first report.
+/// The archiver prints this text once the nodes have responded to its first progress report.
 const FIRST_REPORT_MESSAGE: &str = "set MaxArchiveAge";
 
-/// A public key of age. Its private key is in `tests/data/versions/archive-1.tar.gz`.
+/// A public key for `age` encryption. Its private key is in `tests/data/versions/archive-1.tar.gz`.
 const AGE_RECIPIENT: &str = "age1ul60yk8v8sjcc9389082lsy9k0xcajc2up4jtxmgcu3wjrhvvy6qvpms5h";
 
-/// A target, and the environment that commands need for it.
+/// A backup target, and the environment variables that commands need to access it.
 pub(crate) struct Archive {
     target: String,
     environment: Vec<(&'static str, String)>,
 }
 
 impl Archive {
-    /// A directory within the cluster's.
+    /// Returns an archive in a subdirectory of the cluster's directory.
     pub(crate) fn local() -> Archive {
         Archive { target: "archive".to_owned(), environment: Vec::new() }
     }
 
-    /// Overrides an earlier value.
+    /// Sets an environment variable, overriding any earlier value.
     fn with_env(mut self, name: &'static str, value: &str) -> Archive {
         self.environment.push((name, value.to_owned()));
         self
     }
 
-    /// Its archiver stores entries, and audits them, many times as often as usual.
+    /// Makes the archiver store and audit entries much more often than by default.
     fn with_short_interval(self) -> Archive {
         self.with_env("RAFT_ARCHIVE_INTERVAL", "50ms")
     }
@@ -74,7 +78,8 @@ impl Archive {
         lines.lines().filter_map(|line| json_string_field(line, "key")).map(str::to_owned).collect()
     }
 
-    /// `line` is a command of `backup` with its arguments, but without the target.
+    /// Builds a `raft-ctl backup` command. `line` is the subcommand with its arguments, but without
+    /// the target.
     fn command(&self, cluster: &Cluster, line: &str) -> Command {
         let (name, args) = line.split_once(' ').unwrap_or((line, ""));
         let line = format!("backup {name} {} {args}", self.target);
@@ -91,14 +96,14 @@ impl Archive {
         cluster.launch(self.command(cluster, &format!("follow {options}")), "the archiver")
     }
 
-    /// The objects of `backup ls`, the oldest first.
+    /// Returns the periods that `backup ls` lists, as JSON objects, oldest first.
     fn periods(&self, cluster: &Cluster) -> Vec<String> {
         let listing = self.run(cluster, "ls --json");
         let periods = listing.stdout.split('{').filter(|object| object.contains("last_index"));
         periods.map(str::to_owned).collect()
     }
 
-    /// Waits until all that is committed by now can be restored. Returns that period.
+    /// Waits until everything committed so far can be restored. Returns the newest period.
     #[track_caller]
     pub(crate) fn wait_until_caught_up(&self, cluster: &Cluster) -> String {
         let commit = cluster.wait_for_leader_status().commit.0;
@@ -136,7 +141,7 @@ fn json_u64(json: &str, key: &str) -> u64 {
     number_after(json, &format!("\"{key}\":"))
 }
 
-/// The files below a directory whose names end like this, in order.
+/// Returns the sorted paths of all files under `directory` that end with `suffix`.
 fn find_files(directory: &Path, suffix: &str) -> Vec<PathBuf> {
     let mut files = Vec::new();
     for path in fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path()) {
@@ -178,7 +183,7 @@ fn compact(cluster: &Cluster) {
     });
 }
 
-/// As `--until` takes it.
+/// Formats `time` for the `--until` option.
 fn format_time(time: SystemTime) -> String {
     humantime::format_rfc3339_millis(time).to_string()
 }
@@ -189,7 +194,8 @@ fn put_mebibytes(cluster: &Cluster, count: usize) {
     (0..count).for_each(|number| client.put_until_acked(&format!("large-{number}"), &value));
 }
 
-/// The state hash after an entry, from nothing but a node's own log. `None` if that ends before it.
+/// Replays a node's log up to `last`, and returns the state hash. Returns `None` if the log is
+/// shorter.
 fn replay_state_hash(directory: &Path, last: Index) -> Option<String> {
     let mut machine = Machine::new();
     let inspector = Inspector::open(RealDisk, directory).expect("it is a data directory");
@@ -202,7 +208,7 @@ fn replay_state_hash(directory: &Path, last: Index) -> Option<String> {
     (machine.applied().index == last).then(|| format!("{:032x}", machine.state_hash()))
 }
 
-/// Starts a new cluster from a file, in place of the old one.
+/// Replaces the cluster with a new one that is restored from `file`.
 pub(crate) fn restore_cluster(cluster: &mut Cluster, file: &str) {
     for id in cluster.ids() {
         if cluster.is_running(id) {
@@ -286,7 +292,7 @@ fn operator_finds_flushall_and_restores_one_prefix_into_running_cluster() {
     for command in ["SET other 1", "HSET user:ann age 7", "SET user:token t EX 5000"] {
         let _: () = redis_query(&mut redis, command).unwrap();
     }
-    // The time comes from this machine's clock, as an operator's would.
+    // The time comes from this host's clock, as an operator's would.
     archive.wait_until_caught_up(&cluster);
     let before = run(Command::new("date").arg("+%FT%T.%3N%:z")).expect_code(0);
     archive.wait_until_caught_up(&cluster);
@@ -351,7 +357,7 @@ fn all_nodes_retain_entries_for_slow_archiver() {
     let mut archiver = archive.start_archiver(&cluster, "");
     archiver.wait_for_output(FIRST_REPORT_MESSAGE);
     archiver.freeze();
-    // Two snapshots cover whole files of the log, which the nodes would otherwise remove.
+    // Two snapshots cover whole log segments, which the nodes would otherwise remove.
     for _ in 0..4 {
         put_mebibytes(&cluster, 10);
         cluster.ctl("snapshot trigger");
@@ -368,7 +374,7 @@ fn archiver_reads_from_follower_unless_it_hangs() {
     let mut cluster = Cluster::start_and_elect(&ClusterSpec::STABLE_LEADER);
     let followers = cluster.wait_for_followers();
     let archive = Archive::local();
-    // Commands of tests would otherwise wait very long for the frozen node.
+    // With the tests' default timeout, the archiver would wait very long for the frozen node.
     let _archiver = archive.start_archiver(&cluster, "--timeout 2s");
     archive.wait_until_caught_up(&cluster);
     let sender = wait_for("a follower to send entries", || {
@@ -392,7 +398,7 @@ fn two_archivers_delete_only_expired_files() {
     let first_files = find_files(&cluster.directory().join("archive/bases"), ".snap");
     for _ in 0..2 {
         oldest = wait_for("a base to expire", || {
-            // A nightly check runs beside the archivers.
+            // Simulate a nightly verification that runs alongside the archivers.
             archive.run(&cluster, "verify").expect_code(0);
             Some(first_index(&archive.periods(&cluster)[0])).filter(|first| *first > oldest)
         });

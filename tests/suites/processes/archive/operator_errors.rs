@@ -1,4 +1,4 @@
-//! Ordinary mistakes with options and copies must not cost data in silence.
+//! Tests that common operator errors with options and copies don't silently lose data.
 
 use std::process::Command;
 

@@ -1,4 +1,5 @@
-//! Restores by time, when log time and the wall clock differ.
+//! Tests of point-in-time recovery when log time (the leader's timestamp in each entry) differs
+//! from the wall clock.
 
 use std::time::{Duration, SystemTime};
 
@@ -7,14 +8,14 @@ use rustix::process::Signal;
 
 use super::{Archive, format_time, json_u64, put_keys, put_mebibytes, restore_cluster};
 
-/// Returns once the idle cluster's log time has advanced by so much.
+/// Waits until the idle cluster's log time has advanced by `duration`.
 fn wait_for_log_time(cluster: &Cluster, duration: Duration) {
     let deadline = cluster.wait_for_leader_status().log_time + duration;
     wait_until("log time to pass", || cluster.wait_for_leader_status().log_time >= deadline);
 }
 
-/// Writes 55 keys, more than fit into one file, which are archived only after a restart. Returns a time
-/// between the two.
+/// Writes 55 keys, more than fit into one file, and archives them only after a restart. Returns a
+/// time between the writes and the restart.
 fn archive_after_restart(cluster: &mut Cluster, archive: &Archive) -> String {
     let mut archiver = archive.start_archiver(cluster, "");
     archive.wait_until_caught_up(cluster);

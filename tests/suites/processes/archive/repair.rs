@@ -1,4 +1,4 @@
-//! The archiver mends its archive, or `health` says that it can't.
+//! Tests that the archiver repairs its archive, and that `health` fails while it can't.
 
 use std::fs;
 use std::time::SystemTime;
@@ -70,7 +70,7 @@ fn health_fails_after_loss_until_new_full_backup() {
     assert_healthy(&cluster);
     assert_eq!(archive.keys(&cluster, "before"), ["before"]);
 
-    // A new process has never seen a base, but the nodes have.
+    // A new archiver has never seen a full backup, but the nodes remember that there was one.
     archiver.kill();
     reject_full_backups(&mock);
     mock.with_files(|files| files.clear());

@@ -1,4 +1,5 @@
-//! All nodes are put back to a copy, so they use terms and indexes again.
+//! Tests in which all nodes are rolled back to a copy of their data, so that they reuse terms and
+//! indexes. The archive then has two timelines.
 
 use std::fs;
 
@@ -10,7 +11,8 @@ use rustix::process::Signal;
 use super::corruption::unpack_archive;
 use super::{AGE_RECIPIENT, Archive, find_files, json_u64, put_keys};
 
-/// Archives 15 keys that the nodes then lose, and writes so many others while the archiver is frozen.
+/// Archives 15 keys that the nodes then lose in a rollback, and writes `new_keys` other keys while
+/// the archiver is frozen.
 pub(super) fn roll_back(
     cluster: &mut Cluster,
     archive: &Archive,

@@ -1,4 +1,4 @@
-//! A standby in another region: the recipe of docs/standby.md.
+//! Tests a standby in another region, following docs/standby.md.
 
 use raft_model::MemberRole;
 use raft_test_cluster::harness::{Cluster, ClusterSpec, assert_contains, json_string_field};
@@ -29,7 +29,7 @@ fn standby_takes_over_from_lost_region_with_all_replicated_writes() {
     STANDBY.into_iter().for_each(|id| cluster.node(id).shut_down());
     cluster.client().put_until_acked("never-replicated", "yes");
     let archive = Archive::local();
-    // It must learn the other members from this one.
+    // The archiver must discover the other members through node 1.
     let mut archiver =
         archive.start_archiver(&cluster, &format!("--endpoints {}", node_address(&cluster, 1)));
     archiver.wait_for_output(FIRST_REPORT_MESSAGE);
@@ -44,7 +44,7 @@ fn standby_takes_over_from_lost_region_with_all_replicated_writes() {
     client.put_until_acked("served", "yes");
     assert_eq!(Vec::from_iter(client.scan().into_keys()), ["replicated", "served"]);
 
-    // The archive goes on, and still has the write that the standby has missed.
+    // The archive continues, and still has the write that the standby missed.
     archive.wait_until_caught_up(&cluster);
     let last_index = json_u64(&archive.periods(&cluster)[0], "last_index");
     assert_contains(

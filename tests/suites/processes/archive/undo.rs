@@ -1,4 +1,4 @@
-//! The recipes of docs/undo.md, as clients of Redis and etcd see their results.
+//! Tests the procedures of docs/undo.md, and checks the results with Redis and etcd clients.
 
 use std::fs;
 use std::process::Command;
@@ -31,12 +31,12 @@ impl Deployment {
         Deployment { _archiver: archiver, archive, gate, cluster }
     }
 
-    /// Waits until the present is archived, and returns its index.
+    /// Waits until all committed entries are archived, and returns the last archived index.
     fn wait_until_archived(&self) -> u64 {
         json_u64(&self.archive.wait_until_caught_up(&self.cluster), "last_index")
     }
 
-    /// Also saves the output as `keys.jsonl`.
+    /// Runs `backup export` as of the index `until`, and also saves the output as `keys.jsonl`.
     #[track_caller]
     fn export(&self, args: &str, until: u64) -> ProcessOutput {
         let ran = self.archive.run(&self.cluster, &format!("export {args} --until {until}"));
@@ -100,7 +100,7 @@ fn key_of_short_lease_is_restored_only_if_lease_was_kept_alive() {
     let deployment = Deployment::start();
     let lease = deployment.grant_lease();
     deployment.etcdctl(&format!("put service old --lease {lease:x}"));
-    // Shortened only now, so that a slow machine can't miss it.
+    // Shorten the lease only now, so that it can't expire before the put on a slow host.
     let session = lease_session_name(lease.cast_signed());
     let mut client = deployment.cluster.retrying_client();
     client.ensure_session(&session, None).unwrap();
@@ -133,7 +133,7 @@ fn key_of_short_lease_is_restored_only_if_lease_was_kept_alive() {
 fn keys_expired_since_backup_are_counted_and_can_be_restored() {
     let deployment = Deployment::start();
     let mut redis = deployment.gate.connect();
-    // It takes several lines, and is one key.
+    // This list spans several export lines, but counts as one key.
     let _: () = redis::Commands::rpush(&mut redis, "user:jobs", Vec::from_iter(0..2500)).unwrap();
     deployment.cluster.ctl("put user:token t --ttl 5000s");
     let before = json_u64(&deployment.cluster.ctl("ttl user:jobs 100ms --json"), "index");

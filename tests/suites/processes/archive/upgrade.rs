@@ -1,4 +1,4 @@
-//! The archiver beside the programs of a release.
+//! Tests the archiver together with the programs of earlier releases.
 
 use raft_test_cluster::harness::{
     Cluster, ClusterSpec, Process, Release, ReleaseCheckout, assert_contains, run, wait_until,

@@ -1,4 +1,5 @@
-//! Emptied nodes, and limits that are used up. Each test carries the advice out, and counts the writes.
+//! Tests the advice of `raft-ctl explain` for wiped nodes and exhausted limits. Each test follows
+//! the advice and checks that no write was lost.
 
 use std::fs;
 use std::path::PathBuf;
@@ -16,7 +17,7 @@ const WRITES: usize = 20;
 const AUTO_JOIN: &str = "AutoJoin = True";
 const NO_MAJORITY: &str = "no leader can be elected";
 
-/// A cluster that node 1 leads, and whose nodes all have the writes.
+/// Starts a cluster that node 1 leads, and replicates `WRITES` keys to all nodes.
 fn populated_cluster(settings: &'static str) -> Cluster {
     let cluster =
         Cluster::start(&ClusterSpec { extra_settings: settings, ..ClusterSpec::STABLE_LEADER });
@@ -48,7 +49,8 @@ fn restart_empty(cluster: &mut Cluster, ids: &[u16]) {
     }
 }
 
-/// All is well again, and `explain` no longer gives advice about data.
+/// Checks that the cluster is healthy and has all writes, and that `explain` no longer gives
+/// recovery advice.
 #[track_caller]
 fn assert_recovered(cluster: &Cluster) {
     assert_healthy(cluster);

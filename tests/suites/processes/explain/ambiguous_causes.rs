@@ -1,4 +1,4 @@
-//! Troubles that repeat, that come together, or that look like other ones.
+//! Tests of `raft-ctl explain` with faults that repeat, coincide, or resemble other faults.
 
 use std::time::{Duration, Instant};
 
@@ -11,13 +11,13 @@ use super::{slow_down_disk, start_cluster, wait_for_cause, wait_for_explanation}
 use crate::load::Load;
 use crate::membership_failover::TappedCluster;
 
-/// Lets a trouble last for this long.
+/// Lets the current fault last for `duration`.
 fn hold_fault(duration: Duration) {
     let started_at = Instant::now();
     wait_until("the time to pass", || started_at.elapsed() >= duration);
 }
 
-/// A cluster that node 1 leads. Its election timeout is longer than the pauses of a busy machine.
+/// Starts a cluster that node 1 leads. `election_timeout` must exceed the pauses of a busy host.
 fn cluster_led_by_node_1(election_timeout: &'static str) -> Cluster {
     let cluster = Cluster::start(&ClusterSpec { election_timeout, ..ClusterSpec::default() });
     cluster.wait_for_convergence();
@@ -85,7 +85,7 @@ fn write_outage_includes_time_when_paused_follower_could_not_vote() {
     const PAUSE: Duration = Duration::from_secs(4);
     let mut cluster = cluster_led_by_node_1("1s");
     cluster.node(3).signal(Signal::STOP);
-    // Node 3 finds heartbeats when it continues, as if the leader had just sent them.
+    // When node 3 resumes, it reads buffered heartbeats as if the leader had just sent them.
     cluster.node(1).wait_for_output("peer_silent");
     cluster.node(1).kill();
     hold_fault(PAUSE);
@@ -155,7 +155,7 @@ fn stalled_writes_are_reported_even_without_known_cause() {
     assert!(text.contains("no majority stored them sooner; the events don't show why"), "{text}");
 }
 
-/// A cluster that node 1 leads, and in which nothing gets from one follower to the other.
+/// Starts a cluster that node 1 leads, and drops all messages between its two followers.
 fn cluster_with_partitioned_followers() -> TappedCluster {
     let tapped = TappedCluster::start(ClusterSpec::DEFAULT);
     make_leader(&tapped.cluster, 1);
@@ -168,7 +168,8 @@ fn cluster_with_partitioned_followers() -> TappedCluster {
 #[test]
 fn explains_follower_partition_before_and_after_it_prevents_election() {
     let mut tapped = cluster_with_partitioned_followers();
-    // A tap answers the probes by which the system finds out that an idle connection is cut.
+    // The tap (a proxy) responds to TCP keep-alive probes, so an idle connection wouldn't fail.
+    // Restart node 3 to force a new connection.
     tapped.cluster.node(3).kill();
     tapped.start_node(3, &[]);
     let partition_note = "Connections between nodes 2 and 3 have failed since ";

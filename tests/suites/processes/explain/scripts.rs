@@ -1,4 +1,4 @@
-//! Slow scripts are named to the operator, and to the clients that wait behind them.
+//! Tests that slow scripts are reported to the operator and to the clients that wait behind them.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, channel};
@@ -9,10 +9,10 @@ use raft_test_cluster::harness::{Cluster, ClusterSpec, wait_until};
 use super::wait_for_cause;
 use crate::gate::{Gate, cluster_with_gate};
 
-/// It runs until the node ends it.
+/// A script that runs until the node aborts it.
 const ENDLESS_SCRIPT: &str = "while true do end";
 
-/// Sets its flag when it is dropped, also by a panic.
+/// Sets a flag when it is dropped, including during a panic.
 struct SetOnDrop<'a>(&'a AtomicBool);
 
 impl Drop for SetOnDrop<'_> {
@@ -21,7 +21,8 @@ impl Drop for SetOnDrop<'_> {
     }
 }
 
-/// Lets so many clients run [`ENDLESS_SCRIPT`] with this command until `observe` returns. That gets their errors.
+/// Makes `clients` clients run [`ENDLESS_SCRIPT`] with `command` until `observe` returns. `observe`
+/// receives the clients' errors.
 fn during_slow_scripts(
     gate: &Gate,
     command: &str,

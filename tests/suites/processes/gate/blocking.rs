@@ -1,4 +1,4 @@
-//! Clients of two gates wait for keys and for messages, while leaders fail.
+//! Tests of blocking commands and pub/sub across two gates while leaders fail.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
@@ -23,7 +23,7 @@ impl RawRedisClient {
         RawRedisClient(BufReader::new(stream))
     }
 
-    /// A client whose command waits.
+    /// Connects a client, sends the command `line`, and waits until the client is blocked.
     fn blocked_on(gate: &Gate, line: &str) -> RawRedisClient {
         let (before, mut client) = (blocked_clients(gate), RawRedisClient::connect(gate));
         client.send(line);
@@ -36,7 +36,8 @@ impl RawRedisClient {
         self.0.get_mut().write_all(format!("{line}\r\n").as_bytes()).expect("the gate reads");
     }
 
-    /// The next reply, with spaces between its items. It is empty at the end of the connection.
+    /// Reads the next reply, and joins its items with spaces. Returns an empty string once the
+    /// connection is closed.
     fn read_reply(&mut self) -> String {
         let mut line = String::new();
         self.0.read_line(&mut line).expect("a reply comes");
@@ -68,14 +69,16 @@ fn blocked_clients(gate: &Gate) -> u64 {
     number_after(&RawRedisClient::connect(gate).call("INFO clients"), "blocked_clients:")
 }
 
-/// Waits until the present leader knows the gate's waiting clients. A gate tells it everything in order.
+/// Waits until the current leader knows the gate's blocked clients. A gate sends everything to the
+/// leader in order, so one confirmed subscription is enough.
 fn sync_with_leader(gate: &Gate) {
     wait_until("the link", || {
         RawRedisClient::connect(gate).call("SUBSCRIBE probe") == "subscribe probe 1"
     });
 }
 
-/// Kills a leader and pauses the next one. `wait_for_progress` waits for progress without them.
+/// Kills the leader and then pauses its successor. Calls `wait_for_progress` during each fault and
+/// at the end.
 fn disrupt_leaders(cluster: &mut Cluster, mut wait_for_progress: impl FnMut()) {
     let leader = cluster.wait_for_leader();
     cluster.node(leader).kill();
@@ -89,7 +92,7 @@ fn disrupt_leaders(cluster: &mut Cluster, mut wait_for_progress: impl FnMut()) {
     wait_for_progress();
 }
 
-/// With these flags, a gate leaves a silent leader after two seconds.
+/// With these flags, a gate abandons an unresponsive leader after two seconds.
 const SHORT_TIMEOUT: [&str; 2] = ["--timeout", "6s"];
 
 #[test]
@@ -134,7 +137,7 @@ fn nothing_is_popped_for_client_that_disconnects_during_leader_search() {
     let [mut pusher, mut popper] = [(); 2].map(|()| RawRedisClient::connect(&gate));
     assert_eq!(pusher.call("RPUSH jobs a b"), "2");
     cluster.node(1).kill();
-    // Each reply takes a turn of the gate's event loop.
+    // Each reply takes one iteration of the gate's event loop.
     let mut wait_for_gate = || assert_eq!(pusher.call("PING"), "PONG");
     wait_for_gate();
     popper.send("BLPOP jobs 0");

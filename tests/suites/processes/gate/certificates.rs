@@ -1,4 +1,5 @@
-//! The certificate of an etcd client names its user, for whom the gate acts as an admin.
+//! Tests that the TLS certificate of an etcd client identifies its user. The gate authenticates as
+//! an admin and acts on that user's behalf.
 
 use std::process::Command;
 
@@ -27,8 +28,8 @@ sign stranger ca "/CN=No Such User"; sign nameless ca /O=root; sign foreign othe
 
 const DENIED: &str = "etcdserver: permission denied";
 
-/// Adds the admins root and gate, and bot and cat, who may use the keys that begin with their names and a
-/// slash. Each has its token in a file, which is returned too.
+/// Adds the admins `root` and `gate`, and the users `bot` and `cat`, who may use the keys under
+/// `NAME/`. Saves each token in `NAME.token`, and returns the tokens.
 fn add_users(cluster: &Cluster) -> [String; 4] {
     cluster.ctl("role set root --admin");
     for name in ["bot", "cat"] {
@@ -48,7 +49,7 @@ fn ctl_as_root(cluster: &Cluster, line: &str) {
     cluster.ctl(&format!("{line} --token-file root.token"));
 }
 
-/// Runs etcdctl with the certificate of this name, or with none.
+/// Runs etcdctl with the certificate of the given name, or without one if the name is empty.
 fn etcdctl((cluster, gate): (&Cluster, &Gate), certificate: &str, line: &str) -> ProcessOutput {
     let mut command = Command::new("etcdctl");
     command.current_dir(cluster.directory()).env("ETCDCTL_API", "3");
@@ -77,7 +78,7 @@ fn client_certificate_identifies_etcdctl_user() {
         assert!(ran.code != 0 && ran.stderr.contains(expected), "{certificate} {line}: {ran:?}");
     };
 
-    // Without permissions, each certificate of the CA is enough.
+    // While permissions are disabled, any certificate from the CA is enough.
     assert_eq!(ctl("stranger", "put cat/1 secret").expect_code(0), "OK\n");
     assert_eq!(ctl("nameless", "get cat/1").expect_code(0), "cat/1\nsecret\n");
     assert_rejected("", "get cat/1", "etcdserver: user name is empty");

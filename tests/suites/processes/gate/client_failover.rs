@@ -1,4 +1,4 @@
-//! Real Redis clients find another gate when theirs fails, in each way of `docs/gates.md`.
+//! Tests that real Redis clients fail over to another gate, with each method in `docs/gates.md`.
 
 use raft_test_cluster::harness::{
     ClusterSpec, assert_contains, binary_path, isolated_command, run,
@@ -17,7 +17,7 @@ fn assert_clients_survive(method: &str, libraries: &[&str], faults: &[&str]) {
     script.arg("--faults").args(faults);
     // Otherwise Celery's worker exits if its gate is cut off during a write.
     script.arg("--channel-error-retry");
-    // Otherwise it can exit or hang when it reconnects, as it does with Redis.
+    // Otherwise Celery's worker can exit or hang when it reconnects, as it does with Redis.
     script.arg("--celery-workarounds");
     script.arg("--binaries").arg(gate.parent().expect("it is in a folder"));
     let output = run(&mut script).expect_code(0);
@@ -34,7 +34,7 @@ fn sentinel_clients_survive_gate_kill_partition_and_upgrade() {
 #[ignore = "needs root, PHP, Predis, redis-py, ioredis, Sidekiq and Celery"]
 fn sentinel_port_clients_survive_loss_of_each_gate() {
     let libraries = [&LIBRARIES[..], &["predis"]].concat();
-    // The master is another gate in each of three rounds.
+    // A different gate is the master in each of the three rounds.
     assert_clients_survive(
         "sentinel",
         &libraries,

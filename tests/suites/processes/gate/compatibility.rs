@@ -1,5 +1,5 @@
-//! The gate of a release: it works with present nodes and during an upgrade, and the present gate has
-//! all that it had.
+//! Compatibility with the gates of earlier releases: they work with current nodes and during an
+//! upgrade, and the current gate keeps all their commands, routes and metrics.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -21,7 +21,7 @@ use crate::upgrade::interfaces::{LONG_TIMEOUT_ARGS, assert_none_removed, json_ke
 /// "app/leased" in base64.
 const KEY: &str = "YXBwL2xlYXNlZA==";
 
-/// A user who has logged in to both sides of a gate.
+/// A user who is logged in to both the Redis port and the etcd port of a gate.
 struct LoggedInUser {
     redis: redis::Connection,
     etcd: EtcdClient,
@@ -44,7 +44,7 @@ impl LoggedInUser {
         self.etcd.read_response()
     }
 
-    /// Increments the counter of a session as its request `seq`.
+    /// Increments the session's counter with `RAFT.ONCE` and the sequence number `seq`.
     fn increment_once(&mut self, session: &str, seq: u64) -> RedisResult<u64> {
         redis_query(&mut self.redis, &format!("RAFT.ONCE {session} {seq} INCR app/{session}"))
     }
@@ -54,7 +54,7 @@ impl LoggedInUser {
         json_string_field(&granted, "ID").unwrap_or_else(|| panic!("{granted}")).to_owned()
     }
 
-    /// Puts the key with this lease, and returns the answer.
+    /// Puts the key with `lease`, and returns the response.
     fn put(&mut self, lease: &str) -> String {
         self.post("kv/put", &format!(r#"{{"key":"{KEY}","value":"YQ==","lease":"{lease}"}}"#))
     }
@@ -64,10 +64,10 @@ impl LoggedInUser {
     }
 }
 
-/// A session of `RAFT.ONCE`, and a lease that has the key.
+/// A `RAFT.ONCE` session, and a lease to which the key is attached.
 struct SessionAndLease {
     session: &'static str,
-    /// The last number that was used in the session.
+    /// The last sequence number used in the session.
     last_seq: u64,
     lease: String,
 }
@@ -82,7 +82,8 @@ impl SessionAndLease {
         SessionAndLease { session, last_seq: 1, lease }
     }
 
-    /// Checks that the session has its answers and the lease its key, and uses both.
+    /// Checks that the session still has its cached replies and the lease still has its key, and
+    /// uses both again.
     #[track_caller]
     fn verify_and_use(&mut self, user: &mut LoggedInUser) {
         for seq in [1, self.last_seq, self.last_seq + 1] {
@@ -99,11 +100,11 @@ impl SessionAndLease {
         assert_eq!(json_string_field(&keep_alive, "TTL"), Some("3600"), "{keep_alive}");
         let put = user.put(&self.lease);
         assert!(json_string_field(&put, "revision").is_some(), "{put}");
-        // The gate numbers such changes of all users in sessions of its own.
+        // The gate sends the plain writes of all users through its own sessions.
         assert_eq!(redis_query(&mut user.redis, "INCR app/plain"), Ok(()));
     }
 
-    /// Checks that the key ends with the lease.
+    /// Revokes the lease, and checks that the key is deleted with it.
     #[track_caller]
     fn revoke(self, user: &mut LoggedInUser) {
         let revoked = user.post("lease/revoke", &format!(r#"{{"ID":"{}"}}"#, self.lease));
@@ -112,10 +113,10 @@ impl SessionAndLease {
     }
 }
 
-/// A cluster of a release, with TLS and permissions. Returns the names and tokens of two users who may
-/// use the keys that begin with `app/`.
+/// Starts a cluster of an earlier release, with TLS and permissions. Also returns the names and
+/// tokens of two users who may use the keys under `app/`.
 fn start_old_cluster(programs: &ReleaseCheckout) -> (Cluster, [(&'static str, String); 2]) {
-    // The same leader must stay while a request is tried.
+    // The leader must not change while a request is in progress.
     let mut cluster =
         Cluster::new(&ClusterSpec { election_timeout: "2s", ..ClusterSpec::default() });
     let directory = cluster.directory().join("tls");
@@ -147,7 +148,7 @@ fn start_gate(cluster: &Cluster, path: &Path) -> Gate {
     Gate::start_binary(cluster, path, &["--require-login"])
 }
 
-/// Restarts a node with the present version.
+/// Restarts a node with the current version.
 fn upgrade_node(cluster: &mut Cluster, id: u16) {
     cluster.node(id).shut_down();
     cluster.start_node(id);
@@ -160,7 +161,8 @@ fn user_sessions_and_leases_survive_upgrade() {
     let programs = ReleaseCheckout::built(Release::V0_4);
     let (mut cluster, [bot, cat]) = start_old_cluster(programs);
     let old_gate = start_gate(&cluster, &programs.gate_binary());
-    // Two users share the session and the lease, which level 5 allows. Their connections stay open.
+    // Two users share the session and the lease, which feature level 5 allows. Their connections
+    // stay open.
     let mut users = [&bot, &cat].map(|user| LoggedInUser::log_in(&old_gate, user));
     let mut resources = SessionAndLease::open(&mut users[0], "before");
     let mut verify_with_leader = |cluster: &Cluster, leader| {
@@ -176,17 +178,19 @@ fn user_sessions_and_leases_survive_upgrade() {
     upgrade_node(&mut cluster, 3);
     wait_for_feature_level(&cluster, FEATURE_LEVEL);
     verify_with_leader(&cluster, 1);
-    // This leader has its state from a snapshot of the new level.
+    // The next leader loads its state from a snapshot at the new feature level.
     upgrade_node(&mut cluster, 2);
     verify_with_leader(&cluster, 2);
-    // The gates are replaced last. The present one repeats answers that were stored for the old one.
+    // The gates are upgraded last. The current gate returns replies that were cached for the old
+    // one.
     let paths = [programs.gate_binary(), binary_path("raft-gate")];
     let gate = start_gate(&cluster, &paths[1]);
     let mut users = [&bot, &cat].map(|user| LoggedInUser::log_in(&gate, user));
     users.iter_mut().for_each(|user| resources.verify_and_use(user));
     resources.revoke(&mut users[0]);
 
-    // What is opened now has an owner, through a gate of either version that starts now.
+    // From now on, new sessions and leases have an owner, through a newly started gate of either
+    // version.
     for (path, [session, other_session]) in paths.iter().zip([["a", "b"], ["c", "d"]]) {
         let gate = start_gate(&cluster, path);
         let [mut bot, mut cat] = [&bot, &cat].map(|user| LoggedInUser::log_in(&gate, user));
@@ -201,7 +205,8 @@ fn user_sessions_and_leases_survive_upgrade() {
     assert_same_state(&cluster);
 }
 
-/// Writes through both sides of a gate, and checks that nothing is missing after this many `rounds`.
+/// Writes through both protocols of a gate, increments `rounds`, and checks that the writes of all
+/// rounds are present.
 #[track_caller]
 fn exercise_gate(gate: &Gate, rounds: &mut u64) {
     *rounds += 1;
@@ -256,7 +261,8 @@ fn gates_of_both_versions_serve_collections_and_scripts_throughout_an_upgrade() 
     }
 }
 
-/// Commands in an order in which they have these replies. Many would have another one if they ran twice.
+/// Commands and their replies when they run in this order. Many would get a different reply if they
+/// ran twice.
 const ONCE_COMMANDS: &[(&str, Value)] = &[
     ("SET a 1 NX EX 900", Value::Okay),
     ("SETNX b 1", Value::Int(1)),
@@ -310,8 +316,8 @@ fn old_gate_reads_collection_as_empty_value() {
     assert_eq!(export(&cluster), ALL_TYPES);
 }
 
-/// Requests to all routes of version 0.4 but those of watches, metrics and logins, in an order in which
-/// each succeeds.
+/// Requests for all routes of version 0.4 except watches, metrics and logins, ordered so that each
+/// succeeds.
 const ROUTES_V0_4: &[(&str, &str)] = &[
     ("GET /version", ""),
     ("GET /health", ""),
@@ -331,7 +337,7 @@ const ROUTES_V0_4: &[(&str, &str)] = &[
     ("POST /v3/kv/lease/revoke", r#"{"ID":"8"}"#),
 ];
 
-/// The routes that version 0.8 has added, in the same way.
+/// Requests for the routes that version 0.8 added.
 const ROUTES_V0_8: &[(&str, &str)] = &[
     ("POST /v3/maintenance/alarm", "{}"),
     ("POST /v3/kv/compaction", r#"{"revision":"3"}"#),
@@ -345,16 +351,16 @@ const ROUTES_V0_8: &[(&str, &str)] = &[
     ("POST /v3/election/resign", r#"{"leader":{"name":"Yg==","key":"Yi85","lease":"9"}}"#),
 ];
 
-/// Those of version 0.9 that answer with one message.
+/// Requests for the non-streaming routes that version 0.9 added.
 const ROUTES_V0_9: &[(&str, &str)] = &[("POST /v3/maintenance/defragment", "{}")];
 
-/// The names at the beginning of lines of metrics or of `INFO`.
+/// Returns the name at the start of each line of a metrics page or an `INFO` reply.
 fn line_names(text: &str) -> BTreeSet<&str> {
     let lines = text.lines().filter(|line| line.starts_with(char::is_lowercase));
     lines.filter_map(|line| line.split([' ', ':', '{']).next()).collect()
 }
 
-/// The names of the commands that a gate knows, as lines.
+/// Returns the names of the commands that a gate supports, one per line.
 fn command_names(client: &mut redis::Connection) -> String {
     let entries: Vec<Vec<Value>> = redis_query(client, "COMMAND").expect("it lists its commands");
     let name = |entry: &Vec<Value>| redis::from_redis_value_ref::<String>(&entry[0]);
@@ -365,7 +371,7 @@ fn command_names(client: &mut redis::Connection) -> String {
 #[ignore = "needs the git history"]
 fn gate_keeps_commands_routes_and_metrics_of_releases() {
     for programs in ReleaseCheckout::built_since(Release::V0_4) {
-        // Each has a cluster of its own, since both grant the same leases.
+        // Each gate gets its own cluster, since both grant the same lease ids.
         let deployments = [programs.gate_binary(), binary_path("raft-gate")].map(|path| {
             let cluster = Cluster::start(&ClusterSpec::SINGLE_NODE);
             let gate = Gate::start_binary(&cluster, &path, &[]);

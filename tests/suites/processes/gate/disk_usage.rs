@@ -1,4 +1,5 @@
-//! How much disk space nodes take with the default settings, and what they do on a small volume.
+//! Tests of the disk usage of nodes with the default settings, and of their behaviour on a small
+//! volume.
 
 use std::fs;
 
@@ -10,7 +11,7 @@ use super::Gate;
 const MIB: u64 = 1 << 20;
 const LARGE_VALUE_BYTES: usize = 512 << 10;
 
-/// The default of `MinFreeSpace`, and 160 MiB for the node.
+/// The default `MinFreeSpace`, plus 160 MiB for the node.
 const SMALL_VOLUME_MIB: u64 = 256 + 160;
 
 fn with_default_storage(shape: &ClusterSpec) -> Cluster {
@@ -28,7 +29,7 @@ fn single_node_on_small_volume() -> (Cluster, TestVolume, Gate) {
     (cluster, volume, gate)
 }
 
-/// The length of all segments and snapshots of a node.
+/// Returns the total size of a node's segments and snapshots, in MiB.
 fn used_mib(cluster: &Cluster, id: u16) -> u64 {
     let dirs = ["log", "snapshots"].map(|name| cluster.data_directory(id).join(name));
     let files = dirs.iter().filter_map(|dir| fs::read_dir(dir).ok()).flatten().flatten();
@@ -97,7 +98,8 @@ fn full_volume_accepts_deletes_and_recovers_without_restart() {
         connection.set(key, value_for_round(round, LARGE_VALUE_BYTES))
     };
     let key_count = (0..400).find(|key| set(*key, 0).is_err()).expect("200 MiB don't fit");
-    // Four segments of 4 MiB and 64 MiB for the log leave room for three times 26 MiB.
+    // Of the 160 MiB, four segments take 4 * 4 MiB and the log takes 64 MiB, which leaves space for
+    // 3 * 26 MiB.
     assert!((50..=56).contains(&key_count), "{key_count}");
     assert_eq!(set(key_count, 0).unwrap_err().code(), Some("OOM"));
     for round in 1..400 {

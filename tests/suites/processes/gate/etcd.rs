@@ -1,4 +1,5 @@
-//! Clients of etcd's JSON API use a cluster through the gate, while its nodes fail.
+//! Tests of etcd's JSON API through the gate while nodes fail, and the client that other tests use
+//! for that API.
 
 use std::collections::HashSet;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -18,7 +19,7 @@ use super::{Gate, kill_leaders, redis_query, start_with_gate_flags};
 const COUNTER_KEY: &str = "Y291bnRlcg==";
 const LEADER_KEY: &str = "bGVhZGVy";
 
-/// A connection that stays open between requests.
+/// A minimal client of etcd's JSON API, on a persistent HTTP connection.
 pub(crate) struct EtcdClient(BufReader<TcpStream>);
 
 impl EtcdClient {
@@ -52,13 +53,14 @@ impl EtcdClient {
         line
     }
 
-    /// The answer to a request.
+    /// Sends a request and returns the response body.
     pub(crate) fn call(&mut self, path: &str, body: &str) -> String {
         self.send(path, body);
         self.read_response()
     }
 
-    /// The first answer that has this field. Until then the cluster may lack a leader.
+    /// Retries a request until the response has the field `name`, since the cluster may not have a
+    /// leader yet.
     pub(crate) fn call_until_field(&mut self, name: &str, path: &str, body: &str) -> String {
         wait_for(name, || {
             Some(self.call(path, body))
@@ -82,7 +84,7 @@ impl EtcdClient {
         String::from_utf8(response).expect("it is JSON")
     }
 
-    /// The next message of a watch that contains this text.
+    /// Returns the next message of a stream that contains `text`.
     pub(crate) fn wait_for(&mut self, text: &str) -> String {
         loop {
             let line = self.read_line();
@@ -99,7 +101,7 @@ pub(super) fn parse_revision(response: &str) -> u64 {
     revision.unwrap_or_else(|| panic!("no revision: {response}"))
 }
 
-/// What came of the changes of one client.
+/// The outcomes of one client's writes.
 #[derive(Debug, Default)]
 struct WriteOutcomes {
     /// The versions that the client has written.
@@ -107,7 +109,7 @@ struct WriteOutcomes {
     unknown: u64,
 }
 
-/// Writes the key as often as possible, each time on the condition that nobody else has.
+/// Writes the key in a loop, each time with a compare-and-swap on its version.
 fn run_cas_loop(gate: &Gate, written: &AtomicU64, stop: &AtomicBool) -> WriteOutcomes {
     let mut client = EtcdClient::connect(gate);
     let mut outcomes = WriteOutcomes::default();
@@ -186,7 +188,7 @@ fn etcd_leases_and_watches_survive_failover() {
     );
     assert_eq!(json_string_field(&event, "lease"), Some(lease.as_str()), "{event}");
 
-    // A client knows such a revision if the cluster was restored from a backup since.
+    // A client can hold a future revision if the cluster has since been restored from a backup.
     let (future_revision, mut future_watch) = (from + 1_000_000, EtcdClient::connect(&gate));
     future_watch.send("watch", &watch_request(LEADER_KEY, future_revision));
     let cancellation = future_watch.wait_for("\"canceled\":true");
@@ -230,12 +232,12 @@ fn parse_term(response: &str) -> Option<u64> {
     json_string_field(response, "raft_term").map(|term| term.parse().expect("a number"))
 }
 
-/// A request to watch a key; 0 is from now on.
+/// Builds a request to watch `key` from the revision `from`, or from now on if that is 0.
 fn watch_request(key: &str, from: u64) -> String {
     format!(r#"{{"create_request":{{"key":"{key}","start_revision":"{from}"}}}}"#)
 }
 
-/// Writes the counter, and returns the answer.
+/// Writes the counter, and returns the response.
 fn put_counter(client: &mut EtcdClient) -> String {
     client.call_until_field(
         "revision",
@@ -258,7 +260,7 @@ fn reported_term_never_decreases_across_gates() {
     assert!(new_term > old_term, "{new_term:?} after {old_term:?}");
     let members = idle.call_until_field("raft_term", "cluster/member/list", "{}");
     assert!(parse_term(&members) >= new_term, "{members} after {new_term:?}");
-    // An overloaded machine may not confirm the term in time.
+    // An overloaded host may not confirm the term in time.
     wait_for("an event with a term", || {
         let event = watch.wait_for("\"events\"");
         assert!(
@@ -269,7 +271,7 @@ fn reported_term_never_decreases_across_gates() {
         parse_term(&event)
     });
 
-    // A gate that reaches no majority can't know what the others have told.
+    // A gate that reaches no majority can't know which term other gates have reported.
     [1, 2].into_iter().for_each(|id| cluster.node(id).kill());
     let members = idle.call("cluster/member/list", "{}");
     assert!(members.contains("clientURLs") && parse_term(&members).is_none(), "{members}");
@@ -340,7 +342,7 @@ fn member_list_includes_leader_and_responding_gate() {
         "{status}"
     );
 
-    // Nothing connects to these. The second one is on the leader's host.
+    // Nothing connects to these URLs. The second one is on the leader's host.
     let host = cluster.address(cluster.wait_for_leader()).0;
     let urls = format!("http://gate.invalid:1,http://{host}:1");
     let gate_with_urls = Gate::start_with(&cluster, &["--etcd-urls", &urls]);

@@ -1,4 +1,4 @@
-//! How the gate sends the calls of etcd clients to the nodes, and what it tells of the cluster.
+//! Tests of how the gate forwards etcd calls to the nodes, and of the alarms that it reports.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
@@ -15,7 +15,7 @@ use super::{Gate, cluster_with_gate, kill_leaders, start_with_gate_flags};
 /// The keys that begin with "k".
 const ALL_KEYS: &str = r#""key":"aw==","range_end":"bA==""#;
 
-/// Puts a key, whatever its value is, and checks by its version that no put took effect twice.
+/// Puts `key` unconditionally in a loop, and checks by its version that no put took effect twice.
 fn run_put_loop(gate: &Gate, key: &str, written: &AtomicU64, stop: &AtomicBool) {
     let mut client = EtcdClient::connect(gate);
     let (mut acknowledged, mut unknown) = (0, 0);
@@ -72,7 +72,7 @@ fn delete_range_larger_than_one_entry_counts_all_keys() {
     }
     pipeline.close().expect("all were written");
     let mut client = EtcdClient::connect(&gate);
-    // This answer comes from the node in several parts.
+    // The node sends this response in several parts.
     let range = client.call("kv/range", &format!("{{{ALL_KEYS}}}"));
     assert_eq!(range.matches("\"key\"").count(), KEYS, "{range:.200}");
     assert_eq!(cluster.retrying_client().sessions(b"").expect("it answers").answer.len(), 1);

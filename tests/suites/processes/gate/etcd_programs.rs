@@ -1,4 +1,4 @@
-//! Real clients of etcd, unchanged, while the leader and each gate are killed once.
+//! Runs unmodified etcd clients while the leader and each gate are killed once.
 
 use std::fs;
 use std::path::Path;
@@ -17,7 +17,7 @@ fn run_scenario(name: &str) -> String {
     script.arg(repo_path("tools/raft-gate/checks/etcd_programs.py")).args([name, "--rounds=1"]);
     script.arg("--binaries").arg(gate.parent().expect("it is in a folder"));
     let ran = run(script.env("TMPDIR", temp_dir.path()));
-    // A scenario that fails leaves its directory.
+    // A failed scenario leaves its directory behind, so print the tail of each log in it.
     let entries = |path: &Path| fs::read_dir(path).into_iter().flatten().flatten();
     let files =
         entries(temp_dir.path()).flat_map(|item| entries(&item.path())).map(|item| item.path());

@@ -1,4 +1,4 @@
-//! A gate that meets a new cluster uses the cluster's feature level from its first command on.
+//! Tests that a gate on a new cluster uses the cluster's feature level from its first command on.
 
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -14,10 +14,11 @@ use redis::Value;
 
 use super::{Gate, redis_query};
 
-/// How many statuses show a new leader that has yet to set the level.
+/// The number of status replies that the proxy rewrites to show a new leader without a feature
+/// level.
 const EARLY_STATUSES: usize = 20;
 
-/// Starts a proxy for node 1 that prolongs the moment before a new cluster has its level.
+/// Starts a proxy for node 1 that prolongs the time before a new cluster has its feature level.
 fn start_proxy(cluster: &Cluster) -> SocketAddr {
     let node = cluster.address(1);
     let address = SocketAddr::new(node.0, cluster.allocate_port());
@@ -93,7 +94,7 @@ fn commands_queued_before_cluster_start_use_its_feature_level() {
         client.send_packed_command(line.as_bytes()).unwrap();
         client
     });
-    // The gate reads those commands before it answers a later client.
+    // The gate reads the commands above before it replies to a later client.
     assert_eq!(redis_query(&mut gate.connect(), "PING"), Ok(()));
     cluster.start_node(1);
     let replies = clients.map(|mut client| client.recv_response());

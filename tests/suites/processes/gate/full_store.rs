@@ -1,4 +1,4 @@
-//! Redis clients of a cluster that has no memory for more data.
+//! Tests of Redis clients on a cluster that has reached its memory limit.
 
 use raft_test_cluster::harness::{
     Cluster, ClusterSpec, assert_contains, isolated_command, number_after, run,
@@ -35,7 +35,8 @@ fn info_reports_full_store_and_rejected_writes_need_no_extra_requests() {
     let used = read_stat(&mut client, "INFO memory", "\nused_memory:");
     assert!(used.abs_diff(MAX_MEMORY) < MAX_MEMORY / 100, "{used}");
 
-    // Recent entries may shrink, and make a little room. This takes that from the reserve for records.
+    // The cache of recent entries may shrink and free a little memory. This write uses that up,
+    // drawing on the reserve for records.
     client.hset::<_, _, _, ()>("unacked", "job", value.repeat(5)).unwrap();
     let mut pipeline = redis::pipe();
     for key in 0..WRITES {

@@ -1,4 +1,4 @@
-//! All health checks of a gate say whether a client can write through it.
+//! Tests that all health checks of a gate reflect whether a client can write through it.
 
 use std::io::{Read, Write};
 use std::net::{IpAddr, TcpStream};
@@ -15,7 +15,7 @@ use rustix::process::Signal;
 use super::etcd::EtcdClient;
 use super::{Gate, cluster_with_gate, python_path, redis_query, repo_path, start_with_gate_flags};
 
-/// With these flags, an obstacle shows soon.
+/// Flags that make a gate report a failure quickly.
 const SHORT_TIMEOUT: [&str; 2] = ["--timeout", "1s"];
 
 /// The checks by which clients decide whether to look for another gate.
@@ -44,7 +44,7 @@ impl Gate {
         run(command.args(line.split(' ')))
     }
 
-    /// What each check says that doesn't wait for the cluster.
+    /// Runs each health check that doesn't wait for the cluster, and returns whether it passes.
     fn check_results(&self) -> [(&'static str, bool); 9] {
         let mut client = self.connect();
         let mut query = |line| redis_query::<String>(&mut client, line).unwrap_or_default();
@@ -97,7 +97,8 @@ impl Gate {
         );
     }
 
-    /// Waits until `PING` names this reason. Then all checks must fail, except these and those of liveness.
+    /// Waits until `PING` fails with `reason`. Then all checks must fail, except `passing` and the
+    /// liveness checks.
     #[track_caller]
     fn assert_unwritable(&self, reason: &str, passing: &[&str]) {
         let mut client = self.connect();
@@ -143,7 +144,7 @@ fn all_checks_fail_if_the_gate_reaches_only_followers() {
     cluster.start_all();
     make_leader(&cluster, 1);
     cluster.wait_for_convergence();
-    // The followers keep their connections to the leader, but nobody gets a new one.
+    // The followers keep their connections to the leader, but new connections fail.
     drop(tap);
     wait_until("the tap to close", || TcpStream::connect(cluster.address(1)).is_err());
     let gate = Gate::start_with(&cluster, &SHORT_TIMEOUT);
@@ -208,7 +209,8 @@ fn gate_stays_ready_while_commands_wait_for_election() {
     let leader = cluster.wait_for_leader();
     cluster.node(leader).kill();
     cluster.node(leader % 3 + 1).kill();
-    // This page asks the cluster, and gives up only after the gate's own probes have failed, too.
+    // This endpoint queries the cluster, and times out only after the gate's own probes have failed
+    // too.
     assert_eq!(gate.get_page("/health").0, 503);
     let results = gate.check_results();
     assert!(results.iter().all(|(_, passes)| *passes), "{results:?}");

@@ -1,4 +1,5 @@
-//! Requests that could end a node: they are answered in parts or refused, or at least reach no second one.
+//! Tests of requests that could crash a node. They are served in parts or rejected, or at least not
+//! retried on a second node.
 
 use std::fs;
 use std::thread;
@@ -10,13 +11,13 @@ use rustix::process::Pid;
 use super::{Gate, cluster_with_gate, redis_query};
 use crate::scripts::interpreter_pid;
 
-/// The most memory that a process has ever had, in MiB, with the pages of its program.
+/// Returns the peak resident memory of a process in MiB, including the pages of its executable.
 fn peak_rss_mib(pid: Pid) -> u64 {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).expect("it runs");
     raft_ops::daemon::parse_proc_size(&status, "VmHWM:").expect("Linux tells it") >> 20
 }
 
-/// The processor time of a process, in hundredths of a second.
+/// Returns the user CPU time of a process, in hundredths of a second.
 fn cpu_ticks(pid: Pid) -> Option<u64> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     stat.rsplit_once(") ")?.1.split(' ').nth(11)?.parse().ok()

@@ -1,4 +1,5 @@
-//! Commands that the leader executes: they don't starve, and can be repeated.
+//! Tests of commands that the leader executes, such as scripts and transactions: they don't starve,
+//! and they can be retried safely.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
@@ -12,7 +13,7 @@ use super::{Gate, cluster_with_gate, redis_query, start_with_gate_flags};
 use crate::membership_failover::TappedCluster;
 use crate::scripts::interpreter_pid;
 
-/// Takes the counter, and leaves its value in 500 keys that it doesn't name.
+/// A script that resets the counter and adds its value to 500 keys that it doesn't declare.
 const SPREAD_SCRIPT: &str = "
     local taken = redis.call('GETSET', 'n', 0)
     for i = 1, 500 do redis.call('INCRBY', 'copy:' .. i, taken) end
@@ -24,7 +25,8 @@ fn read_modify_write_succeeds_under_contention_from_another_gate() {
     let gates = [(); 2].map(|()| Gate::start(&tapped.cluster));
     let mut client = gates[0].connect();
     let () = client.set("n", 0).unwrap();
-    // With a round trip between the read and the write, somebody would always come between them.
+    // With this delay, a command that needed a round trip between its read and its write would
+    // always conflict.
     tapped.taps.set_delay(Duration::from_millis(5));
     let (increments, stop) = (AtomicU64::new(0), AtomicBool::new(false));
     let increment_loop = || {
@@ -102,7 +104,7 @@ fn read_longer_than_silence_timeout_runs_once() {
     let gate = Gate::start_with(&cluster, &[]);
     let (connection, node) = (&mut gate.connect(), cluster.node(1));
     wait_until("a script to run", || redis_query::<()>(connection, "EVAL_RO return 0").is_ok());
-    // On a busy machine, the node may really be silent.
+    // Retry, because on a busy host the node may really be unresponsive.
     wait_until("a slow read to run once", || {
         let run_count = || node.output().matches("script_log").count();
         let (before, interpreter) = (run_count(), interpreter_pid(node.pid()));
@@ -127,12 +129,12 @@ fn script_arguments_may_exceed_entry_size_but_writes_may_not() {
     let (_cluster, mut gate) = cluster_with_gate(&ClusterSpec::SINGLE_NODE);
     gate.process.wait_for_output("cluster_serves");
     let mut connection = gate.connect();
-    // Together just below the 16 MiB of a request.
+    // The arguments total just under the request limit of 16 MiB.
     let arguments = vec![vec![b'v'; (1 << 20) - 64]; 16];
     let mut eval = |command: &str, script: &str| -> RedisResult<usize> {
         redis::cmd(command).arg(script).arg(0).arg(&arguments).query(&mut connection)
     };
-    // The gate learns the cluster's level within a second.
+    // The gate learns the cluster's feature level within a second.
     wait_until("a long read", || {
         eval("EVAL_RO", "return #ARGV * #ARGV[16]") == Ok((16 << 20) - 1024)
     });

@@ -1,4 +1,4 @@
-//! Leases, locks and elections of etcd's API.
+//! Tests of the leases, locks and elections of etcd's API.
 
 use std::time::Duration;
 
@@ -11,7 +11,8 @@ use rustix::process::Signal;
 use super::etcd::EtcdClient;
 use super::{Gate, cluster_with_gate, start_with_gate_flags};
 
-/// In base64: "job", the range of its candidates, and the keys of those with the leases 1 and 26.
+/// In base64: the name "job", the key range of its candidates, and the keys of the candidates with
+/// the leases 1 and 26 (0x1a).
 const JOB: &str = "am9i";
 const CANDIDATES: &str = r#"{"key":"am9iLw==","range_end":"am9iMA=="}"#;
 const JOB_1: &str = "am9iLzE=";
@@ -33,7 +34,7 @@ fn wait_for_candidates(client: &mut EtcdClient, count: usize) {
     wait_until("the candidates", is_reached);
 }
 
-/// Begins to wait for a lock or an election on a connection of its own.
+/// Sends a lock or campaign request on a new connection, without waiting for the response.
 fn start_candidate(gate: &Gate, path: &str, lease: i64, value: &str) -> EtcdClient {
     let mut client = EtcdClient::connect(gate);
     client.send(path, &format!(r#"{{"name":"{JOB}","lease":{lease},"value":"{value}"}}"#));
@@ -97,7 +98,7 @@ fn full_lease_rejects_another_key_and_revocation_deletes_all_keys() {
     let lease_info = client.call("lease/timetolive", r#"{"ID":1,"keys":true}"#);
     let (_, keys) = lease_info.split_once(r#""keys":["#).unwrap();
     assert_eq!(keys.split(',').count(), KEYS as usize);
-    // On a slow machine, the revocation outlasts its request.
+    // On a slow host, the request times out before the revocation finishes.
     wait_until("the lease to end", || {
         client.call("lease/revoke", r#"{"ID":1}"#).contains("requested lease not found")
     });
@@ -161,7 +162,7 @@ fn gate_deletes_keys_of_cancelled_waiters_but_not_lock_acquired_elsewhere() {
         Some(JOB_1)
     );
 
-    // The call that has put a key last takes it back.
+    // The call that wrote a key last deletes it when it is cancelled.
     let _first = start_candidate(&gate, "lock/lock", 2, "");
     wait_for_candidates(&mut client, 2);
     let second = start_candidate(&gate, "lock/lock", 2, "");
@@ -201,7 +202,7 @@ fn observer_sees_each_leader_and_proclamation() {
     let rev =
         u64_field(&start_candidate(&gate, "election/campaign", 1, "YQ==").read_response(), "rev");
     assert_eq!(observe(), "YQ==");
-    // Without a lease, it gets one of its own.
+    // A candidate without a lease is granted a new one.
     let mut second = start_candidate(&gate, "election/campaign", 0, "Yw==");
     wait_for_candidates(&mut client, 2);
 

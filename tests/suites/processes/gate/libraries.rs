@@ -1,5 +1,6 @@
-//! Real libraries, unchanged, use `PFADD`, keyspace notifications and `CLIENT TRACKING` while
-//! leaders are killed, and a real exporter scrapes a gate. The scripts have the checks.
+//! Runs unmodified Redis libraries that use `PFADD`, keyspace notifications and `CLIENT TRACKING`
+//! while leaders are killed, and lets a real exporter scrape a gate. The assertions are in the
+//! Python scripts.
 
 use raft_test_cluster::harness::{ClusterSpec, isolated_command, run};
 

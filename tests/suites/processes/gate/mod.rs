@@ -1,4 +1,5 @@
-//! Redis clients use a cluster through the gate, while its nodes fail.
+//! Tests of the gate (`raft-gate`, the Redis and etcd proxy) against real nodes. This file has the
+//! shared helpers, and tests of Redis clients while nodes fail.
 
 mod blocking;
 mod certificates;
@@ -41,10 +42,10 @@ use raft_test_cluster::harness::{
 };
 use redis::{Commands, ErrorKind, FromRedisValue, RedisError, RedisResult, ServerErrorKind};
 
-/// How many successes each round waits for, before and after it kills the leader.
+/// The number of successful writes that each round waits for, before and after it kills the leader.
 const WRITES_PER_ROUND: u64 = 100;
 
-/// A gate for a cluster. Dropping it ends the process.
+/// A running gate. Dropping it kills the process.
 pub(crate) struct Gate {
     pub(crate) process: Process,
     pub(crate) host: IpAddr,
@@ -90,7 +91,7 @@ impl Gate {
         client.expect("the address is one").get_connection().expect("the gate accepts it")
     }
 
-    /// What it has logged so far.
+    /// Returns what the gate has logged so far.
     fn output(&self) -> String {
         self.process.output()
     }
@@ -110,7 +111,7 @@ fn start_with_gate_flags(flags: &[&str]) -> (Cluster, Gate) {
     (cluster, gate)
 }
 
-/// Sends the words of a line as a command.
+/// Splits `line` at spaces and sends it as a Redis command.
 pub(crate) fn redis_query<T: FromRedisValue>(
     client: &mut redis::Connection,
     line: &str,
@@ -119,18 +120,18 @@ pub(crate) fn redis_query<T: FromRedisValue>(
     redis::cmd(args[0]).arg(&args[1..]).query(client)
 }
 
-/// What came of the changes of one client.
+/// The outcomes of one client's writes.
 #[derive(Clone, Copy, Debug, Default)]
 struct WriteCounts {
     increments: u64,
     unknown_increments: u64,
     transactions: u64,
     unknown_transactions: u64,
-    /// Answers that can only come from a command that has taken effect twice.
+    /// The number of replies that can only come from a command that took effect twice.
     duplicates: u64,
 }
 
-/// redis-rs, in a thread. It repeats nothing by itself.
+/// A thread that writes through redis-rs, which never retries by itself.
 struct RustWorker {
     successes: Arc<AtomicU64>,
     stop: Arc<AtomicBool>,
@@ -169,7 +170,7 @@ impl RustWorker {
     }
 }
 
-/// Counts a change by its answer.
+/// Counts a write as acknowledged or unknown, according to its `result`.
 fn count_outcome(result: Result<(), RedisError>, acknowledged: &mut u64, unknown: &mut u64) {
     let Err(error) = result else { return *acknowledged += 1 };
     if error.code() == Some("UNKNOWN") {
@@ -180,7 +181,7 @@ fn count_outcome(result: Result<(), RedisError>, acknowledged: &mut u64, unknown
     }
 }
 
-/// A Python that has redis-py.
+/// Returns the path of a Python interpreter that has redis-py.
 fn python_path() -> PathBuf {
     let venv_python = repo_path("target/python/bin/python");
     let python = if venv_python.exists() { venv_python } else { "python3".into() };
@@ -190,7 +191,7 @@ fn python_path() -> PathBuf {
     python
 }
 
-/// A script that uses redis-py, in a process.
+/// A Python script that uses redis-py, running as a child process.
 struct PythonWorker {
     child: Child,
     successes: Arc<AtomicU64>,
@@ -221,19 +222,19 @@ impl PythonWorker {
         PythonWorker { child, successes, last_line }
     }
 
-    /// Waits until it reports so many more successes.
+    /// Waits until the script reports `count` more successes.
     fn wait_for_successes(&self, count: u64) {
         wait_for_more_successes(&self.successes, count);
     }
 
-    /// Ends it, and returns its last line.
+    /// Stops the script, and returns the last line of its output.
     fn stop(mut self) -> String {
         drop(self.child.stdin.take());
         assert!(self.child.wait().expect("it is a child").success(), "the script has failed");
         self.last_line.join().expect("the thread only reads")
     }
 
-    /// Ends worker.py.
+    /// Stops worker.py, and parses the counts that it prints.
     fn stop_and_count(self) -> WriteCounts {
         let summary = self.stop();
         let number = |name: &str| number_after(&summary, &format!("\"{name}\":"));
@@ -247,7 +248,8 @@ impl PythonWorker {
     }
 }
 
-/// Kills so many leaders, one after the other, and waits for changes before and after each death.
+/// Kills and restarts `count` leaders in sequence, and calls `wait_for_progress` before and after
+/// each kill.
 fn kill_leaders(cluster: &mut Cluster, count: usize, wait_for_progress: impl Fn()) {
     for _ in 0..count {
         wait_for_progress();
@@ -259,7 +261,7 @@ fn kill_leaders(cluster: &mut Cluster, count: usize, wait_for_progress: impl Fn(
     }
 }
 
-/// Compares the keys of the client with this name with what it was told.
+/// Checks that the counters of the client `name` match the replies that it received.
 #[track_caller]
 fn assert_applied_once(gate: &Gate, name: &str, counts: WriteCounts) {
     let mut connection = gate.connect();
@@ -318,7 +320,7 @@ fn redis_cli_reads_its_write_after_leader_kill() {
     assert_eq!(redis_cli(&["set", "greeting", "hello"]), "OK");
     let leader = cluster.wait_for_leader();
     cluster.node(leader).kill();
-    // The election may take longer than a command waits.
+    // The election may take longer than the command timeout.
     wait_until("the next leader to answer", || {
         let reply = redis_cli(&["get", "greeting"]);
         assert!(reply == "hello" || reply.starts_with("LOADING "), "{reply}");

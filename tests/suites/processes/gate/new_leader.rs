@@ -1,5 +1,5 @@
-//! Clients of the library and of the gate reach a new leader: after the old one has gone silent, and when
-//! leadership moves to the preferred node.
+//! Tests that library clients and gate clients switch to a new leader, both when the old leader
+//! stops responding and when leadership moves to the preferred node.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -16,7 +16,8 @@ use rustix::process::Signal;
 
 use super::{Gate, etcd, redis_query};
 
-/// Clients that repeat one request each. They fail the test if it fails, or doesn't count exactly once.
+/// Clients that each repeat one request. The test fails if a request fails or isn't applied exactly
+/// once.
 #[derive(Default)]
 struct ClientPool {
     stop: Arc<AtomicBool>,
@@ -24,7 +25,8 @@ struct ClientPool {
 }
 
 impl ClientPool {
-    /// `request` gets its number, and returns the counter that it has raised.
+    /// Starts a client. `request` receives its sequence number, and returns the new value of the
+    /// counter that it increments.
     fn spawn(&mut self, mut request: impl FnMut(u64) -> u64 + Send + 'static) {
         let completed = Arc::new(AtomicU64::new(0));
         let (stop, count) = (Arc::clone(&self.stop), Arc::clone(&completed));
@@ -37,7 +39,7 @@ impl ClientPool {
         self.workers.push((completed, thread));
     }
 
-    /// The three clients of the library, each with a session.
+    /// Starts a blocking, a pipelined and an async client, each with a session.
     fn spawn_library_clients(&mut self, options: &Options) {
         let mut client = Client::new(options.clone());
         client.open_session(b"blocking").expect("there is a leader");
@@ -57,7 +59,7 @@ impl ClientPool {
         });
     }
 
-    /// Redis clients that write, read and subscribe.
+    /// Starts Redis clients that write, read and subscribe.
     fn spawn_redis_clients(&mut self, gate: &Gate) {
         let [mut counter_client, mut hash_client, mut publisher, mut subscriber] =
             [(); 4].map(|()| gate.connect());
@@ -74,7 +76,7 @@ impl ClientPool {
         });
     }
 
-    /// A client of etcd that watches its own puts.
+    /// Starts an etcd client that watches its own puts.
     fn spawn_etcd_client(&mut self, gate: &Gate) {
         let [mut writer, mut watcher] = [(); 2].map(|()| etcd::EtcdClient::connect(gate));
         watcher.send("watch", r#"{"create_request":{"key":"YQ=="}}"#);
@@ -122,7 +124,8 @@ fn clients_abandon_unresponsive_leader_long_before_their_timeouts() {
 #[test]
 fn leadership_returns_to_the_preferred_node_without_a_failed_request() {
     let mut cluster = Cluster::new(&ClusterSpec::DEFAULT);
-    // Only node 3 itself knows of its priority. Its file also has one for node 1, which doesn't count.
+    // Only node 3 knows its own priority. Its file also has a priority for node 1, which must be
+    // ignored.
     let node_3_config =
         cluster.config().replace("[Node.A]", "[Node.A]\nPriority = 9") + "Priority = 5\n";
     std::fs::write(cluster.directory().join("own.ini"), node_3_config).unwrap();
@@ -140,7 +143,7 @@ fn leadership_returns_to_the_preferred_node_without_a_failed_request() {
     wait_until("node 3 leads", || cluster.wait_for_leader() == 3);
     clients.wait_for_progress();
 
-    // A reload tells the others.
+    // After a reload, the node announces its new priority to its peers.
     cluster.replace_in_config("[Node.A]", "[Node.A]\nPriority = 6");
     cluster.node(1).signal(Signal::HUP);
     wait_until("node 1 leads", || cluster.wait_for_leader() == 1);

@@ -1,4 +1,4 @@
-//! Clients that send much before they read, never read, or retry.
+//! Tests of Redis clients that send long pipelines, never read their replies, or retry.
 
 use std::fs;
 use std::io::{ErrorKind, Write};
@@ -41,7 +41,8 @@ fn pipelines_retried_by_redis_py_apply_once() {
     followers.iter().for_each(|id| cluster.node(*id).signal(Signal::STOP));
     let errors = gate.info_stat("total_error_replies:");
     drop(python.child.stdin.take());
-    // The cluster comes back while the commands after the first ones would still be waiting.
+    // Resume the cluster after the first commands have failed, while later ones would still be
+    // waiting.
     wait_until("errors", || gate.info_stat("total_error_replies:") > errors);
     followers.iter().for_each(|id| cluster.node(*id).signal(Signal::CONT));
     python.stop();
@@ -67,7 +68,7 @@ fn all_commands_execute_if_client_closes_without_reading() {
     let mut connection = gate.connect();
     drop(gate.send_raw(&"GET f\r\nINCR f\r\n".repeat(20)));
     wait_for("the first command", || connection.exists("f").ok().filter(|exists: &bool| *exists));
-    // This connection, and the one that asks.
+    // Two connections remain: `connection`, and the one that sends `INFO`.
     wait_until("the connection to end", || gate.info_stat("connected_clients:") == 2);
     assert_eq!(connection.get("f").ok(), Some(20));
 }
@@ -81,13 +82,13 @@ fn unread_large_replies_stay_within_gate_memory_limit() {
     let () = connection.set("k", vec![b'v'; 1_000_000]).expect("it is set");
     let request = format!("MGET{}\r\n", " k".repeat(60));
     let clients: Vec<TcpStream> = (0..CLIENTS).map(|_| gate.send_raw(&request)).collect();
-    // On a slow machine, the last ones get an error in place of their 60 MB.
+    // On a slow host, the last clients get an error instead of their 60 MB reply.
     for client in &clients {
         client.set_read_timeout(Some(WAIT_TIMEOUT)).expect("it is open");
         let peeked = client.peek(&mut [0]).map_err(|error| error.kind());
         assert_ne!(peeked, Err(ErrorKind::WouldBlock), "each is answered or disconnected");
     }
-    // Eight replies fit.
+    // The memory limit allows eight such replies.
     wait_until("clients to be disconnected", || gate.output().contains("client_expelled"));
     assert_eq!(connection.strlen("k").ok(), Some(1_000_000));
     let status = format!("/proc/{}/status", gate.process.pid().as_raw_nonzero());
@@ -96,7 +97,7 @@ fn unread_large_replies_stay_within_gate_memory_limit() {
     assert!(peak_mib < 512 + 128, "the gate took {peak_mib} MiB");
 }
 
-/// How much less memory a process has than at its peak.
+/// Returns how far the resident memory of a process is below its peak, in MiB.
 fn released_mib(pid: Pid) -> u64 {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).expect("it runs");
     number_after(&status, "VmHWM:").saturating_sub(number_after(&status, "VmRSS:")) >> 10
@@ -105,7 +106,8 @@ fn released_mib(pid: Pid) -> u64 {
 #[test]
 fn node_and_gate_release_memory_of_large_reply() {
     const REPLY_MIB: usize = 60;
-    // What mimalloc keeps, it now keeps for ever. Its limit is the default, whatever it was compiled with.
+    // Stop mimalloc from ever purging the memory that it retains, and set its arena object limit to
+    // the default, regardless of build options.
     const NO_PURGE_ENV: [&str; 3] =
         ["env", "MIMALLOC_PURGE_DELAY=-1", "MIMALLOC_ARENA_MAX_OBJECT_SIZE=2GiB"];
     let mut cluster = Cluster::new(&ClusterSpec::SINGLE_NODE);
@@ -115,7 +117,7 @@ fn node_and_gate_release_memory_of_large_reply() {
     let mut connection = gate.connect();
     wait_until("the value is set", || connection.set("k", vec![b'v'; 1 << 20]) == Ok(()));
 
-    // In a transaction, the node builds the reply whole.
+    // In a transaction, the node builds the whole reply at once.
     let reply = redis::pipe().atomic().cmd("MGET").arg(&["k"; REPLY_MIB]).query(&mut connection);
     let (values,): (Vec<Vec<u8>>,) = reply.expect("it is read");
     assert_eq!(values.len(), REPLY_MIB);

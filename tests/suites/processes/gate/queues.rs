@@ -1,5 +1,5 @@
-//! Real job queues, unchanged, while leaders are killed and paused: the demonstration in
-//! `examples/queues`, with fewer jobs. And the calls that handle a whole backlog at once.
+//! Runs unmodified job queue libraries while leaders are killed and paused, using the demo in
+//! `examples/queues` with fewer jobs. Also tests calls that process a whole backlog at once.
 
 use std::fs;
 use std::path::Path;
@@ -16,13 +16,15 @@ const LOG_LINES: usize = 300;
 
 const BACKLOG_JOBS: usize = 100_000;
 
-/// The demonstrations share this lock, and each test of a backlog takes it alone. On two cores, the workers would
-/// leave its node so little time that a long transaction exceeds the gate's timeout.
+/// The demo tests share this lock, and each backlog test holds it exclusively. On two cores, the
+/// demo's workers would leave a backlog test's node so little CPU time that a long transaction
+/// exceeds the gate's timeout.
 ///
 /// The result of locking holds the guard even if a failed test has poisoned the lock.
 static CPU_LOCK: RwLock<()> = RwLock::new(());
 
-/// Sends 200 jobs through a library, with one kill and one pause. Returns the row of the table.
+/// Sends 200 jobs through `library`, with one kill and one pause. Returns the row of the demo's
+/// result table.
 fn run_demo(library: &str, store: &str) -> String {
     let gate = binary_path("raft-gate");
     let _guard = CPU_LOCK.read();
@@ -83,11 +85,12 @@ fn transaction_can_make_max_number_of_changes() {
     assert_eq!(redis_query(&mut connection, "HLEN jobs"), Ok(MAX_CHANGES));
 }
 
-/// A node whose scripts aren't ended only because the machine is busy.
+/// A node whose script time limit is long enough for a busy host.
 const LONG_SCRIPT_TIME: ClusterSpec =
     ClusterSpec { extra_settings: "[Client]\nMaxScriptTime = 1m", ..ClusterSpec::SINGLE_NODE };
 
-/// Stores a backlog with the commands that `add` has for each id, since a library would take minutes for that.
+/// Stores a backlog directly, since a library would take minutes. `add` queues the commands for one
+/// job id.
 fn store_backlog(connection: &mut redis::Connection, add: impl Fn(&mut redis::Pipeline, &str)) {
     const BATCH_SIZE: usize = 10_000;
     for first in (0..BACKLOG_JOBS).step_by(BATCH_SIZE) {
@@ -113,7 +116,8 @@ fn bullmq_drains_a_backlog_within_all_default_limits_of_a_release_build() {
     );
 }
 
-/// A debug build needs about as long as a script may take by default.
+/// This test raises `MaxScriptTime`, because a debug build takes about as long as the default
+/// allows.
 #[test]
 #[ignore = "needs BullMQ"]
 fn bullmq_drains_a_backlog_within_default_size_limits() {
@@ -152,7 +156,7 @@ fn rq_empties_a_backlog() {
     store_backlog(&mut connection, |transaction, id| {
         transaction.hset(format!("rq:job:{id}"), "data", "").rpush("rq:queue:default", id);
     });
-    // On a busy machine, the script may take longer than redis-py waits by default.
+    // On a busy host, the script may exceed the default timeout of redis-py.
     let script = "import sys, redis, rq
 print(rq.Queue(connection=redis.Redis.from_url(sys.argv[1], socket_timeout=None)).empty())";
     let url = format!("redis://{}:{}", gate.host, gate.port);
@@ -182,7 +186,7 @@ fn reload_can_raise_script_time_above_gate_timeout() {
         let script = "while os.clock() < 1 do end return 1";
         redis::cmd(command).arg(script).arg(0).query::<u8>(&mut connection)
     };
-    // On a busy machine, the node may be silent for the whole timeout.
+    // Retry, because on a busy host the node may be unresponsive for the whole timeout.
     for command in ["EVAL", "EVAL_RO"] {
         wait_until("the script to be ended", || {
             run_script(command)

@@ -1,4 +1,4 @@
-//! The same requests to the gate and to a real etcd: the same answers.
+//! Differential tests: the gate and a real etcd must give the same responses to the same requests.
 
 use std::process::Command;
 

@@ -1,4 +1,4 @@
-//! A scan goes through several gates, while leaders and gates are replaced.
+//! Tests that a `SCAN` continues across several gates while leaders and gates are replaced.
 
 use raft_test_cluster::harness::{Cluster, ClusterSpec};
 
@@ -11,7 +11,8 @@ fn write_keys(gate: &Gate) -> Vec<String> {
     keys
 }
 
-/// Reads a page as a client that keeps its cursor in a double. Returns whether more follow.
+/// Reads one page, like a client that stores its cursor as a double. Returns whether more pages
+/// follow.
 fn next_page(gate: &Gate, cursor: &mut f64, scanned: &mut Vec<String>) -> bool {
     let page = redis_query::<(f64, Vec<String>)>(&mut gate.connect(), &format!("SCAN {cursor}"));
     let (next, keys) = page.expect("every gate takes the cursor");

@@ -1,4 +1,5 @@
-//! Gates agree on a master through the cluster, whatever state that is in.
+//! Tests of the Redis Sentinel port: gates agree on a master through the cluster, in any cluster
+//! state.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -20,7 +21,7 @@ struct Sentinel {
 }
 
 impl Sentinel {
-    /// Starts a gate, and waits until a leader has answered its announcement.
+    /// Starts a gate, and waits until a leader has responded to its announcement.
     fn start(cluster: &Cluster, flags: &[&str]) -> Sentinel {
         Sentinel::start_binary(cluster, &binary_path("raft-gate"), flags)
     }

@@ -1,4 +1,5 @@
-//! A rolling update in which each node returns at a new IP address, while DNS keeps giving the old one.
+//! Simulates a Kubernetes rolling update in which each node returns at a new IP address, while DNS
+//! keeps returning the old one.
 
 use std::net::{IpAddr, TcpListener};
 use std::process::Command;
@@ -14,7 +15,8 @@ use super::{Gate, redis_query};
 
 struct PodCluster {
     cluster: Cluster,
-    /// Nothing answers at the address of a deleted pod, and nothing refuses either.
+    /// Listeners on the addresses of deleted pods, where a connection gets neither a response nor a
+    /// reset.
     black_holes: Vec<TcpListener>,
 }
 
@@ -75,7 +77,7 @@ impl PodCluster {
             .push(TcpListener::bind(self.cluster.address(id)).expect("the port is free"));
     }
 
-    /// Restarts a node at a new address, which it returns once the node knows a leader.
+    /// Restarts a node at a new address, and returns that address once the node knows a leader.
     fn replace(&mut self, id: u16) -> IpAddr {
         self.delete(id);
         // Each cluster has an address that no other test uses.
@@ -86,7 +88,7 @@ impl PodCluster {
     }
 }
 
-/// Writes before, during and after `work`, and fails if a write does.
+/// Writes before, during and after `work`, and panics if any write fails.
 fn write_during(mut client: redis::Connection, work: impl FnOnce()) {
     let mut write = move || {
         let started_at = Instant::now();
@@ -119,10 +121,11 @@ fn run_rolling_update(cluster: Cluster, leader: u16) {
     write_during(gate.connect(), || {
         for id in [3, 2] {
             let ip = pods.replace(id);
-            // A pod takes longer to become ready than the gate pauses between two probes.
+            // A real pod takes longer to become ready than the gate's probe interval.
             gate.process.wait_for_output(&format!("node {id} is at {ip}"));
         }
-        // From now on no name leads to a node, and the two that have moved must have found each other.
+        // From now on no name resolves to a live node, so the two moved nodes must have found each
+        // other.
         pods.delete(1);
     });
 }

@@ -1,5 +1,5 @@
-//! A year in the life of a cluster, while BullMQ uses it through Sentinel addresses. Programs are stopped and
-//! started, and raft.ini is edited, but nobody runs `raft-ctl`.
+//! Simulates a year of cluster maintenance while BullMQ uses the cluster through Sentinel
+//! addresses. Programs are stopped and started, and raft.ini is edited, but nobody runs `raft-ctl`.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -22,8 +22,9 @@ const NEW_SETTINGS: &str = "[Cluster]\nAutoJoin = True\nMaxFeatureLevel = 9\n";
 /// How many further jobs must have run after each step.
 const JOBS_PER_STEP: usize = 5;
 
-/// How long BullMQ may take to notice a job whose delivery was lost with a gate. That needs two checks, 30 s apart.
-/// It skips a check while the key of the last one lives, and keys expire late after an outage.
+/// How long BullMQ may take to notice a job whose delivery was lost with a gate. It needs two
+/// checks, 30 s apart. It skips a check while the previous check's key exists, and keys expire late
+/// after an outage.
 const STALLED_JOB_TIME: Duration = Duration::from_secs(150);
 
 struct Deployment {
@@ -67,7 +68,7 @@ impl Deployment {
         self.cluster.launch(gate, "a gate")
     }
 
-    /// The jobs for which the record has this event.
+    /// Returns the jobs that have `event` in the clients' `record` file.
     fn jobs(&self, event: &str) -> BTreeSet<String> {
         let record =
             fs::read_to_string(self.cluster.directory().join("record")).unwrap_or_default();
@@ -83,7 +84,7 @@ impl Deployment {
         }
     }
 
-    /// Starts a node with the one command line that it ever has, and waits until it votes and jobs run.
+    /// Starts a node with its unchanging command line, and waits until it is a voter and jobs run.
     #[track_caller]
     fn start_node(&mut self, id: u16, raft: &Path) {
         self.cluster.start_node_with_binary(id, raft);
@@ -113,7 +114,7 @@ fn unattended_maintenance_loses_no_acknowledged_job() {
         deployment.gates[index] = deployment.start_gate(index);
     }
 
-    // Empty each node.
+    // Wipe each node.
     for id in 1..=3 {
         kill_and_wipe(&mut deployment.cluster, id);
         deployment.start_node(id, &current);
@@ -127,7 +128,7 @@ fn unattended_maintenance_loses_no_acknowledged_job() {
     deployment.start_node(5, &current);
     wait_for_role(&deployment.cluster, 4, MemberRole::Voter);
 
-    // Restart everything, and all nodes at new addresses.
+    // Restart everything, with all nodes at new addresses.
     deployment.cluster.stop_all(Signal::KILL);
     deployment.gates.clear();
     deployment.cluster.reassign_ports();
@@ -135,7 +136,7 @@ fn unattended_maintenance_loses_no_acknowledged_job() {
     deployment.gates = (0..3).map(|index| deployment.start_gate(index)).collect();
     deployment.wait_for_jobs();
 
-    // Go back.
+    // Downgrade.
     deployment.cluster.replace_in_config(NEW_SETTINGS, "[Cluster]\n");
     for id in 1..=5 {
         deployment.cluster.node(id).shut_down();

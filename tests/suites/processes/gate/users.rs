@@ -1,4 +1,4 @@
-//! Redis and etcd clients log in as users of the cluster, and may do what these may.
+//! Tests that Redis and etcd clients log in as cluster users and get those users' permissions.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -9,8 +9,8 @@ use raft_test_cluster::harness::{Cluster, ClusterSpec, Release, ReleaseCheckout,
 
 use super::{Gate, PythonWorker, etcd, kill_leaders};
 
-/// A cluster with TLS and permissions, and a gate that may do nothing itself. Returns the tokens of the
-/// users bot and cat, who may use the keys that begin with their names and a slash.
+/// Starts a cluster with TLS and permissions, and a gate that has no permissions of its own. Also
+/// returns the tokens of the users `bot` and `cat`, who may use the keys under `NAME/`.
 pub(super) fn start_with_users(gate: &Path) -> (Cluster, Gate, [String; 2]) {
     let mut cluster = Cluster::with_tls(&ClusterSpec::DEFAULT, "prefer");
     cluster.ctl("tls issue user-gate");
@@ -65,7 +65,7 @@ fn client_tracking_invalidates_only_readable_keys() {
     cluster.ctl("put cat/secret 1");
     cluster.ctl("put bot/own 1");
     cluster.ctl("role set bot --read other/");
-    // The key, and then a flush for the change of rights.
+    // Expect an invalidation of the readable key, and then a flush for the permission change.
     let expected = ">2 $10 invalidate *1 $7 bot/own >2 $10 invalidate _";
     assert_eq!(Vec::from_iter(lines.take(10)).join(" "), expected);
 }
@@ -95,7 +95,7 @@ fn client_without_valid_token_is_unauthenticated() {
     let mut etcd = etcd::EtcdClient::connect(&gate);
     let rejection = etcd.call("kv/range", r#"{"key":"Ym90LzE="}"#);
     assert!(rejection.contains("etcdserver: user name is empty"), "{rejection}");
-    // Patroni asks for this before it logs in.
+    // Patroni requests the member list before it logs in.
     let members = etcd.call("cluster/member/list", "{}");
     let gate_url = format!(r#""clientURLs":["http://{}:{}"]"#, gate.host, gate.etcd_port);
     assert!(members.contains(&gate_url), "{members}");

@@ -1,5 +1,6 @@
-//! A quiet watch resumes at another gate without "compacted", although the history before it is gone.
-//! Kubernetes rebuilds a cache for each watch that can't.
+//! Tests that the watch of a rarely written key resumes at another gate without a "compacted"
+//! error, although older history is gone. Kubernetes rebuilds a cache for each watch that fails to
+//! resume.
 
 use raft_test_cluster::harness::{Cluster, ClusterSpec, assert_contains, wait_for};
 
@@ -10,13 +11,13 @@ use super::{Gate, cluster_with_gate};
 const QUIET_KEY: &str = r#""key":"L3F1aWV0""#;
 const BUSY_KEY: &str = r#""key":"L2J1c3k=""#;
 
-/// So many values of 90 KB overflow the history.
+/// The number of 90 KB values that overflows the history.
 const LARGE_UPDATES: u32 = 16;
 
 /// A watch of the quiet key, with the options of kube-apiserver.
 struct QuietWatch {
     stream: EtcdClient,
-    /// The revision of its last message. The Go client resumes after it.
+    /// The revision of the last message. etcd's Go client resumes after this revision.
     revision: u64,
 }
 
@@ -84,7 +85,8 @@ fn quiet_watch_resumes_after_backup_and_restart_of_node_and_gate() {
     let mut watch = QuietWatch::open_after(put(&gate, QUIET_KEY), &gate);
     put(&gate, BUSY_KEY);
     cluster.ctl("snapshot save --trigger backup.snap");
-    // A gate tells what it has seen. Its event shows that this gate has seen a later entry.
+    // A gate reports only the progress that it has seen. The event of this second watch proves that
+    // the gate has seen a later entry.
     let mut witness = EtcdClient::connect(&gate);
     witness.send("watch", &format!(r#"{{"create_request":{{{BUSY_KEY}}}}}"#));
     witness.wait_for("\"created\"");

@@ -1,4 +1,4 @@
-//! Streams with many watches of etcd clients, while leaders and rights change.
+//! Tests of etcd watch streams that carry many watches, while leaders and permissions change.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
@@ -24,7 +24,7 @@ fn watch_id(message: &str) -> usize {
     json_string_field(message, "watch_id").map_or(0, |id| id.parse().expect("a watch's id"))
 }
 
-/// Opens a stream whose watches all have the key "a", from this revision on.
+/// Opens a stream whose watches all cover the key "a" and start at the revision `from`.
 fn open_stream(gate: &Gate, from: &str) -> EtcdClient {
     let request =
         |id| create_request(&format!(r#"{},"start_revision":"{from}""#, [KEY, PREFIX][id % 2]));
@@ -33,7 +33,7 @@ fn open_stream(gate: &Gate, from: &str) -> EtcdClient {
     stream
 }
 
-/// Checks that each watch gets each version of the key once and in order, up to this one.
+/// Checks that each watch receives each version of the key once and in order, up to `last`.
 fn assert_all_versions(stream: &mut EtcdClient, last: u64) {
     let mut versions = Vec::new();
     while versions != [last; WATCHES] {

@@ -1,4 +1,5 @@
-//! A copy of node 3 runs beside it, while nobody writes.
+//! Tests in which a clone of node 3, started from a copy of its data directory, runs alongside the
+//! original in an idle cluster.
 
 use raft_test_cluster::harness::{ClusterSpec, Process, make_leader};
 use rustix::process::Signal;

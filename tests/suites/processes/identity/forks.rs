@@ -1,4 +1,5 @@
-//! An old image helps to elect a leader while every node that knows better is down.
+//! Tests of forks: a node restored from an old image helps to elect a leader while every node with
+//! the newer entries is down, so committed writes are lost.
 
 use raft_test_cluster::harness::{
     ClusterSpec, NO_LOG_RETENTION, TestVolume, assert_contains, data_files, find_in_file,
@@ -9,7 +10,8 @@ use super::rollbacks::{roll_back, roll_back_after};
 use super::*;
 use crate::auto_join::{AUTO_JOIN, bootstrap_cluster};
 
-/// Nodes 2 and 3 go on while node 1 is down. Returns the folder in which that node keeps what they lack.
+/// Forks the log by running nodes 2 and 3 while node 1 is down, then restarts node 1. Returns the
+/// directory in which node 1 quarantines the entries that the other nodes lack.
 fn fork_and_rejoin(cluster: &mut Cluster, before_rejoin: impl FnOnce(&mut Cluster)) -> PathBuf {
     let member = node_identity(cluster, 1);
     cluster.node(1).shut_down();
@@ -33,7 +35,7 @@ fn assert_holds_lost_writes(cluster: &Cluster, dir: &Path) {
     assert_eq!(found.count(), KEY_COUNT, "{dump}");
 }
 
-/// Two snapshots, after which the log no longer has the entries before them.
+/// Takes two snapshots, which removes the earlier entries from the log.
 fn compact_log(cluster: &Cluster) {
     for _ in 0..2 {
         cluster.client().put_until_acked("padding", "value");
@@ -79,7 +81,8 @@ fn two_leaders_of_one_term_are_distinguished_after_power_loss() {
     let old_lineage_file = take_image(&mut cluster, 1).join("lineage");
     roll_back(&mut cluster, 2);
     let dir = fork_and_rejoin(&mut cluster, |cluster| {
-        // This file is never synced, so a power cut may take all that was written to it since.
+        // The lineage file is never synced, so a power loss may discard everything written to it
+        // since the image was taken.
         fs::write(
             cluster.data_directory(1).join("lineage"),
             fs::read(old_lineage_file).unwrap_or_default(),
@@ -132,7 +135,7 @@ fn both_holders_of_the_lost_branch_rejoin_a_cluster_of_five() {
     cluster.client_for(3..=5).put_until_acked("other", "value");
     cluster.start_node_with(1, &["--log", "info,wire=debug"]);
     cluster.node(1).wait_for_output("entries_set_aside");
-    // Node 1 meets node 2 without the others.
+    // Let node 1 connect to node 2 while the other nodes are down.
     (3..=5).for_each(|id| cluster.node(id).kill());
     cluster.node(2).signal(rustix::process::Signal::CONT);
     cluster.node(1).wait_for_output(" connected peer=2");
@@ -190,7 +193,7 @@ fn lost_writes_are_quarantined_when_both_sides_compacted_past_the_fork() {
     let image = take_image(&mut cluster, 3);
     cluster.node(2).kill();
     write_keys(&cluster, "late");
-    // A start begins a segment, so that the earlier ones can go.
+    // A restart opens a new segment, which allows the earlier segments to be deleted.
     cluster.node(1).shut_down();
     cluster.start_node(1);
     compact_log(&cluster);
@@ -198,7 +201,7 @@ fn lost_writes_are_quarantined_when_both_sides_compacted_past_the_fork() {
     restore_image(&mut cluster, 3, &image);
     let dir = fork_and_rejoin(&mut cluster, |cluster| compact_log(cluster));
 
-    // The folder is a whole directory, from which a cluster can continue.
+    // The quarantine directory is a complete data directory, so a cluster can be recovered from it.
     let saved_dir = cluster.directory().join("kept");
     fs::rename(dir, &saved_dir).unwrap();
     restore_image(&mut cluster, 1, &saved_dir);

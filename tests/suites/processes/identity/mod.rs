@@ -1,4 +1,8 @@
-//! Accidents with copies of directories, volumes and names. Each test follows the advice, and counts the writes.
+//! Tests of accidents that involve copied data directories, restored volumes and reused names.
+//!
+//! Each test causes an accident, follows the advice that the node or `raft-ctl` prints, and checks
+//! which writes survive. An *image* is a copy of a node's data directory. See
+//! docs/rollback-protocol.md for the protocol under test.
 
 mod clones;
 mod forks;
@@ -16,7 +20,7 @@ use raft_test_cluster::harness::{Cluster, assert_healthy, copy_directory, wait_f
 use crate::auto_join::wait_for_role;
 use crate::members::node_identity;
 
-/// How many keys are at stake.
+/// The number of keys that one call of `write_keys` writes.
 const KEY_COUNT: usize = 100;
 
 fn write_keys(cluster: &Cluster, prefix: &str) {
@@ -38,14 +42,14 @@ pub(crate) fn take_image(cluster: &mut Cluster, id: u16) -> PathBuf {
     image
 }
 
-/// Kills a node, and gives it a copy of this directory.
+/// Kills node `id` and replaces its data directory with a copy of `image`.
 pub(crate) fn restore_image(cluster: &mut Cluster, id: u16, image: &Path) {
     cluster.node(id).kill();
     fs::remove_dir_all(cluster.data_directory(id)).expect("it can be removed");
     copy_directory(image, &cluster.data_directory(id));
 }
 
-/// Waits until `health` says all of this, and returns its output.
+/// Waits until the output of `raft-ctl health` contains all of `texts`, and returns that output.
 #[track_caller]
 pub(crate) fn wait_for_health(cluster: &Cluster, texts: &[&str]) -> String {
     wait_for(&format!("health to say {texts:?}"), || {
@@ -54,7 +58,7 @@ pub(crate) fn wait_for_health(cluster: &Cluster, texts: &[&str]) -> String {
     })
 }
 
-/// Waits until another incarnation votes in place of `old`, and all is well.
+/// Waits until a new incarnation has replaced `old` as a voter and the cluster is healthy.
 #[track_caller]
 fn wait_for_new_incarnation(cluster: &Cluster, old: Member) {
     let id = old.id.number();
@@ -63,7 +67,7 @@ fn wait_for_new_incarnation(cluster: &Cluster, old: Member) {
     assert_healthy(cluster);
 }
 
-/// The only folder that a node has set aside.
+/// Returns the quarantine directory of node `id`, which must have exactly one.
 #[track_caller]
 fn quarantine_dir(cluster: &Cluster, id: u16) -> PathBuf {
     let dirs =
@@ -73,7 +77,8 @@ fn quarantine_dir(cluster: &Cluster, id: u16) -> PathBuf {
     dir
 }
 
-/// Continues the cluster from the directories of these nodes, as docs/lost-majority.md says.
+/// Recovers the cluster from the data directories of the nodes `ids`, as described in
+/// docs/lost-majority.md.
 fn recover_from(cluster: &mut Cluster, ids: &[u16]) {
     for node_id in cluster.ids() {
         if cluster.is_running(node_id) {

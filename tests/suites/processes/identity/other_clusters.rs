@@ -1,4 +1,5 @@
-//! A second cluster with the same name: staging, or one that was formed without the volumes.
+//! Tests with a second cluster of the same name: a staging cluster, or one that was bootstrapped by
+//! accident while the data volumes weren't mounted.
 
 use raft_test_cluster::harness::{ClusterSpec, assert_contains, make_leader};
 
@@ -10,7 +11,9 @@ use crate::restore::save_backup;
 const DEFAULT_NAME: ClusterSpec = ClusterSpec { name: "raft", ..AUTO_JOIN };
 const WITH_CLUSTER_ID: &str = "AutoJoin = True\nClusterId = 00112233445566778899aabbccddeeff";
 
-/// Staging's node 3 reaches production's leader as `map_host` that, while production's node 3 is down.
+/// Points staging's node 3 at production's leader while production's node 3 is down, and asserts
+/// that it is rejected with `reason`. `map_host` returns the name under which staging reaches the
+/// leader's host.
 fn assert_staging_node_is_rejected(
     shape: &ClusterSpec,
     map_host: fn(String) -> String,
@@ -29,7 +32,7 @@ fn assert_staging_node_is_rejected(
     assert_eq!(member_infos(&production), members);
     assert!(!production.try_ctl("health").stdout.contains("data_lost"));
 
-    // Its own node gets in, even at another address.
+    // Production's own node 3 can join, even at a new address.
     fs::remove_dir_all(production.data_directory(3)).expect("it can be removed");
     let port = production.allocate_port().to_string();
     production.start_node_with(3, &["--port", &port]);
@@ -39,7 +42,7 @@ fn assert_staging_node_is_rejected(
 
 #[test]
 fn foreign_node_is_detected_by_its_addresses() {
-    // Another spelling that leads to the same place, as a stale name does.
+    // A different spelling of the same address stands in for a stale DNS name.
     let alias = |host| format!("::ffff:{host}");
     assert_staging_node_is_rejected(&DEFAULT_NAME, alias, "none of this cluster's addresses");
 }

@@ -1,4 +1,5 @@
-//! Nodes that serve again without a person, and the advice where one is needed.
+//! Tests of nodes that rejoin automatically after losing data, and of the advice that is printed
+//! when an operator must step in.
 
 use raft_test_cluster::harness::ClusterSpec;
 
@@ -30,7 +31,7 @@ fn late_mounted_volume_is_quarantined_unless_quarantine_is_full() {
     cluster.start_node(3);
     wait_for_new_incarnation(&cluster, old_member);
 
-    // A mount takes one step.
+    // A real mount is atomic, so pause the node during the two renames.
     cluster.node(3).freeze();
     fs::rename(cluster.data_directory(3), cluster.directory().join("beneath")).unwrap();
     fs::rename(volume, cluster.data_directory(3)).unwrap();

@@ -1,4 +1,5 @@
-//! Images of all nodes run on another network, as in a rehearsal of a restore, and then reach the real nodes.
+//! Tests in which clones of all nodes run on an isolated network, as in a restore drill, and then
+//! gain access to the real nodes.
 
 use raft_test_cluster::harness::{ClusterSpec, FaultInjector, FaultProxy, make_leader};
 use rustix::process::Signal;
@@ -6,9 +7,11 @@ use rustix::process::Signal;
 use super::*;
 use crate::auto_join::bootstrap_cluster;
 
-/// The idle real cluster, and its clones, which have elected node 3 in a higher term.
+/// Returns the idle real cluster and a cluster of its clones, which have elected node 3 in a higher
+/// term.
 fn cluster_and_clones() -> (Cluster, Cluster) {
-    // Its leader outlasts the pause that stands in for the isolation.
+    // Isolation is simulated by pausing the real nodes. The long election timeout lets their leader
+    // survive the pause.
     let mut real =
         bootstrap_cluster(&ClusterSpec { election_timeout: "60s", ..ClusterSpec::DEFAULT });
     make_leader(&real, 1);
@@ -28,7 +31,7 @@ fn cluster_and_clones() -> (Cluster, Cluster) {
     (real, clones)
 }
 
-/// The address of a clone leads to its original from now on.
+/// Kills clone `id` and forwards its address to the real node `id`.
 fn reroute(clones: &mut Cluster, real: &Cluster, id: u16) -> FaultProxy {
     clones.node(id).kill();
     FaultInjector::default().start_proxy(clones.address(id), real.address(id))
@@ -54,7 +57,8 @@ fn rejected_clones_do_not_disturb_the_real_cluster() {
 fn neither_side_yields_while_both_serve() {
     let (mut real, mut clones) = cluster_and_clones();
     write_keys(&clones, "rehearsed");
-    // Now no probe can expose the clone of node 3. The real log is still a prefix of its log.
+    // Without the original, no probe can reveal that the other node 3 is a clone. The real log is
+    // still a prefix of the clone's log.
     real.node(3).kill();
     let _route = reroute(&mut clones, &real, 1);
     wait_for_health(&real, &[r#""code":"forked""#, "Both sides serve", "Stop the nodes"]);

@@ -1,4 +1,5 @@
-//! Node 3 returns on an old image, and only node 1 has the latest writes.
+//! Tests of rollbacks: node 3 restarts from an old image of its data directory, so only node 1
+//! still has the latest writes.
 
 use std::net::TcpStream;
 
@@ -11,12 +12,15 @@ use raft_wire::StatusRole;
 use super::*;
 use crate::auto_join::{AUTO_JOIN, bootstrap_cluster};
 
-/// Leaves only node 1 running. If node 2 leads at first, the writes get a term that the others will use again.
+/// Commits writes on nodes 1 and 3, then restores node 3 to an image from before those writes. Only
+/// node 1 is left running.
+///
+/// If `leader` is 2, the writes are made in a term that nodes 2 and 3 will later reuse.
 pub(super) fn roll_back(cluster: &mut Cluster, leader: u16) {
     roll_back_after(cluster, leader, |_| ());
 }
 
-/// The same, with further writes before the usual ones.
+/// Like `roll_back`, but runs `write` before the usual writes.
 pub(super) fn roll_back_after(cluster: &mut Cluster, leader: u16, write: impl FnOnce(&Cluster)) {
     make_leader(cluster, leader);
     let image = take_image(cluster, 3);
@@ -28,7 +32,7 @@ pub(super) fn roll_back_after(cluster: &mut Cluster, leader: u16, write: impl Fn
     restore_image(cluster, 3, &image);
 }
 
-/// Waits until node 2 has stood for election twice, in vain.
+/// Asserts that no leader is elected while node 2 campaigns for two election timeouts.
 fn assert_no_leader_is_elected(cluster: &Cluster) {
     wait_until("two election timeouts", || {
         assert_eq!([2, 3].map(|id| cluster.wait_for_status(id).leader), [None, None]);
@@ -99,7 +103,9 @@ fn recover_works_when_the_surviving_majority_includes_a_regressed_node() {
     assert_eq!(count_keys(&cluster, "early"), KEY_COUNT);
 }
 
-/// Node 1 knows only what is committed. It tells node 3, is elected, and fails before node 3 has any entry.
+/// Sets up a rollback whose only witness is node 1, which has restarted and so knows only the
+/// commit index. Node 1 reports that index to node 3, is elected, and crashes before node 3
+/// receives any entry. Then `check` runs.
 fn kill_witness_after_its_election(check: impl FnOnce(&mut Cluster)) {
     let mut cluster = bootstrap_cluster(&ClusterSpec::DEFAULT);
     roll_back(&mut cluster, 1);
@@ -179,7 +185,7 @@ fn restarted_member_still_blocks_election_of_stale_nodes() {
     let mut cluster = bootstrap_cluster(&ClusterSpec::DEFAULT);
     roll_back(&mut cluster, 1);
     cluster.node(1).shut_down();
-    // The others stand long before it does.
+    // The other nodes campaign long before node 1 does.
     cluster.start_node_with(1, &["--set", "Cluster.ElectionTimeout=10s"]);
     cluster.wait_for_status(1);
     cluster.start_all();

@@ -1,4 +1,4 @@
-//! Random writes of all types, and what a server has after them.
+//! Generates random Redis writes of all types, and reads back a server's keyspace for comparison.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,8 @@ use crate::gate::redis_query;
 
 const DATABASES: [u8; 3] = [0, 1, 15];
 
-/// In these, `%` is a digit. As a word, `V` is a value, `N` a small number, and `F` a score.
+/// Command templates. `%` stands for a random digit. The argument `V` stands for a value, `N` for a
+/// small number, and `F` for a score.
 const WRITE_TEMPLATES: &str = "SET s% V; SET s% V EX 5000; SET s% V XX KEEPTTL; SETEX s% 7000 V; \
                                APPEND s% V; SETRANGE s% N V; GETEX s% PERSIST; GETDEL s%; MSET s% \
                                V s% V; SETBIT s% N 1; INCR n%; INCR n%; INCRBYFLOAT f% 0.5; SET \
@@ -38,7 +39,8 @@ impl RandomWriter {
         RandomWriter(StdRng::seed_from_u64(1))
     }
 
-    /// Sends so many groups of commands. Some are transactions, and some commands fail.
+    /// Sends `batches` pipelines of random commands. Some pipelines are transactions, and some
+    /// commands fail.
     pub(super) fn write(&mut self, redis: &mut Connection, batches: usize) {
         let templates: Vec<&str> = WRITE_TEMPLATES.split("; ").collect();
         for _ in 0..batches {
@@ -75,7 +77,8 @@ impl RandomWriter {
     }
 }
 
-/// Collections of several parts, a pending entry that is deleted, and a stream without entries.
+/// Writes collections that take several chunks to transfer, a pending stream entry that has been
+/// deleted, and an empty stream.
 pub(super) fn write_large_collections(redis: &mut Connection) {
     let script = "for n = 1, 2500 do
             redis.call('rpush', 'large:list', n % 7); redis.call('sadd', 'large:set', n)
@@ -98,7 +101,8 @@ pub(super) fn write_large_collections(redis: &mut Connection) {
     }
 }
 
-/// Each key with its database, its deadline in milliseconds since 1970 or -1, and all that it holds.
+/// Maps each `(database, key)` to its expiry (Unix time in milliseconds, or -1) and its formatted
+/// value.
 pub(super) type KeyspaceDump = BTreeMap<(u8, String), (i64, String)>;
 
 pub(super) fn dump_keyspace(server: &mut Connection) -> KeyspaceDump {
@@ -150,7 +154,8 @@ fn dump_value(server: &mut Connection, key: &str) -> redis::RedisResult<String> 
                     pending.into_iter().flat_map(|[id, owner, _, count]| [id, owner, count]),
                 );
                 let consumers: Vec<Fields> = redis_query(server, &command("XINFO CONSUMERS % g"))?;
-                // Redis creates a consumer that gets nothing, and doesn't always tell its replicas.
+                // Redis creates a consumer even if it reads nothing, but doesn't always replicate
+                // that.
                 let is_comparable =
                     |consumer: &&Fields| consumer["pending"] != Value::Int(0) || is_idle(consumer);
                 parts.extend(
@@ -167,7 +172,8 @@ fn is_idle(consumer: &BTreeMap<String, Value>) -> bool {
     consumer["name"] == Value::BulkString(b"idle".to_vec())
 }
 
-/// Times to live in the writes differ by 1,000 s, which is more than any election delays them.
+/// Asserts that two keyspaces are equal, with a tolerance for expiry times. The TTLs in the
+/// templates are 1,000 s apart, which is more than any election can shift them.
 #[track_caller]
 pub(super) fn assert_same_keyspace(expected: &KeyspaceDump, actual: &KeyspaceDump) {
     assert_eq!(Vec::from_iter(expected.keys()), Vec::from_iter(actual.keys()));

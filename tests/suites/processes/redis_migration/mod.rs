@@ -1,4 +1,4 @@
-//! Moving from a real Redis into a cluster, and back.
+//! Tests that migrate data from a real Redis server into a cluster and back.
 
 mod data;
 mod sources;
@@ -14,6 +14,7 @@ use rustix::process::Signal;
 use self::data::{RandomWriter, assert_same_keyspace, dump_keyspace, write_large_collections};
 use crate::gate::{Gate, cluster_with_gate, redis_query};
 
+/// A running `redis-server` or `valkey-server`, with a connection to it.
 struct RedisServer {
     _process: Process,
     address: String,
@@ -21,7 +22,7 @@ struct RedisServer {
 }
 
 impl RedisServer {
-    /// It saves its dumps in the directory of the cluster.
+    /// Starts `redis-server`, which saves its dumps in the cluster's directory.
     fn start(cluster: &Cluster, options: &str) -> RedisServer {
         RedisServer::launch(cluster, Path::new("redis-server"), options)
     }
@@ -58,7 +59,8 @@ impl RedisServer {
         write_large_collections(&mut self.client);
     }
 
-    /// Starts to follow it, and waits until a write has arrived through the stream.
+    /// Starts `raft-ctl import --follow` on this server, and waits until a write has arrived
+    /// through the replication stream.
     fn start_following(&mut self, cluster: &Cluster, gate: &Gate, flags: &str) -> Process {
         let mut import =
             cluster.start_ctl(&format!("import --from redis://{} --follow{flags}", self.address));
@@ -84,7 +86,7 @@ fn import_and_export_preserve_types_databases_and_ttls() {
     let mut redis =
         RedisServer::start(&cluster, "--enable-debug-command yes --maxmemory-policy allkeys-lfu");
     redis.populate();
-    // As an interrupted import leaves it.
+    // Simulate a leftover of an interrupted import.
     cluster.ctl("put expired fragment");
     redis.execute("DEBUG SET-ACTIVE-EXPIRE 0; SET expired 1 PX 1; SAVE");
     wait_until("the key to expire", || redis.execute("EXISTS expired") == Value::Int(0));
@@ -92,7 +94,7 @@ fn import_and_export_preserve_types_databases_and_ttls() {
     cluster.ctl(&format!("import {}.rdb", redis.address));
     assert_same_keyspace(&expected, &dump_keyspace(&mut gate.connect()));
 
-    // This setting is a key of the store, but mustn't become one of Redis.
+    // This setting is stored under an internal key, which must not be exported to Redis.
     assert_eq!(redis_query(&mut gate.connect(), "CONFIG SET notify-keyspace-events Ex"), Ok(()));
     let commands = cluster.directory().join("commands");
     let mut export = cluster.ctl_command("export --format redis");
@@ -215,7 +217,8 @@ fn follow_applies_each_write_once_despite_failovers_and_disconnects() {
         writer.write(&mut redis.client, 100);
         cluster.start_node(leader);
     }
-    // More than a call may change, and one that only Redis may let expire.
+    // Write a set with more members than one call may change, and a key that only Redis may expire
+    // while the import runs.
     redis::cmd("SADD").arg("many").arg(Vec::from_iter(0..160_000)).exec(&mut redis.client).unwrap();
     redis
         .execute("SINTERSTORE many many large:set; SET session 1 EX 3000; SET old 1 EX 2147483647");
@@ -235,7 +238,7 @@ fn hyperloglogs_are_followed_and_compared_regardless_of_cache_and_encoding() {
     let mut redis = RedisServer::start(&cluster, "--hll-sparse-max-bytes 100");
     redis.execute("PFADD copied ann ben; PFCOUNT copied");
     let mut import = redis.start_following(&cluster, &gate, "");
-    // The first is dense only in Redis, and the second is too long for one call.
+    // The first key is dense only in Redis, and the `PFADD` of the second is too long for one call.
     for (key, count) in [("some", 200), ("many", 30_000)] {
         redis::cmd("PFADD").arg(key).arg(Vec::from_iter(0..count)).exec(&mut redis.client).unwrap();
     }
@@ -268,7 +271,7 @@ fn import_fails_if_source_replica_has_lost_its_primary() {
     let import_command = format!("import --from redis://{}", replica.address);
     let mut import = cluster.start_ctl(&format!("{import_command} --follow"));
     import.wait_for_output("following:");
-    // The only times to live come through the stream, and fill more than a page.
+    // All keys with a TTL arrive through the replication stream, and they fill more than one page.
     let mut sessions = redis::pipe();
     (0..10_100).for_each(|key| _ = sessions.set_ex(key, 1, 3000));
     sessions.exec(&mut primary.client).unwrap();

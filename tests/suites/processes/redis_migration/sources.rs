@@ -1,4 +1,4 @@
-//! Sources that differ from a plain Redis: Valkey, a cache, and a proxy.
+//! Tests of imports from sources other than a plain Redis: Valkey, an evicting cache, and a proxy.
 
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -15,10 +15,10 @@ fn start_valkey(cluster: &Cluster) -> RedisServer {
     RedisServer::launch(cluster, &program, "")
 }
 
-/// What a proxy replaces in requests, so that `INFO` has no section `Keyspace`.
+/// A request rewrite that removes the `Keyspace` section from the reply to `INFO`.
 const NO_KEYSPACE: (&str, &str) = ("\r\ndefault\r\n", "\r\nclients\r\n");
 
-/// With this, every `SELECT` succeeds and has no effect.
+/// A request rewrite that makes every `SELECT` succeed without any effect.
 const NO_SELECT: (&str, &str) = ("$6\r\nSELECT\r\n", "$5\r\nWATCH\r\n");
 
 type Replacements = &'static [(&'static str, &'static str)];

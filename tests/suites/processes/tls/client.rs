@@ -1,4 +1,4 @@
-//! A client that uses TLS with every node that speaks it, and none with the others.
+//! A test client that uses TLS with nodes that support it, and falls back to plaintext otherwise.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::TcpStream;
@@ -62,7 +62,7 @@ impl FallbackClient {
         }
     }
 
-    /// Has the next request open another connection.
+    /// Closes the connection, so that the next request opens a new one.
     pub(crate) fn disconnect(&mut self) {
         self.connection = None;
     }
@@ -139,7 +139,7 @@ impl FallbackClient {
 }
 
 impl NodeConnection {
-    /// Connects, with TLS if the node speaks it.
+    /// Connects to `endpoint`, with TLS if the node supports it.
     pub(crate) fn new(
         endpoint: &Endpoint,
         credentials: &Credentials,
@@ -168,20 +168,20 @@ impl NodeConnection {
         }
     }
 
-    /// Sends a small request and waits for the answer.
+    /// Sends a ping and waits for the response.
     pub(crate) fn ping(&mut self) -> io::Result<()> {
         self.channel.queue_request(1, Duration::from_secs(5), RequestBody::Ping);
         self.next_event().map(drop)
     }
 
-    /// Sends what waits, and waits for what comes next.
+    /// Flushes pending output and waits for the next event.
     pub(crate) fn next_event(&mut self) -> io::Result<ChannelEvent> {
         self.channel.write_to(&mut self.socket)?;
         loop {
             if let Some(event) = self.channel.next_event().map_err(io::Error::other)? {
                 return Ok(event);
             }
-            // One byte at a time, since the socket blocks if it has no more.
+            // Read one byte at a time, because the socket blocks when no more data is available.
             if self.channel.read_from(&mut self.socket, 1)? == FillStopReason::Closed {
                 return Err(ErrorKind::UnexpectedEof.into());
             }

@@ -1,4 +1,4 @@
-//! Many clients that connect at the same moment.
+//! Tests a leader under a burst of simultaneous TLS handshakes.
 
 use std::io::ErrorKind;
 use std::sync::Barrier;
@@ -15,7 +15,7 @@ use super::*;
 /// How many clients connect at once.
 const CLIENTS: usize = 2000;
 
-/// Connects as soon as the node lets it.
+/// Connects to `endpoint`, retrying until the node accepts the connection.
 fn connect_with_retry(endpoint: &Endpoint, credentials: &Credentials) -> NodeConnection {
     let mut backoff_ms = 100;
     loop {
@@ -28,14 +28,15 @@ fn connect_with_retry(endpoint: &Endpoint, credentials: &Credentials) -> NodeCon
             }
             Err(error) => assert_ne!(error.kind(), ErrorKind::ConnectionRefused, "the node ended"),
         }
-        // Without back-off, these threads would leave the node no processor for any handshake.
+        // Without backoff, these threads would leave the node no CPU time to complete any
+        // handshake.
         thread::sleep(Duration::from_millis(rand::random_range(0..backoff_ms))); // polls
         backoff_ms = (2 * backoff_ms).min(10_000);
     }
 }
 
-/// Waits until all clients have connected. On a busy machine, all of them together may take longer than
-/// a test waits for one thing.
+/// Waits until all clients have connected. The timeout restarts with each new connection, because
+/// on a busy host the total time may exceed a single wait's timeout.
 fn wait_until_all_connected(connected: &AtomicUsize) {
     let mut last_count = 0;
     while last_count < CLIENTS {

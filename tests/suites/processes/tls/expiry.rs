@@ -1,4 +1,4 @@
-//! Warnings before a certificate ends.
+//! Tests of the warnings about expiring certificates.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -7,7 +7,7 @@ use super::*;
 
 const NODE_NAME: &str = "node-1.test.raft.internal";
 
-/// One node that hasn't been started, and the address for its HTTP port.
+/// Returns a single-node cluster that hasn't been started, and an address for its HTTP listener.
 fn single_node_cluster(authority: &TestCa) -> (Cluster, (IpAddr, u16)) {
     let cluster = tls_cluster(&ClusterSpec { nodes: 1, ..SHAPE }, authority, "require");
     let address = (cluster.address(1).0, cluster.allocate_port());

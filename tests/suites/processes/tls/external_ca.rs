@@ -1,4 +1,4 @@
-//! Certificates of a company's CA, made with the commands of docs/security.md.
+//! Tests with certificates from a company's own CA, created with the commands in docs/security.md.
 
 use raft_client::ClientAuthFiles;
 use raft_ops::config::CertificateNames;
@@ -12,7 +12,7 @@ use crate::gate::Gate;
 
 const BILLING: ClusterSpec = ClusterSpec { name: "billing", ..SHAPE };
 
-/// The blocks of code in the section of the page.
+/// The code blocks of the section "Your company's CA" in docs/security.md.
 struct GuideSnippets {
     settings: String,
     make_ca: String,
@@ -34,14 +34,14 @@ impl GuideSnippets {
         GuideSnippets { settings, make_ca, trust, issue, permissions, both_names }
     }
 
-    /// Runs commands that may call the page's function `issue`.
+    /// Runs shell commands that may call the guide's `issue` function.
     #[track_caller]
     fn run(&self, cluster: &Cluster, commands: &str) {
         let (function, _) = self.issue.split_once("\nfor ").expect("a loop follows the function");
         run_shell(cluster, &format!("{function}\n{commands}"));
     }
 
-    /// A cluster with the page's settings and files. No node runs yet.
+    /// Creates a cluster with the guide's settings and files. No node is started.
     fn create_cluster(&self, shape: &ClusterSpec) -> Cluster {
         let cluster = Cluster::new(shape);
         cluster.append_config(&self.settings);
@@ -65,7 +65,10 @@ fn run_shell(cluster: &Cluster, commands: &str) -> String {
     run(&mut shell).expect_code(0)
 }
 
-/// A refused client tries again until its time is over. On a busy machine that may pass before any answer.
+/// Asserts that `raft-ctl` exits with `code` and prints all of `texts`.
+///
+/// A rejected client retries until its timeout. On a busy host the timeout may expire before any
+/// response arrives, so the command is repeated.
 #[track_caller]
 fn assert_ctl_fails(cluster: &Cluster, args: &str, code: i32, texts: &[&str]) {
     wait_until("a refusal", || {
@@ -124,7 +127,7 @@ fn certificates_matching_no_name_rule_are_rejected() {
         assert_ctl_fails(&cluster, "tls check --json", 1, &texts);
     }
 
-    // A reload takes a user away, also from a client that is connected.
+    // A reload that changes the name rules also revokes the identity of a connected client.
     let mut watch = cluster.start_ctl("--cert tls/invoices.pem watch key");
     wait_until("the watch", || {
         ctl(&cluster, "put key seen");

@@ -1,4 +1,5 @@
-//! A node's start, `--check-config` and `tls show` agree about files that OpenSSL has made.
+//! Tests that node startup, `--check-config` and `raft-ctl tls show` accept and reject the same
+//! OpenSSL-generated files.
 
 use std::process::Command;
 
@@ -6,7 +7,8 @@ use raft_test_cluster::harness::{raft_command, run};
 
 use super::*;
 
-/// Shell functions for the cases. `sign NAME ISSUER EXTENSIONS [OPTION...]` makes `NAME.pem` for `NAME.key`.
+/// Shell functions for the test cases. `sign NAME ISSUER EXTENSIONS [OPTION...]` creates `NAME.pem`
+/// for `NAME.key`.
 const PRELUDE: &str = r#"
 set -e; umask 077; rm -rf tls; mkdir tls; cd tls
 CA='basicConstraints=critical,CA:TRUE'
@@ -32,7 +34,7 @@ fn generate_files(cluster: &Cluster, case: &str) {
     assert_eq!(output.code, 0, "this test needs openssl 3; {case}: {output:?}");
 }
 
-/// The exit code of `--check-config` with further arguments, and its messages.
+/// Runs `raft --check-config` with the extra `args`. Returns its exit code and stderr.
 fn check_config(cluster: &Cluster, args: &[&str]) -> (i32, String) {
     let mut command = raft_command();
     command.current_dir(cluster.directory()).args(["-c", "raft.ini", "--check-config"]);
@@ -64,7 +66,7 @@ fn startup_check_config_and_tls_show_accept_the_same_files() {
         let (code, text) = try_ctl(&cluster, "tls show");
         assert_eq!(code, 0, "{case}: {text}");
         cluster.start_node(1);
-        // The node's certificate is good for a client, too.
+        // A node's certificate is also valid as a client certificate.
         ctl(&cluster, "--cert tls/node-1.pem put key value");
         cluster.node(1).kill();
     }

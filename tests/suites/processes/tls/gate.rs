@@ -1,4 +1,4 @@
-//! The token and the certificates of a gate, while it runs.
+//! Tests that rotate the token and the certificates of a running gate (the Redis and etcd proxy).
 
 use std::io::{BufRead, BufReader};
 use std::time::SystemTime;
@@ -46,7 +46,8 @@ fn read_until(stream: &mut impl BufRead, text: &str) {
     }
 }
 
-/// A cluster with the user `gate`, whose token is in the file `token`. Returns the token's id, too.
+/// Starts a cluster with the user `gate`, whose token is in the file `token`. Also returns the
+/// token's id.
 fn cluster_with_gate_user() -> (Cluster, String) {
     let cluster = cluster_with_permissions(&SINGLE_NODE);
     ctl(&cluster, "role set all --read= --write=");
@@ -141,7 +142,7 @@ fn gate_warns_before_its_certificates_expire() {
     authority.issue_until("node-9.test.raft.internal", 8, expiry).write(&directory, "gate");
     let mut gate = Gate::start_and_wait(&cluster, &["--server-cert", "tls/gate.pem"]);
     gate.process.wait_for_output("certificate_ends detail=\"tls/gate.pem: its certificate expires");
-    // The client of this project knows only servers with the names of nodes.
+    // The project's TLS client accepts only servers whose certificate names a node.
     let expected = ExpectedPeer::new(Some("test"), None).expect("it is a name");
     let socket = TcpStream::connect((gate.host, gate.port)).expect("the gate listens");
     socket.set_read_timeout(Some(WAIT_TIMEOUT)).expect("it can be set");

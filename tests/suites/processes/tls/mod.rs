@@ -1,4 +1,4 @@
-//! Encrypted connections between real nodes, and with their clients.
+//! Tests of TLS between real nodes, and between nodes and clients.
 
 mod client;
 mod connection_storm;
@@ -43,7 +43,8 @@ fn write_certificates(cluster: &Cluster, authority: &TestCa) {
     authority.issue_client_only("user-alice.test.raft.internal", 100).write(&directory, "client");
 }
 
-/// A cluster in this mode with the certificates of this CA. No node runs yet.
+/// Returns a cluster with the TLS `mode` and certificates issued by `authority`. No node is
+/// started.
 fn tls_cluster(shape: &ClusterSpec, authority: &TestCa, mode: &str) -> Cluster {
     let cluster = Cluster::new(shape);
     write_certificates(&cluster, authority);
@@ -51,7 +52,7 @@ fn tls_cluster(shape: &ClusterSpec, authority: &TestCa, mode: &str) -> Cluster {
     cluster
 }
 
-/// The credentials of the client whose files are `NAME.pem` and `NAME.key`.
+/// Loads the client credentials from `{name}.pem` and `{name}.key`.
 fn load_credentials(cluster: &Cluster, name: &str) -> Credentials {
     let directory = cluster.directory().join("tls");
     let file = |extension: &str| directory.join(format!("{name}.{extension}"));
@@ -59,19 +60,19 @@ fn load_credentials(cluster: &Cluster, name: &str) -> Credentials {
     Credentials::load(&files).expect("the files are right")
 }
 
-/// The files of a client without a certificate.
+/// Returns the TLS files of a client that has no certificate.
 fn ca_only_files(cluster: &Cluster) -> TlsFiles {
     let ca = cluster.directory().join("tls/ca.pem");
     TlsFiles { ca, own: None, revoked: None, revoked_may_be_missing: true }
 }
 
 fn tls_client(cluster: &Cluster) -> FallbackClient {
-    // Enough for a busy machine, and a client that is starved still fails.
+    // The timeout is long enough for a busy host, but short enough that a starved client fails.
     let options = Options { timeout: Duration::from_secs(15), ..cluster.retrying_options() };
     FallbackClient::new(options, load_credentials(cluster, "client"))
 }
 
-/// Sets the mode in raft.ini.
+/// Sets the TLS mode in raft.ini.
 fn set_mode(cluster: &Cluster, mode: &str) {
     let text = cluster.config();
     let (before, _) = text.split_once("\n[Tls]").unwrap_or((&text, ""));
@@ -79,7 +80,7 @@ fn set_mode(cluster: &Cluster, mode: &str) {
     cluster.write_config(&text);
 }
 
-/// Runs `raft-ctl` in the cluster's directory. Returns its exit code, and all that it prints.
+/// Runs `raft-ctl` in the cluster's directory. Returns its exit code and its combined output.
 fn try_ctl(cluster: &Cluster, args: &str) -> (i32, String) {
     let output = cluster.try_ctl(args);
     (output.code, output.combined())
@@ -92,7 +93,8 @@ fn ctl(cluster: &Cluster, args: &str) -> String {
     text
 }
 
-/// A cluster that is set up as the docs say, with TLS and permissions. `client.pem` is an admin's.
+/// Starts a cluster with TLS and permissions, set up as the manual describes. `client.pem` belongs
+/// to an admin.
 fn cluster_with_permissions(shape: &ClusterSpec) -> Cluster {
     let mut cluster = Cluster::new(shape);
     set_mode(&cluster, "require");
@@ -104,7 +106,7 @@ fn cluster_with_permissions(shape: &ClusterSpec) -> Cluster {
     cluster
 }
 
-/// Writes a new token of this user to the file `token`. Returns its id.
+/// Issues a token for `user`, writes it to the file `token`, and returns its id.
 fn issue_token(cluster: &Cluster, user: &str) -> String {
     let output = ctl(cluster, &format!("user token {user} --json"));
     let [token, id] =
@@ -113,7 +115,8 @@ fn issue_token(cluster: &Cluster, user: &str) -> String {
     id.to_owned()
 }
 
-/// Sends an HTTP request, such as `GET /readyz`. `None` if nothing listens there yet.
+/// Sends an HTTP request, such as `GET /readyz`. Returns `None` if nothing listens on `address`
+/// yet.
 fn send_http(address: (IpAddr, u16), request: &str, body: &str) -> Option<TcpStream> {
     let mut stream = TcpStream::connect(address).ok()?;
     stream.set_read_timeout(Some(WAIT_TIMEOUT)).expect("it can be set");
@@ -123,7 +126,7 @@ fn send_http(address: (IpAddr, u16), request: &str, body: &str) -> Option<TcpStr
     Some(stream)
 }
 
-/// The whole response to an HTTP request.
+/// Sends an HTTP request and returns the full response.
 fn http_request(address: (IpAddr, u16), request: &str, body: &str) -> String {
     let mut stream = wait_for("the HTTP port", || send_http(address, request, body));
     let mut response = String::new();
@@ -131,12 +134,12 @@ fn http_request(address: (IpAddr, u16), request: &str, body: &str) -> String {
     response
 }
 
-/// Has a node read raft.ini again. Returns whether that took effect.
+/// Makes node `id` reload raft.ini. Returns whether the node accepted the new configuration.
 fn reload(cluster: &mut Cluster, id: u16) -> bool {
     let node = cluster.node(id);
     let count =
         |text: &str| [" reloaded ", " not_reloaded "].map(|event| text.matches(event).count());
-    // A program that has only just been started can't handle signals yet, and SIGHUP ends it.
+    // SIGHUP would kill a process that hasn't installed its signal handlers yet.
     node.wait_for_output("listening on");
     let before = count(&node.output());
     node.signal(Signal::HUP);
@@ -146,7 +149,7 @@ fn reload(cluster: &mut Cluster, id: u16) -> bool {
     })
 }
 
-/// Changes the mode of all nodes, one after the other.
+/// Changes the TLS mode of all nodes, one at a time.
 fn change_mode(cluster: &mut Cluster, mode: &str) {
     change_mode_on(cluster, cluster.ids(), mode);
 }
@@ -154,12 +157,12 @@ fn change_mode(cluster: &mut Cluster, mode: &str) {
 fn change_mode_on(cluster: &mut Cluster, ids: impl IntoIterator<Item = u16>, mode: &str) {
     set_mode(cluster, mode);
     for id in ids {
-        // Connections that don't fit the new mode may not have been replaced yet.
+        // Retry, because connections that the new mode forbids may not have been replaced yet.
         wait_until("the mode to change", || reload(cluster, id));
     }
 }
 
-/// Writes without a pause. No write may fail.
+/// A background thread that writes continuously and panics if a write fails.
 struct WriteLoad {
     stop: Arc<AtomicBool>,
     write_count: Arc<AtomicU32>,
@@ -197,13 +200,13 @@ impl WriteLoad {
         });
     }
 
-    /// Has the client connect again.
+    /// Makes the client reconnect.
     fn reconnect(&self) {
         self.reconnect.store(true, Ordering::Relaxed);
         self.wait_for_writes();
     }
 
-    /// Ends the load. Returns whether the last write was encrypted.
+    /// Stops the load. Returns whether the last write was encrypted.
     fn stop(self) -> bool {
         self.stop.store(true, Ordering::Relaxed);
         self.writer.join().expect("no request has failed")
@@ -252,7 +255,7 @@ fn running_cluster_enables_and_disables_tls_without_failed_requests() {
 fn nodes_enable_tls_while_waiting_to_bootstrap() {
     let mut cluster = tls_cluster(&SHAPE, &TestCa::new("CA"), "allow");
     (1..=2).for_each(|id| cluster.start_node(id));
-    // Then they are connected with each other.
+    // Once both nodes wait only for node 3, they are connected to each other.
     (1..=2).for_each(|id| cluster.node(id).wait_for_output("waiting_to_form detail=\"node 3 at "));
     change_mode_on(&mut cluster, 1..=2, "prefer");
     change_mode_on(&mut cluster, 1..=2, "require");
@@ -270,7 +273,7 @@ fn tls_cluster_bootstraps_and_survives_leader_crash() {
         wait_for("a write", || client.put("key", value).ok());
     };
     put(&mut client, "one");
-    // Many records, and more than a socket takes at once.
+    // This value spans many TLS records and doesn't fit in one socket write.
     put(&mut client, &"v".repeat(1 << 20));
     let leader = wait_for("a leader", || client.status().ok()?.leader).number();
     cluster.node(leader).kill();

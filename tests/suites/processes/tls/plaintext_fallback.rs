@@ -1,10 +1,11 @@
-//! Nodes that prefer TLS, beside one that doesn't speak it yet.
+//! Tests of nodes that prefer TLS while one of their peers doesn't support it yet.
 
 use raft_test_cluster::harness::{Release, ReleaseCheckout, make_leader};
 
 use super::*;
 
-/// Requires TLS at node 1, which refuses that because it has called node 3 without.
+/// Asserts that node 1 rejects a switch to `require`, because its outbound connection to node 3 is
+/// plaintext.
 #[track_caller]
 fn assert_dials_node_3_without_tls(cluster: &mut Cluster) {
     set_mode(cluster, "require");
@@ -65,7 +66,8 @@ fn connection_is_encrypted_soon_after_peer_enables_tls() {
     assert!(attempts.all(|line| line.contains(" info ")), "they are no problem: {output}");
     change_mode_on(&mut cluster, [3], "prefer");
     load.reconnect();
-    // Nodes 1 and 2 don't read the file again before they use TLS with node 3.
+    // Nodes 1 and 2 must switch to TLS with node 3 on their own, before their next reload can
+    // succeed.
     change_mode(&mut cluster, "require");
     assert!(load.stop(), "the client uses TLS");
     let status = tls_client(&cluster).status().expect("it has TLS");

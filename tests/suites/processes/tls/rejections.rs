@@ -1,4 +1,4 @@
-//! Certificates that a node refuses, and what both sides say about that.
+//! Tests of certificates that a node rejects, and of the errors that both sides report.
 
 use std::net::TcpStream;
 use std::time::{Duration, Instant, SystemTime};
@@ -15,7 +15,7 @@ use super::certificates::{CertifiedKeyPem, DAY, self_signed};
 use super::client::NodeConnection;
 use super::*;
 
-/// One node that takes only connections with TLS.
+/// Starts a single-node cluster that requires TLS.
 fn start_single_node(authority: &TestCa) -> Cluster {
     let mut cluster = tls_cluster(&ClusterSpec::SINGLE_NODE, authority, "require");
     cluster.start_all();
@@ -24,8 +24,9 @@ fn start_single_node(authority: &TestCa) -> Cluster {
     cluster
 }
 
-/// Connects as a client with this certificate, or without one. Returns why the node refuses it. The
-/// client trusts the CA of the node and `issuer`: otherwise it wouldn't even load the certificate.
+/// Connects as a client with `cert`, or without a certificate, and returns the node's reason for
+/// rejecting it. The client trusts `issuer` in addition to the node's CA, since it wouldn't load
+/// the certificate otherwise.
 fn rejection_reason(cluster: &Cluster, issuer: &str, cert: Option<&CertifiedKeyPem>) -> String {
     let directory = cluster.directory().join("tls");
     let own = fs::read_to_string(directory.join("ca.pem")).expect("the file is there");
@@ -69,7 +70,7 @@ fn rejected_client_learns_what_is_wrong_with_its_certificate() {
     cluster.node(1).wait_for_output("none of the CAs that this side trusts");
 }
 
-/// Says hello as node 7, with the certificate of the node in `name`.
+/// Sends a hello that claims to come from node 7, using a certificate issued for `name`.
 fn hello_as_node_7(cluster: &Cluster, authority: &TestCa, name: &str) -> HelloResult {
     authority.issue(name, 7).write(&cluster.directory().join("tls"), "seven");
     let Endpoint { address, node, .. } = cluster.client_options([1]).endpoints.remove(0);
@@ -107,7 +108,7 @@ fn peer_certificate_must_match_node_id() {
             HelloResult::Accepted { .. } => panic!("{name} was accepted"),
         }
     }
-    // With its own certificate, the node is refused or accepted for other reasons.
+    // With the right certificate, node 7 may still be rejected, but not because of the certificate.
     if let HelloResult::Refused { text, .. } =
         hello_as_node_7(&cluster, &authority, "node-7.test.raft.internal")
     {
@@ -168,7 +169,7 @@ fn a_client_without_a_certificate_is_disconnected_when_one_is_required() {
     }
 }
 
-/// Sends what waits, and waits for what comes next.
+/// Flushes pending output and waits for the next event.
 fn next_event(connection: &mut Connection<TcpStream>) -> ChannelEvent {
     wait_for("the node to answer", || {
         connection.write().expect("the node reads");
@@ -225,7 +226,7 @@ fn a_connection_is_closed_when_its_certificate_is_revoked() {
         .issue("user-bob.test.raft.internal", 101)
         .write(&cluster.directory().join("tls"), "bob");
     let (mut alice, mut bob) = (connect("client"), connect("bob"));
-    // The node notices the new file by itself.
+    // The node detects the new file without a reload.
     write_private_file(
         &cluster.directory().join("tls/revoked.pem"),
         &authority.revocation_list(&[100]),
@@ -236,7 +237,7 @@ fn a_connection_is_closed_when_its_certificate_is_revoked() {
     bob.ping().expect("the other connection goes on");
 }
 
-/// Everything that `health` shows about the node, except what a busy disk causes.
+/// Returns the node's health codes, except for `slow_sync`, which a busy disk can cause.
 fn health_codes(client: &mut FallbackClient) -> Vec<String> {
     let status = client.status().expect("the node answers");
     status

@@ -1,4 +1,4 @@
-//! What admins do in a cluster with TLS and permissions.
+//! Tests of administrative operations in a cluster with TLS and permissions.
 
 use raft_client::{Client as Library, ClientAuth};
 
@@ -63,8 +63,8 @@ fn new_node_that_rejects_admin_is_not_reported_as_down() {
     assert!(text.contains("compare [Tls]") && !text.contains("start it"), "{text}");
 }
 
-/// A node that catches up doesn't know the admin's token yet. Here the admin doesn't know the node's CA,
-/// which has the same effect and lasts.
+/// A node that is catching up doesn't know the admin's token yet. In this test the admin doesn't
+/// trust the node's CA instead, which has the same effect but is permanent.
 #[test]
 fn adding_a_node_can_be_repeated_while_only_the_leader_can_reach_it() {
     let mut cluster = cluster_with_permissions(&ClusterSpec { nodes: 1, spares: 1, ..SHAPE });

@@ -1,5 +1,5 @@
-//! What programs and scripts could use of a release is still there: its examples, its messages, its
-//! command lines and the names in its monitoring.
+//! Checks that the public interfaces of each past release still work: its example programs, wire
+//! messages, command lines and monitoring names.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -11,10 +11,10 @@ use raft_test_cluster::harness::{
 
 use crate::archive::corruption::unpack_archive;
 
-/// With these flags, `raft-ctl` doesn't give up only because the machine is busy.
+/// Flags that keep `raft-ctl` from timing out on a busy host.
 pub(crate) const LONG_TIMEOUT_ARGS: [&str; 2] = ["--timeout", "50s"];
 
-/// Checks that everything of a release is still there, and that there was something.
+/// Asserts that `released` is not empty and is a subset of `current`.
 #[track_caller]
 pub(crate) fn assert_none_removed(
     label: &str,
@@ -33,7 +33,7 @@ fn programs_written_for_past_releases_still_compile() {
         .for_each(ReleaseCheckout::check_api_compatibility);
 }
 
-/// The examples of messages on these pages, by name: their bytes as hexadecimal digits.
+/// Returns the example messages in `markdown` by name, each as a list of hex strings.
 fn parse_wire_vectors(markdown: &str) -> BTreeMap<&str, Vec<&str>> {
     let blocks = markdown.split("```hex ").skip(1).filter_map(|block| block.split("\n```").next());
     let parts = blocks.filter_map(|block| block.split_once('\n'));
@@ -63,7 +63,7 @@ fn wire_vectors_match_past_releases() {
     }
 }
 
-/// The names in the first column of the table after this heading.
+/// Returns the names in the first column of the table under `heading`.
 fn documented_names<'a>(page: &'a str, heading: &str) -> BTreeSet<&'a str> {
     let (_, section) =
         page.split_once(&format!("# {heading}\n")).expect("the page has the section");
@@ -72,7 +72,7 @@ fn documented_names<'a>(page: &'a str, heading: &str) -> BTreeSet<&'a str> {
     cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)).collect()
 }
 
-/// `tests/suites/tidy/main.rs` checks that the programs log the events of the present page.
+/// `tests/suites/tidy/main.rs` checks that the programs log the events that the current docs list.
 #[test]
 #[ignore = "needs the git history"]
 fn the_events_of_nodes_and_gates_keep_their_names() {
@@ -105,7 +105,8 @@ fn parse_subcommands(help: &str) -> impl Iterator<Item = &str> {
     names.filter(|name| name.starts_with(char::is_lowercase) && *name != "help")
 }
 
-/// Compares the options of a command and of all its subcommands. Returns how many commands that were.
+/// Compares the options of a command and, recursively, of its subcommands. Returns the number of
+/// commands compared.
 fn compare_options(programs: [&Path; 2], command: &[&str]) -> usize {
     let [released, current] =
         programs.map(|path| run(isolated_command(path).args(command).arg("--help")).stdout);
@@ -133,7 +134,8 @@ fn the_programs_keep_their_commands_and_options() {
     }
 }
 
-/// Commands that change nothing, so that two programs can run them one after the other.
+/// Commands without side effects, so that the old and the current `raft-ctl` can both run them on
+/// the same cluster.
 const QUERIES: &[&str] = &[
     "get greeting nothing",
     "get",
@@ -172,14 +174,14 @@ const QUERIES: &[&str] = &[
     "recover survey data/1",
 ];
 
-/// More of them, which version 0.1 doesn't have.
+/// Queries that version 0.1 doesn't have.
 const QUERIES_AFTER_0_1: &[&str] =
     &["du", "events --level info", "explain", "log-level", "user ls", "user whoami", "role ls"];
 
-/// Those that version 0.8 has added.
+/// Queries added in version 0.8.
 const QUERIES_SINCE_0_8: &[&str] = &["history greeting", "get greeting --at 1"];
 
-/// Those that version 0.9 has added.
+/// Queries added in version 0.9.
 const QUERIES_SINCE_0_9: &[&str] = &[
     "report",
     "get --escaped greeting",
@@ -190,7 +192,7 @@ const QUERIES_SINCE_0_9: &[&str] = &[
     "backup restore archive restored.snap --force",
 ];
 
-/// The commands and output formats that version 0.10 has added. `archive/upgrade.rs` compares `backup base`.
+/// Queries and output formats added in version 0.10. `archive/upgrade.rs` compares `backup base`.
 const QUERIES_SINCE_0_10: &[&str] = &[
     "backup log archive --replay",
     "backup export archive --timeline 1 --all-databases --expired ever",
@@ -221,20 +223,21 @@ fn write_captures(cluster: &Cluster) {
     }
 }
 
-/// The questions whose answers may change with a slow sync between two runs.
+/// Queries whose output can change if a slow sync occurs between two runs.
 const SLOW_SYNC_SENSITIVE_QUERIES: [&str; 6] =
     ["status", "health", "metrics", "events", "explain", "report"];
 
-/// Releases before 0.9 retry this on a lone node until their timeout, so they get a short one. On a busy machine,
-/// that may end before any answer.
+/// On a single node, releases before 0.9 retry this command until their timeout, so they get a
+/// short one. On a busy host, it may expire before any response arrives.
 const QUERY_RETRIED_UNTIL_TIMEOUT: &str = "transfer-leader";
 
-/// The names of all fields in lines of JSON.
+/// Returns all object keys in the given JSON lines.
 pub(crate) fn json_keys(json: &str) -> BTreeSet<&str> {
     json.match_indices("\":").filter_map(|(offset, _)| json[..offset].rsplit('"').next()).collect()
 }
 
-/// The same without what a release prints in place of the entries of later feature levels.
+/// Like `json_keys`, but skips the placeholders that an old release prints for entries of later
+/// feature levels.
 fn known_json_keys(json: &str) -> BTreeSet<&str> {
     let known = json.lines().filter(|line| !line.contains("\"known\":false"));
     known.flat_map(json_keys).filter(|name| !name.starts_with("kind ")).collect()

@@ -1,4 +1,5 @@
-//! `MaxFeatureLevel`, and the way back to an earlier release.
+//! Tests of `MaxFeatureLevel`, which caps the cluster's feature level so that a downgrade stays
+//! possible.
 
 use raft_state::kv::FEATURE_LEVEL;
 use raft_test_cluster::harness::{
@@ -44,7 +45,7 @@ fn one_follower_caps_feature_level_until_its_config_is_reloaded() {
     cluster.node(3).signal(Signal::HUP);
     wait_for_feature_level(&cluster, FEATURE_LEVEL);
 
-    // A value that comes too late does no harm.
+    // A cap that is set after the level has risen has no effect.
     cluster.node(3).shut_down();
     cluster.start_node_with(3, &["--set", "Cluster.MaxFeatureLevel=1"]);
     make_leader(&cluster, 3);

@@ -1,5 +1,5 @@
-//! A cluster of each release is upgraded node by node, while clients of both versions use it.
-//! `gate/compatibility.rs` does that with gates and users.
+//! Tests of rolling upgrades from each past release, while clients of both versions use the
+//! cluster. `gate/compatibility.rs` does the same with gates and users.
 
 pub(crate) mod interfaces;
 mod max_feature_level;
@@ -21,7 +21,7 @@ const NEWER_LEVEL_TXN: &str = "if version(greeting) >= 1; then put newer yes";
 
 const LIST_RECORD: &str = r#"{"key":"list","type":"list","elements":["a"]}"#;
 
-/// The client of a release, which counts its changes.
+/// The `raft-ctl` of a past release, and the number of writes that it has made.
 struct OldClient<'a> {
     build: &'a ReleaseCheckout,
     write_count: u32,
@@ -33,13 +33,13 @@ impl OldClient<'_> {
     fn ctl(&self, cluster: &Cluster, args: &[&str]) -> String {
         wait_for("the cluster to serve an old client", || {
             let output = run(self.build.raft_ctl(cluster).args(args));
-            // While leadership changes, a request may be refused or its outcome unknown.
+            // During a leader change, a request may be rejected or have an unknown outcome.
             assert!(matches!(output.code, 0 | 4 | 5), "{args:?}: {output:?}");
             (output.code == 0).then_some(output.stdout)
         })
     }
 
-    /// Uses the cluster in every way. Each change takes effect exactly once.
+    /// Runs each kind of command, and checks that every write takes effect exactly once.
     #[track_caller]
     fn run_all_commands(&mut self, cluster: &Cluster) {
         self.write_count += 1;
@@ -56,7 +56,8 @@ impl OldClient<'_> {
     }
 }
 
-/// Requests a change that needs a higher feature level than version 0.1 has, and returns why it was refused.
+/// Sends a write that needs a higher feature level than version 0.1 has. Returns the reason if it
+/// is rejected.
 fn try_newer_write(cluster: &Cluster) -> Option<RejectionReason> {
     let mut builder = TransactionBuilder::default();
     builder.then_do(&Action::Replace { key: b"newest", value: b"yes" });
@@ -68,7 +69,7 @@ fn try_newer_write(cluster: &Cluster) -> Option<RejectionReason> {
     }
 }
 
-/// Runs `NEWER` with the present `raft-ctl`.
+/// Runs `NEWER_LEVEL_TXN` with the current `raft-ctl`.
 fn run_newer_txn(cluster: &Cluster) -> ProcessOutput {
     run(cluster.ctl_command("txn --json").arg(NEWER_LEVEL_TXN))
 }
@@ -88,7 +89,7 @@ fn assert_newer_commands_rejected(cluster: &Cluster) {
 pub(crate) fn assert_same_state(cluster: &Cluster) {
     let commit = cluster.wait_for_leader_status().commit;
     let hashes = wait_for("all nodes to reach the same checkpoint", || {
-        // A snapshot begins with a checkpoint.
+        // Triggering a snapshot appends a checkpoint.
         cluster.try_ctl("snapshot trigger");
         let statuses: Vec<_> = cluster.ids().map(|id| cluster.wait_for_status(id)).collect();
         let checkpoint = statuses[0].state_hash_index;
@@ -106,8 +107,8 @@ enum Version {
     Current,
 }
 
-/// Restarts a node with this version. Meanwhile the `leader` writes so much, and removes so much of
-/// its log, that the node must read a snapshot which the leader's version has written.
+/// Restarts node `id` with `version`. While the node is down, `leader` writes and compacts enough
+/// of its log that the node must install a snapshot written by the leader's version.
 #[track_caller]
 fn restart_from_snapshot(
     cluster: &mut Cluster,
@@ -142,7 +143,7 @@ fn rolling_upgrade_enables_new_commands_only_after_last_node() {
 }
 
 fn check_rolling_upgrade(build: &ReleaseCheckout) {
-    // The same leader must stay while a request is tried.
+    // The long election timeout keeps the leader stable while a request is in flight.
     let mut cluster =
         Cluster::new(&ClusterSpec { election_timeout: "2s", ..ClusterSpec::default() });
     cluster.append_config(NO_LOG_RETENTION);
@@ -155,7 +156,7 @@ fn check_rolling_upgrade(build: &ReleaseCheckout) {
     old_client.run_all_commands(&cluster);
     old_client.ctl(&cluster, &["put", "greeting", "hello"]);
 
-    // Until the last node is upgraded, each of them can go back.
+    // Until the last node is upgraded, any node can be downgraded.
     for (id, version, leader) in [
         (1, Version::Current, 3),
         (2, Version::Old, 1),
@@ -194,7 +195,7 @@ fn check_rolling_upgrade(build: &ReleaseCheckout) {
     cluster.node(1).shut_down();
     cluster.start_node_with_binary(1, &build.raft_binary());
     if build.release.feature_level() < FEATURE_LEVEL {
-        // From now on, an old node refuses to start, and changes nothing.
+        // From now on, an old node exits at startup without changing anything.
         assert_eq!(cluster.node(1).wait(), 78);
     } else {
         assert_same_state(&cluster);
@@ -214,7 +215,8 @@ fn mixed_version_cluster_bootstraps_at_older_feature_level() {
         cluster.start_node_with_binary(3, &build.raft_binary());
         cluster.node(1).wait_for_output("serving");
         cluster.node(3).kill();
-        // Only the founder has certainly met all the others.
+        // Only the node that bootstrapped the cluster is certain to have connected to all other
+        // nodes.
         make_leader(&cluster, 1);
         wait_for_feature_level(&cluster, build.release.feature_level());
         cluster.start_node_with_binary(3, &build.raft_binary());

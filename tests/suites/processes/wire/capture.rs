@@ -1,4 +1,4 @@
-//! `raft-ctl log wire`.
+//! Tests of `raft-ctl log wire`, which decodes captured traffic.
 
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Write};
@@ -16,7 +16,7 @@ fn vectors() -> impl Iterator<Item = (&'static str, Vec<u8>)> {
     let vectors = blocks.map(|block| {
         let mut lines = block.lines().take_while(|line| *line != "```");
         let name = lines.next().expect("a block has a name");
-        // A comment follows two spaces.
+        // Text after two consecutive spaces is a comment.
         let digits = lines.flat_map(|line| line.split(' ').take_while(|word| !word.is_empty()));
         (name, digits.map(|pair| u8::from_str_radix(pair, 16).expect("hexadecimal")).collect())
     });
@@ -53,7 +53,7 @@ fn both_directions_of_clients_and_peers_are_recognised() {
         ("hello of a client", "request write", "request"),
         ("answer that accepts", "reply done", "reply"),
         ("hello of a peer", "append", "append"),
-        // This is the only answer to a peer among the vectors.
+        // This is the only vector with a hello reply to a peer.
         ("answer that refuses", "heartbeat_reply", "heartbeat_reply"),
     ] {
         let [handshake, frame] = [handshake, frame].map(vector);

@@ -1,4 +1,5 @@
-//! A client that sends an invalid frame is told why.
+//! Tests that a node explains an invalid frame in a goodbye message before it closes the
+//! connection.
 
 use std::io::{Read, Write};
 use std::net::Shutdown;
@@ -7,7 +8,7 @@ use raft_test_cluster::harness::{Cluster, ClusterSpec, WAIT_TIMEOUT, assert_cont
 
 use super::{decode_capture, ping_frame, request_frame};
 
-/// Sends a hello and all these bytes before it reads. Returns the node's last message.
+/// Sends a hello and all of `bytes` without reading. Then returns the node's last message, decoded.
 fn last_message(cluster: &Cluster, bytes: &[u8]) -> String {
     let mut stream = raw::connect_with_hello(cluster, 1);
     stream.set_write_timeout(Some(WAIT_TIMEOUT)).expect("a timeout can be set");

@@ -1,4 +1,5 @@
-//! What the author of a client meets: the trace, captures, goodbyes, and the example in Python.
+//! Tests of the aids for authors of new clients: wire tracing, capture decoding, goodbye messages
+//! and the Python example.
 
 mod capture;
 mod goodbye;
@@ -9,7 +10,7 @@ use std::fs;
 
 use raft_test_cluster::harness::{ProcessOutput, binary_path, isolated_command, run};
 
-/// The frame of a request with id 1 and the default timeout.
+/// Encodes a request frame with id 1 and the default timeout.
 fn request_frame(operation: &[u8]) -> Vec<u8> {
     let body = [&[0x20, 0][..], &1_u64.to_le_bytes(), &[0; 4], operation].concat();
     let length = (8 + body.len() as u32).to_le_bytes();

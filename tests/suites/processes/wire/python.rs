@@ -1,4 +1,4 @@
-//! examples/client.py.
+//! Tests of the Python client in examples/client.py.
 
 use std::fs;
 use std::net::SocketAddr;

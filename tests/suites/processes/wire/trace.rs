@@ -1,4 +1,4 @@
-//! `--log trace`.
+//! Tests of the wire trace that `--log trace` enables.
 
 use std::fs;
 
@@ -6,7 +6,7 @@ use raft_test_cluster::harness::{Cluster, ClusterSpec, make_leader, wait_until};
 
 use crate::gate::{Gate, redis_query};
 
-/// Waits until node `id` has logged a line with all these parts.
+/// Waits until node `id` has logged a line that contains all of `parts`.
 #[track_caller]
 fn wait_for_line(cluster: &mut Cluster, id: u16, parts: &[&str]) {
     wait_until(&format!("a line of node {id} with {parts:?}"), || {

@@ -1,8 +1,8 @@
-//! Scripts for the comparison with Redis.
+//! The Lua scripts of the differential test against Redis.
 
-/// Scripts whose replies must be those of Redis.
+/// Scripts that must return the same reply as in Redis.
 pub(super) const SCRIPTS: &[&str] = &[
-    // Commands whose replies the script drops.
+    // Commands whose replies the script ignores.
     "redis.call('incr', 'n')\n redis.call('incr', 'text')\n redis.call('set', 'k', 1)",
     "local function f(key)\n redis.call('incr',\n key)\n end\n f('n')\n f('text')\n error('late')",
     "for i = 1, 3000 do redis.call('incr', 'n') end\n return redis.call('get', 'n')",
@@ -181,7 +181,7 @@ pub(super) const SCRIPTS: &[&str] = &[
     "return cjson.decode('[1, 2')",
     "return cjson.decode('x')",
     "return cjson.encode(function() end)",
-    // Functions at the edges of their arguments.
+    // Edge cases of function arguments.
     "return {string.gsub('aaa', 'a', 'b', #ARGV .. '')}",
     "return {string.gsub('aaa', 'a', string.upper, '2')}",
     "return {string.gsub('aaa', 'a', 'b', 1.9), string.gsub('aaa', 'a', 'b', -1), string.gsub('aaa', 'a', 'b', 0)}",
@@ -227,7 +227,7 @@ pub(super) const SCRIPTS: &[&str] = &[
     "return {loadstring('')() == nil, loadstring('return ' .. ('1 + '):rep(500) .. '1')()}",
     "\x1bLua",
     "",
-    // The settings of cjson. Redis keeps them for the next scripts, so these use copies.
+    // cjson settings. Redis keeps them across scripts, so these cases change a separate instance.
     "return {cjson._NAME, cjson._VERSION, cjson.encode_max_depth(), cjson.decode_max_depth(), cjson.encode_number_precision(),
        cjson.encode_keep_buffer(), cjson.encode_invalid_numbers(), cjson.decode_invalid_numbers(), cjson.encode_sparse_array()}",
     "local j = cjson.new() return {j.encode_keep_buffer(false), j.encode_keep_buffer('on'), j.encode_max_depth('5'), cjson.encode_max_depth()}",
@@ -251,7 +251,7 @@ pub(super) const SCRIPTS: &[&str] = &[
     "cjson.encode_max_depth(1, 2)",
     "cjson.encode_keep_buffer('null')",
     "cjson.encode_keep_buffer({})",
-    // The first line.
+    // Shebang lines.
     "#!lua\nreturn 1",
     "#!lua flags=no-writes\nreturn redis.call('get', 'text')",
     "#!lua flags=no-writes\nreturn redis.call('set', 'text', 1)",
@@ -259,7 +259,7 @@ pub(super) const SCRIPTS: &[&str] = &[
     "#!lua other=1\nreturn 1",
     "#!python\nreturn 1",
     "#!lua",
-    // The other types of replies.
+    // Other reply types.
     "redis.call('hset', 'h', 'a', 1) return {redis.call('hgetall', 'h'), redis.call('hmget', 'h', 'a', 'b')}",
     "redis.setresp(3) redis.call('hset', 'h', 'a', 1) return redis.call('hgetall', 'h').map.a",
     "redis.call('sadd', 's', 'a') return redis.call('smembers', 's')",
@@ -297,7 +297,7 @@ pub(super) const SCRIPTS: &[&str] = &[
     r"cmsgpack.unpack('\196\1a')",
     r"return (pcall(cmsgpack.unpack, '\129\192\1'))",
     "cmsgpack.unpack_one('a', 2)",
-    // Records.
+    // The `struct` library.
     "return {struct.pack('>bBhHi3I', -1, 255, -2, 258, -3, 4), struct.pack('<lLTi16fd', -1, 2, 3, -4, 1.5, 0.1)}",
     "return {struct.pack('c2c0sx', 'abc', 'de', 'f'), struct.pack('!bi b d!2 bi', 1, 2, 3, 4, 5, 6), struct.size('!4bdc3xi3')}",
     "return {struct.unpack('>bBhHi3I<lfd', struct.pack('>bBhHi3I<lfd', -1, 255, -2, 258, -3, 4, -5, 6, 7))}",

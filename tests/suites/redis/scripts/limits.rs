@@ -1,4 +1,5 @@
-//! Scripts that meet a limit: nothing is done, and the next one runs.
+//! Tests of script limits. A script that exceeds a limit must have no effect, and the next script
+//! must run normally.
 
 use std::time::Duration;
 
@@ -19,7 +20,7 @@ fn balances(store: &mut LocalExecutor) -> [Reply; 2] {
     ["a", "b"].map(|key| store.call(&["GET", key]))
 }
 
-/// Runs a script that needs a good part of its time. On a busy machine it may need all.
+/// Runs a script that needs much of its time limit, and retries if a busy host makes it time out.
 fn eval_retrying_timeouts(store: &mut LocalExecutor, script: &str) -> Reply {
     let completed = (0..10)
         .map(|_| eval(store, script))
@@ -27,7 +28,8 @@ fn eval_retrying_timeouts(store: &mut LocalExecutor, script: &str) -> Reply {
     completed.unwrap_or_else(|| panic!("{script} is always late"))
 }
 
-/// Runs each code between the two halves of a transfer. It must fail with these words, and do nothing.
+/// Runs each snippet between the debit and the credit of a money transfer. Asserts that the script
+/// fails with the `expected` error and has no effect.
 fn assert_aborted(expected: &str, snippets: &[impl AsRef<str>]) {
     let mut store = store_with_account();
     for snippet in snippets.iter().map(AsRef::as_ref) {
@@ -144,7 +146,7 @@ fn script_failing_on_redis_only_feature_has_no_effect() {
     let unknown = ["redis.call('nosuch')", "do return redis.pcall('nosuch') end"];
     assert_aborted("Unknown Redis command called from script: 'nosuch'", &unknown);
     assert_aborted("a key has 1 to 4096 bytes", &["redis.call('set', '', 1)"]);
-    // A script can still try a command, and do without it.
+    // A script can still probe for a command with `pcall` and continue without it.
     let mut store = store_with_account();
     eval(&mut store, "redis.pcall('nosuch') redis.call('decrby', 'a', 30)");
     assert_eq!(store.call(&["GET", "a"]), Reply::bulk("70"));
@@ -210,7 +212,7 @@ fn full_store_lets_script_add_data_after_pop_or_with_allow_oom() {
 #[test]
 fn many_similar_long_strings_do_not_collide_in_lua_hash() {
     let mut store = store_with_lua();
-    // Of 516 bytes, Lua's own hash would take those at 22, 39, 56 and so on.
+    // Of these 516 bytes, stock Lua would hash only those at offsets 22, 39, 56 and so on.
     let job = |id| format!(r#"{{"id":"{id:08}","data":"{}"}}"#, "x".repeat(489));
     for chunk in 0..50 {
         let jobs = (0..1000).map(|id| job(1000 * chunk + id));
@@ -264,10 +266,10 @@ fn script_exceeding_remaining_node_memory_has_no_effect() {
         );
         assert_eq!(store.call(&["GET", "a"]), Reply::bulk("100"), "{snippet}");
     }
-    // Each reply frees its memory for the next.
+    // The memory of each reply is freed before the next command.
     let many_replies = "for i = 1, 100 do redis.call('hrandfield', 'h', -2000) end return 1";
     assert_eq!(eval(&mut store, many_replies), Reply::Integer(1));
-    // Lua alone takes more than this, and the next script gets a working one.
+    // An empty Lua state needs more than this. The next script must still get a working state.
     store.env.memory_bytes = 32 << 10;
     assert_eq!(eval(&mut store, "return ('x'):rep(1e4)"), oom_error);
     store.env.memory_bytes = usize::MAX;

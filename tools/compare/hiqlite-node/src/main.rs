@@ -1,8 +1,8 @@
-//! A node of hiqlite's cache with its log on disk, for library.py.
+//! A hiqlite cache node with an on-disk log, used by library.py.
 //!
-//! `hiqlite-node ID SYNC PORT...` takes two ports for each node. It prints `ready`, and then answers each
-//! [`LoadPlan`] on its input with one figure. The writes start in the leader's process, which is hiqlite's
-//! fastest way.
+//! `hiqlite-node ID SYNC PORT...` takes two ports per node. It prints `ready`, then reads one
+//! [`LoadPlan`] per line from stdin, runs it and prints the result. The writes originate in the
+//! leader's process, which is hiqlite's fastest path.
 
 #[path = "../../write_load.rs"]
 mod write_load;
@@ -17,7 +17,8 @@ use write_load::{LoadPlan, Result, next_key, open_loop, writes_per_second};
 
 const HOST: &str = "127.0.0.1";
 const SECRET: &str = "only-for-a-benchmark";
-/// About raft's 64 MiB of log with values of 256 bytes. hiqlite's default of 10,000 would slow it down.
+/// With 256-byte values, this roughly matches the 64 MiB of log between snapshots of `raft`.
+/// hiqlite's default of 10,000 would slow it down.
 const ENTRIES_PER_SNAPSHOT: u64 = 250_000;
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -82,7 +83,8 @@ fn config_from_args() -> Result<NodeConfig> {
     })
 }
 
-/// Returns when all nodes vote. Node 1 begins alone, and would commit without the others.
+/// Starts the node and waits until all nodes are voters. Node 1 starts as the only voter, and would
+/// otherwise commit without replication.
 async fn start(config: NodeConfig) -> Result<Client> {
     let node_count = config.nodes.len();
     let client = hiqlite::start_node_with_cache::<Cache>(config).await?;
@@ -96,7 +98,7 @@ async fn put(client: &Client, plan: LoadPlan) -> Result<()> {
     Ok(client.put_bytes(Cache, next_key(), plan.value(), None).await?)
 }
 
-/// Returns the writes per second.
+/// Keeps a fixed number of writes in flight, and returns the writes per second.
 async fn closed_loop(client: &Client, plan: LoadPlan) -> Result<f64> {
     let start = Instant::now();
     let writers = (0..plan.in_flight).map(|_| run_writer(client.clone(), plan, start));

@@ -1,4 +1,5 @@
-//! The closed loop: one thread serves all connections, and each reply starts the next request.
+//! The closed-loop load generator: one thread drives all connections, and each reply triggers the
+//! next request.
 
 use std::collections::VecDeque;
 use std::io::{ErrorKind, Read, Write};
@@ -12,12 +13,12 @@ use crate::Result;
 use crate::plan::LoadPlan;
 use crate::protocol::{Protocol, Request};
 
-/// The load fails if the server is silent for this long.
+/// The run fails if the server sends nothing for this long.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 const READ_BYTES: usize = 64 << 10;
 
-/// The latencies of the requests that were answered in a period.
+/// The latencies of the requests that completed during one run.
 #[derive(Default)]
 pub struct RunStats {
     pub reads: Vec<Duration>,
@@ -71,7 +72,7 @@ impl<'a, P: Protocol> ClientPool<'a, P> {
         })
     }
 
-    /// Runs for this long, or until the plan has no more requests.
+    /// Runs for `duration`, or until the plan has no more requests.
     pub fn run(&mut self, duration: Duration) -> Result<RunStats> {
         let mut stats = RunStats::default();
         let mut events = Events::with_capacity(self.connections.len());
@@ -90,7 +91,7 @@ impl<'a, P: Protocol> ClientPool<'a, P> {
                 self.check_replies(index, &mut stats)?;
                 self.send(index)?;
             }
-            // A period has at least one reply, so that it has a latency.
+            // Don't stop before the first reply, so that there is at least one latency sample.
             if !stats.reads.is_empty() || !stats.writes.is_empty() {
                 stats.elapsed = start.elapsed();
             }
@@ -98,7 +99,7 @@ impl<'a, P: Protocol> ClientPool<'a, P> {
         Ok(stats)
     }
 
-    /// Waits for the requests in flight, so that a lost one is noticed.
+    /// Waits for the requests in flight, so that a lost request is detected.
     pub fn finish(mut self) -> Result<()> {
         self.depth = 0;
         self.run(Duration::MAX).map(drop)
@@ -113,7 +114,7 @@ impl<'a, P: Protocol> ClientPool<'a, P> {
                 other => other?,
             };
             connection.input.extend_from_slice(&self.read_buffer[..length]);
-            // On Linux, a short read has emptied the socket.
+            // On Linux, a short read means that the socket is drained.
             if length < READ_BYTES {
                 return Ok(());
             }
@@ -153,7 +154,8 @@ impl<'a, P: Protocol> ClientPool<'a, P> {
             connection.in_flight.push_back((request, now));
             self.sent += 1;
         }
-        // The few requests in flight fit into the socket's buffer. Otherwise the load fails.
+        // The few requests in flight should fit into the socket's buffer. If they don't, the run
+        // fails.
         Ok(connection.stream.write_all(&self.write_buffer)?)
     }
 }

@@ -1,7 +1,8 @@
-//! Puts load on a server of Redis' or ZooKeeper's protocol, and checks every reply.
+//! A load generator for servers that speak the Redis or ZooKeeper protocol. It validates every
+//! reply.
 //!
-//! It reports as `measurement.py` expects: a line when the measurement begins, and one with the
-//! figures when it ends. Then it waits for the end of its input.
+//! The output is what `measurement.py` expects: one line when the measurement starts, and one with
+//! the results when it ends. The program then waits until stdin is closed.
 
 mod clients;
 mod plan;
@@ -44,7 +45,8 @@ fn measure(plan: &LoadPlan, protocol: impl Protocol) -> Result<()> {
     Ok(())
 }
 
-/// The figures as JSON. The latencies are those of the reads, if there were any.
+/// Formats the results as JSON. The percentiles are for reads if there were any, and otherwise for
+/// writes.
 fn format_report(RunStats { reads, writes, elapsed }: RunStats) -> String {
     let ops = reads.len() + writes.len();
     let rate = ops as f64 / elapsed.as_secs_f64();

@@ -1,4 +1,4 @@
-//! The command line, and the requests that follow from it.
+//! Parses the command line, and generates the requests of the chosen workload.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
@@ -9,7 +9,7 @@ use crate::protocol::{Operation, Request};
 const USAGE: &str = "usage: socket-load redis|valkey|zookeeper PORT \
     fill|put|get|sync-get|mixed|lpush|hset|script CLIENTS DEPTH KEYS SECONDS [PROMPTED_PORT...]";
 
-/// In the mixed workload, one of this many requests is a write.
+/// In the mixed workload, one in this many requests is a write.
 const REQUESTS_PER_WRITE: u64 = 10;
 
 pub enum ServerKind {
@@ -30,10 +30,11 @@ pub struct LoadPlan {
     pub server: ServerKind,
     pub port: u16,
     pub clients: usize,
-    /// The requests that each client keeps in flight.
+    /// The number of requests that each client keeps in flight.
     pub depth: usize,
     pub duration: Duration,
-    /// The replicas that get [`prompts`](crate::prompts).
+    /// The ports of the replicas that are prompted for acknowledgements; see
+    /// [`prompts`](crate::prompts).
     pub prompted_ports: Vec<u16>,
     workload: Workload,
     keys: u64,
@@ -86,7 +87,8 @@ impl LoadPlan {
         matches!(self.workload, Workload::Fill)
     }
 
-    /// The request with this number, which is the same for every server. `None` after a fill.
+    /// Returns the request with sequence number `seq`, which is the same for every server, or
+    /// `None` once a fill is complete.
     pub fn request(&self, seq: u64) -> Option<Request> {
         let mut hasher = DefaultHasher::new();
         seq.hash(&mut hasher);

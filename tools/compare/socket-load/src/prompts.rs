@@ -1,9 +1,9 @@
-//! Prompts Valkey's replicas to tell their primary what they have synced.
+//! Prompts Valkey's replicas to report their synced offset to their primary.
 //!
-//! For `WAITAOF`, the primary asks its replicas right after the write, and they answer before they
-//! sync it. They report again only for a later `WAITAOF`, or once a second. So when all clients
-//! wait, they wait for that timer. Prompts take processor time, but show whether such stalls have
-//! lowered a figure.
+//! For `WAITAOF`, the primary requests an acknowledgement right after the write, and the replicas
+//! respond before they have synced it. They report again only for a later `WAITAOF`, or once a
+//! second. So when all clients are waiting, they stall until that timer fires. Prompts cost CPU
+//! time, but show whether such stalls have lowered a result.
 
 use std::io::Write;
 use std::net::{Ipv4Addr, TcpStream};
@@ -12,13 +12,14 @@ use std::time::Duration;
 
 use crate::Result;
 
-/// The primary's own question. A replica sends its answer to the primary, whoever has asked.
+/// The request that the primary itself uses. A replica sends its acknowledgement to the primary,
+/// regardless of who sent the request.
 const PROMPT: &[u8] = b"REPLCONF GETACK *\r\n";
 
-/// The time between two prompts, which go to the replicas in turn.
+/// The time between two prompts, which go to the replicas round-robin.
 const INTERVAL: Duration = Duration::from_micros(250);
 
-/// Starts a thread that prompts the replicas at these ports until the process ends.
+/// Spawns a thread that prompts the replicas at `ports` until the process exits.
 pub fn start(ports: &[u16]) -> Result<()> {
     let mut replicas = Vec::new();
     for port in ports {

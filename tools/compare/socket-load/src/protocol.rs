@@ -1,4 +1,4 @@
-//! Requests, and what the clients need of a protocol.
+//! The protocol-independent request type, and the trait that each wire protocol implements.
 
 use std::net::TcpStream;
 
@@ -30,7 +30,7 @@ impl Request {
         matches!(self.operation, Operation::Get | Operation::SyncGet)
     }
 
-    /// The key as text, which is also a path of ZooKeeper.
+    /// Returns the key as text, which is also a valid ZooKeeper path.
     pub fn key_name(self) -> [u8; KEY_BYTES] {
         let mut name = [b'/'; KEY_BYTES];
         let mut rest = self.key;
@@ -41,7 +41,8 @@ impl Request {
         name
     }
 
-    /// The value begins with its key, so that a read of another key is noticed.
+    /// Returns the key's value. It starts with the key, so that a reply for the wrong key is
+    /// detected.
     pub fn value(self) -> [u8; VALUE_BYTES] {
         let mut value = [b'v'; VALUE_BYTES];
         value[..KEY_BYTES].copy_from_slice(&self.key_name());
@@ -50,14 +51,14 @@ impl Request {
 }
 
 pub trait Protocol {
-    /// Prepares a new connection, which still blocks.
+    /// Prepares a new connection while it is still in blocking mode.
     fn handshake(&self, _stream: &mut TcpStream) -> Result<()> {
         Ok(())
     }
 
     fn encode(&self, request: Request, out: &mut Vec<u8>) -> Result<()>;
 
-    /// Takes the replies to a request from `input`, and tells whether they are right. `None` if
-    /// they are incomplete.
+    /// Consumes the replies to `request` from `input`, and returns whether they are correct.
+    /// Returns `None` if they are incomplete.
     fn check_reply(&self, request: Request, input: &mut &[u8]) -> Option<bool>;
 }

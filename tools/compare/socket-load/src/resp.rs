@@ -1,4 +1,4 @@
-//! The protocol of Redis.
+//! The Redis protocol (RESP).
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{Ipv4Addr, TcpStream};
@@ -54,7 +54,7 @@ impl Protocol for Resp {
             Operation::Push => put_command(&[b"LPUSH", b"list", &value], out)?,
             Operation::SetField => put_command(&[b"HSET", b"hash", &key, &value], out)?,
             Operation::Script => {
-                // Counters need other keys than the strings.
+                // Counters must not share keys with the string values.
                 let mut counter = key;
                 counter[0] = b'c';
                 put_command(&[b"EVALSHA", self.script_digest.as_bytes(), b"1", &counter], out)?;
@@ -85,7 +85,8 @@ impl Protocol for Resp {
     }
 }
 
-/// Whether the primary and at least one replica have synced.
+/// Consumes the reply to `WAITAOF`, and returns whether the primary and at least one replica have
+/// synced.
 fn check_waitaof_reply(input: &mut &[u8]) -> Option<bool> {
     if take_line(input)? != b"*2" {
         return Some(false);
@@ -95,7 +96,7 @@ fn check_waitaof_reply(input: &mut &[u8]) -> Option<bool> {
     Some(is_positive(b':', primaries) && is_positive(b':', replicas))
 }
 
-/// Whether a line has this type, and a number above zero.
+/// Whether `line` has the type byte `kind`, followed by a positive number.
 fn is_positive(kind: u8, line: &[u8]) -> bool {
     matches!(line, [first, b'1'..=b'9', ..] if *first == kind)
 }

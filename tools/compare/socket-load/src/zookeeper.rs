@@ -1,4 +1,4 @@
-//! The protocol of ZooKeeper. Numbers are big-endian, and frames and strings follow their length.
+//! The ZooKeeper protocol. Integers are big-endian, and frames and strings are length-prefixed.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -44,7 +44,7 @@ impl Protocol for ZooKeeper {
         stream.write_all(&request)?;
         let mut length = [0; LENGTH_BYTES];
         stream.read_exact(&mut length)?;
-        // A server that refuses the session closes the connection, so the first request fails.
+        // A server that rejects the session closes the connection, so the first request fails.
         let mut session = vec![0; u32::from_be_bytes(length) as usize];
         Ok(stream.read_exact(&mut session)?)
     }
@@ -94,12 +94,12 @@ impl Protocol for ZooKeeper {
     }
 }
 
-/// The number that the server repeats in its reply.
+/// Returns the request id, which the server echoes in its reply.
 fn xid(opcode: i32, request: Request) -> i32 {
     request.key as i32 + opcode
 }
 
-/// What follows the header of a reply. `None` for an error, or the reply to another request.
+/// Returns the body of a reply, or `None` if the reply is an error or belongs to another request.
 fn reply_body(mut frame: &[u8], opcode: i32, request: Request) -> Option<&[u8]> {
     let reply_xid = take_i32(&mut frame)?;
     frame = frame.get(ZXID_BYTES..)?;

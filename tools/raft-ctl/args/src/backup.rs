@@ -1,4 +1,5 @@
-//! The options of `backup`.
+//! The options of `backup`. Its archive consists of full backups (snapshots) and the log entries
+//! that follow them.
 
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
@@ -10,40 +11,40 @@ use raft_state::kv::ExpiryPolicy;
 use super::entries::{ListingArgs, RestorePoint, parse_restore_point};
 use super::{KeyRangeArgs, datetime, parse};
 
-/// Keep a continuous backup, and restore any moment from it.
+/// Keep a continuous backup for point-in-time recovery.
 #[derive(Subcommand, Debug)]
 #[command(after_long_help = HELP)]
 pub enum BackupCommand {
     /// Archive all committed entries, until stopped
     ///
-    /// Stores a snapshot from time to time, and the new entries every second. It waits while the
-    /// cluster or the target fails, and continues where the archive ends. With permissions on, it
-    /// needs the right backup.
+    /// Stores a snapshot periodically, and new entries every second. Waits while the cluster or the
+    /// target is unavailable, and resumes where the archive ends. If permissions are enabled, it
+    /// requires the backup privilege.
     Follow(FollowArgs),
-    /// Store a snapshot now, so that a restore of the present needs no earlier file
+    /// Store a full backup now, so that restoring the current state needs no earlier file
     ///
-    /// The archiver may run meanwhile. Pass the same --recipient.
+    /// The archiver may be running at the same time. Pass the same --recipient.
     Base(ArchiveWriteArgs),
-    /// List the moments that can be restored
+    /// List the time ranges that can be restored
     #[command(alias = "list")]
     Ls(TargetArgs),
-    /// Print archived entries with their times, one per line
+    /// Print archived entries with their timestamps, one per line
     ///
-    /// To undo an entry, restore until the index before it.
+    /// To undo an entry, restore up to the preceding index.
     Log(BackupLogArgs),
-    /// Write the state of a moment to a file for raft --restore
+    /// Write the state at a point in time to a file for raft --restore
     ///
-    /// Takes as much memory as the data does on a node, and room for a snapshot in TMPDIR.
+    /// Needs as much memory as the data uses on a node, and free space for a snapshot in TMPDIR.
     Restore(RestoreArgs),
-    /// Print the keys of a moment as lines for import
+    /// Print the keys at a point in time as JSON lines for import
     ///
-    /// Keys keep their deadlines and their leases of etcd. Standard error counts what is left out:
-    /// keys that have expired since, locks and other keys of sessions, and keys with the PREFIX in
-    /// other databases of Redis.
+    /// Keys keep their expiry times and etcd leases. Omitted keys are counted on standard error:
+    /// keys that have since expired, locks and other session-bound keys, and keys with the PREFIX
+    /// in other Redis databases.
     Export(BackupExportArgs),
     /// Replay the archive, and compare its state hashes
     ///
-    /// Exit code 0 if all files are intact and give the states that the cluster had, 7 if not.
+    /// Exit code 0 if all files are intact and reproduce the states that the cluster had, 7 if not.
     Verify(BackupVerifyArgs),
 }
 
@@ -68,7 +69,7 @@ pub struct TargetArgs {
 pub struct ArchiveReadArgs {
     #[command(flatten)]
     pub place: TargetArgs,
-    /// Decrypt with the private keys in this file of age-keygen
+    /// Decrypt with the private keys in this age-keygen file
     #[arg(long, value_name = "FILE", env = "RAFT_ARCHIVE_IDENTITY")]
     pub identity: Option<PathBuf>,
     /// Use only this timeline, if the nodes were rolled back
@@ -78,14 +79,14 @@ pub struct ArchiveReadArgs {
 
 #[derive(Args, Debug)]
 pub struct UntilArgs {
-    /// End with this entry, or at this time, such as 2026-12-28T14:05:00Z [default: the newest]
+    /// Stop at this entry or time, such as 2026-12-28T14:05:00Z [default: the newest]
     #[arg(long, value_name = "TIME|INDEX", value_parser = parse_restore_point)]
     pub until: Option<RestorePoint>,
 }
 
 #[derive(Args, Debug)]
 pub struct ProgramArgs {
-    /// Replay with this program, if the nodes run another state machine
+    /// Replay with this program, if the nodes run a custom state machine
     #[arg(long, value_name = "PATH", env = "RAFT_ARCHIVE_PROGRAM")]
     pub program: Option<PathBuf>,
 }
@@ -94,7 +95,7 @@ pub struct ProgramArgs {
 pub struct ArchiveWriteArgs {
     #[command(flatten)]
     pub place: TargetArgs,
-    /// Encrypt for this public key of age; can be repeated
+    /// Encrypt to this age public key; can be repeated
     #[arg(long, value_name = "RECIPIENT", env = "RAFT_ARCHIVE_RECIPIENT", value_delimiter = ',')]
     pub recipient: Vec<String>,
     /// Continue an encrypted archive without encryption
@@ -102,11 +103,12 @@ pub struct ArchiveWriteArgs {
     pub allow_plaintext: bool,
 }
 
-/// How far back an archive reaches.
+/// The retention period of an archive.
 #[derive(Clone, Copy, Debug)]
 pub struct Retention {
     pub duration: Duration,
-    /// Whether its unit has two readings. Then `time` is the longer.
+    /// Whether the unit was `M`, which can mean minutes or months. If so, `duration` assumes
+    /// months.
     pub is_ambiguous: bool,
 }
 
@@ -115,19 +117,19 @@ pub struct Retention {
 pub struct FollowArgs {
     #[command(flatten)]
     pub archive: ArchiveWriteArgs,
-    /// Keep what a restore to any moment within this time needs, and delete the rest
+    /// Retention period: keep the files needed to restore any point within it, and delete the rest
     #[arg(long, value_name = "TIME", default_value = "7d", value_parser = parse_retention)]
     #[arg(env = "RAFT_ARCHIVE_KEEP")]
     pub keep: Retention,
-    /// Store a snapshot after this time, if anything has changed
+    /// Store a full backup at this interval, if anything has changed
     #[arg(long, value_name = "TIME", default_value = "6h", value_parser = parse::long_duration)]
     #[arg(env = "RAFT_ARCHIVE_BASE_INTERVAL")]
     pub base_interval: Duration,
-    /// Store the new entries after this time; it bounds the loss, and the number of requests
+    /// Store new entries at this interval; it bounds both data loss and the number of requests
     #[arg(long, value_name = "TIME", default_value = "1s", value_parser = parse_interval)]
     #[arg(env = "RAFT_ARCHIVE_INTERVAL")]
     pub interval: Duration,
-    /// Merge so many small files into one; 0: never
+    /// Merge this many small files into one; 0 disables merging
     #[arg(long, value_name = "FILES", default_value = "300", env = "RAFT_ARCHIVE_MERGE")]
     #[arg(value_parser = clap::value_parser!(u16).range(..=MAX_MERGED_FILES))]
     pub merge: u16,
@@ -138,7 +140,7 @@ pub struct FollowArgs {
 pub struct BackupLogArgs {
     #[command(flatten)]
     pub archive: ArchiveReadArgs,
-    /// Begin with this entry, or at this time [default: the oldest]
+    /// Start at this entry or time [default: the oldest]
     #[arg(long, value_name = "TIME|INDEX", value_parser = parse_restore_point)]
     pub from: Option<RestorePoint>,
     #[command(flatten)]
@@ -172,10 +174,10 @@ pub struct BackupExportArgs {
     pub keys: KeyRangeArgs,
     #[command(flatten)]
     pub end: UntilArgs,
-    /// Also print keys that have expired since, with this time to live from now; ever: no limit
+    /// Also print keys that have since expired, with this new TTL; "ever" for no expiry
     #[arg(long, value_name = "TIME", value_parser = parse::expiry_policy)]
     pub expired: Option<ExpiryPolicy>,
-    /// Look for PREFIX in all databases of Redis, not only in database 0
+    /// Match PREFIX in all Redis databases, not only in database 0
     #[arg(long, conflicts_with_all = ["from", "to", "reverse"])]
     pub all_databases: bool,
 }
@@ -187,12 +189,14 @@ pub struct BackupVerifyArgs {
     pub archive: ArchiveReadArgs,
     #[command(flatten)]
     pub machine: ProgramArgs,
-    /// Check only what restores since then need, such as 2d or 2026-12-28T14:05Z
+    /// Verify only the files needed to restore points after this time, such as 2d or
+    /// 2026-12-28T14:05Z
     #[arg(long, value_name = "TIME", value_parser = datetime::parse_since, env = "RAFT_ARCHIVE_VERIFY_SINCE")]
     pub since: Option<SystemTime>,
 }
 
-/// Units ignore case, but to systemd and rclone `1M` is a month.
+/// Parses `--keep`. Units are case-insensitive elsewhere, but systemd and rclone read `1M` as a
+/// month.
 fn parse_retention(text: &str) -> Result<Retention, String> {
     if let Ok(number) = text.parse::<u64>() {
         return Err(format!("give a unit, as in {number}d or {number}h"));

@@ -9,14 +9,14 @@ use raft_state::kv::MAX_STEPS;
 
 use super::parse;
 
-/// Which requests the benchmark sends.
+/// The kind of requests that the benchmark sends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub enum Workload {
     /// Write only
     Put,
     /// Read only; the keys are written first
     Get,
-    /// Write and read; --read-ratio sets the share of reads
+    /// Write and read; --read-ratio sets the fraction of reads
     Mixed,
     /// Compare and write --txn-keys keys in each transaction
     Txn,
@@ -45,7 +45,7 @@ impl Workload {
 /// `bench`
 #[derive(Args, Debug)]
 pub struct BenchArgs {
-    /// What to measure
+    /// Workload to run
     #[arg(value_enum)]
     pub operation: Workload,
     /// Number of connections
@@ -62,10 +62,10 @@ pub struct BenchArgs {
     /// Size of a value, for example 256, 4KiB or 1MiB
     #[arg(long, value_name = "SIZE", default_value = "256", value_parser = parse::size)]
     pub value_size: usize,
-    /// Number of different keys
+    /// Number of distinct keys
     #[arg(long, value_name = "N", default_value = "100k", value_parser = parse::count)]
     pub keys: u64,
-    /// Choose keys by Zipf's law with this exponent, so that few are used often (default: evenly)
+    /// Choose keys from a Zipf distribution with this exponent (default: uniform)
     #[arg(long, value_name = "S", value_parser = parse::exponent)]
     pub zipf: Option<f64>,
     /// Measure for this many seconds
@@ -84,25 +84,25 @@ pub struct BenchArgs {
     /// Send this many requests per second (open loop)
     #[arg(long, value_name = "N", value_parser = parse::rate)]
     pub rate: Option<f64>,
-    /// Find the highest rate, up to --rate, whose 99th percentile is within this, for example 10ms
+    /// Find the highest rate, up to --rate, with a p99 latency within this limit, for example 10ms
     #[arg(long, value_name = "TIME", value_parser = parse::latency)]
     pub max_p99: Option<Duration>,
-    /// Write in a session for each connection, so that a retry takes effect once
+    /// Use one session per connection, so that a retried write takes effect only once
     #[arg(long)]
     pub session: bool,
-    /// Number of keys in each transaction of txn
+    /// Number of keys per transaction in the txn workload
     #[arg(long, value_name = "N", default_value_t = 2,
           value_parser = clap::value_parser!(u32).range(1..=MAX_STEPS as i64))]
     pub txn_keys: u32,
-    /// Number of keys in each request of scan
+    /// Number of keys per request in the scan workload
     #[arg(long, value_name = "N", default_value_t = 100,
           value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub scan_keys: u32,
-    /// Number of watches in watch, spread over the nodes; each reports all writes
+    /// Number of watches in the watch workload, spread over the nodes; each reports all writes
     #[arg(long, value_name = "N", default_value_t = 3,
           value_parser = clap::value_parser!(u16).range(1..=1000))]
     pub watchers: u16,
-    /// Share of reads in mixed, from 0 to 1
+    /// Fraction of reads in the mixed workload, from 0 to 1
     #[arg(long, value_name = "SHARE", default_value = "0.9", value_parser = parse::fraction)]
     pub read_ratio: f64,
     /// Number of threads that generate load
@@ -112,19 +112,19 @@ pub struct BenchArgs {
     /// Read every key back at the end, and compare it with what was acknowledged
     #[arg(long)]
     pub check: bool,
-    /// Print the figures of each second
+    /// Print statistics for each second
     #[arg(long)]
     pub per_second: bool,
-    /// Write the latencies into this file, as HdrHistogram's percentiles (.hgrm) in milliseconds
+    /// Write the latency percentiles to this file, in HdrHistogram format (.hgrm, milliseconds)
     #[arg(long, value_name = "FILE")]
     pub histogram: Option<PathBuf>,
-    /// Draw the latencies into this file, as SVG
+    /// Plot the latencies to this SVG file
     #[arg(long, value_name = "FILE")]
     pub plot: Option<PathBuf>,
     /// Measure the disk that holds this directory (default: DataDirectory)
     #[arg(long, value_name = "DIR")]
     pub disk: Option<PathBuf>,
-    /// Don't measure the limits of this machine
+    /// Don't measure the disk and loopback limits of this host
     #[arg(long)]
     pub no_limits: bool,
 }

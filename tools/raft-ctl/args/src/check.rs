@@ -1,4 +1,4 @@
-//! The commands that check this machine.
+//! The options of `check`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -7,14 +7,14 @@ use clap::Subcommand;
 
 use super::parse;
 
-/// Check whether this machine is fit for a node.
+/// Check whether this host is suitable for running a node.
 #[derive(Subcommand, Debug)]
 pub enum CheckCommand {
-    /// Measure a disk the way a node's log uses it
+    /// Benchmark a disk with the write pattern of a node's log
     ///
-    /// Writes blocks to a preallocated file below DIR and syncs each. Prints how long that
-    /// takes, how much space is free, and the smallest sensible ElectionTimeout. Leaves nothing
-    /// behind. Exit code 1 if a node can't rely on the disk, for example on btrfs or ZFS.
+    /// Writes blocks to a preallocated file in DIR and syncs each one. Prints the sync latency, the
+    /// free space, and the minimum recommended ElectionTimeout. Leaves no files behind. Exit code 1
+    /// if a node can't rely on the disk, for example on btrfs or ZFS.
     Disk {
         /// Directory for the node's files
         dir: PathBuf,

@@ -1,4 +1,4 @@
-//! The options of commands that show or use the cluster as a whole.
+//! The options of commands that inspect or manage the cluster as a whole.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -22,8 +22,8 @@ pub struct StatusArgs {
 pub struct HealthArgs {
     /// Also check that the newest backup in this directory is less than two days old
     ///
-    /// Backups are files whose names end in .snap. `snapshot save` gives a file its name when it is
-    /// complete.
+    /// Backups are files whose names end in .snap. `snapshot save` gives a file its final name only
+    /// once it is complete.
     #[arg(long, value_name = "DIR")]
     pub backups: Option<PathBuf>,
 }
@@ -35,7 +35,7 @@ pub struct WaitArgs {
     /// Wait until a quorum follows a leader
     #[arg(long)]
     pub leader: bool,
-    /// Wait until this entry is applied on every member, or on the one of --node
+    /// Wait until this entry is applied on every member, or on the one selected by --node
     #[arg(long, value_name = "INDEX", value_parser = parse::index)]
     pub applied: Option<u64>,
 }
@@ -52,7 +52,7 @@ pub struct PingArgs {
 /// `transfer-leader`
 #[derive(Args, Debug)]
 pub struct TransferArgs {
-    /// New leader (number or label) [default: the most up-to-date node]
+    /// New leader (node id or label) [default: the most up-to-date node]
     #[arg(value_name = "N")]
     pub to: Option<String>,
 }
@@ -72,7 +72,7 @@ pub struct LogLevelArgs {
     #[arg(long_help = "New levels: off, error, warn, info, debug or trace, also for single \
                        components (node, raft, storage, wire), as in info,wire=debug")]
     pub spec: Option<LogFilter>,
-    /// Log again what the nodes were started with
+    /// Restore the log levels that the nodes were started with
     #[arg(long, conflicts_with = "spec")]
     pub reset: bool,
 }

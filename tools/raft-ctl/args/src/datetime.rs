@@ -1,5 +1,5 @@
-//! Parses dates as other programs print them. A date must name its zone, since a guess could restore
-//! the wrong hour.
+//! Parses timestamps in the formats that other programs print. The time zone is required, since
+//! guessing it could restore a backup to the wrong hour.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -9,18 +9,19 @@ use raft_archive::WallTime;
 
 use super::parse;
 
-/// Completes "expected ..., or".
+/// Describes the accepted formats. Error messages append it to "expected ..., or".
 pub(super) const EXPECTED_FORMATS: &str = "a time in UTC or with a numeric offset: \
                                            2026-12-28T14:05:00Z, '2026-12-28 15:05 +0100', or \
                                            Unix seconds as @1798466700";
 
-/// Other abbreviations are ambiguous: CST is in America and in China.
+/// The only accepted zone names. Other abbreviations are ambiguous: CST is used in both America and
+/// China.
 const UTC_NAMES: [&str; 3] = ["UTC", "GMT", "Z"];
 
 /// Go prints its monotonic clock after a time, as `m=+0.001`.
 const GO_MONOTONIC_CLOCK: &str = "m=";
 
-/// What remains of a date without the word for its zone.
+/// The accepted `strptime` formats, after the time zone has been removed.
 const LAYOUTS: [&str; 10] = [
     "%Y-%m-%d %H:%M:%S%.f",
     "%Y-%m-%dT%H:%M:%S%.f",
@@ -37,7 +38,7 @@ const LAYOUTS: [&str; 10] = [
     "%a %d %b %Y %I:%M:%S %p",
 ];
 
-/// A date from 1970 on, rounded down to milliseconds.
+/// Parses a timestamp from 1970 or later, and rounds it down to milliseconds.
 pub(super) fn parse_timestamp(text: &str) -> Option<WallTime> {
     let text = text.trim();
     let timestamp = match text.strip_prefix('@') {
@@ -47,7 +48,7 @@ pub(super) fn parse_timestamp(text: &str) -> Option<WallTime> {
     u64::try_from(timestamp.as_millisecond()).ok().map(WallTime)
 }
 
-/// A date, or how long ago it was.
+/// Parses a timestamp, or a duration that is subtracted from the current time.
 pub(super) fn parse_since(text: &str) -> Result<SystemTime, String> {
     if let Some(WallTime(milliseconds)) = parse_timestamp(text) {
         return Ok(UNIX_EPOCH + Duration::from_millis(milliseconds));

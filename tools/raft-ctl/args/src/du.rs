@@ -7,7 +7,7 @@ use clap::Args;
 /// `du`
 #[derive(Args, Debug)]
 pub struct DuArgs {
-    /// Only keys that begin with this
+    /// Only keys with this prefix
     #[arg(default_value = "", hide_default_value = true)]
     pub prefix: OsString,
     #[command(flatten)]
@@ -16,11 +16,11 @@ pub struct DuArgs {
 
 #[derive(Args, Debug)]
 pub struct GroupingArgs {
-    /// How many parts of the keys to tell apart, after PREFIX
+    /// Number of key components to group by, after PREFIX
     #[arg(long, value_name = "N", default_value_t = 1,
           value_parser = clap::value_parser!(u32).range(1..))]
     pub depth: u32,
-    /// Characters that end a part of a key
+    /// Characters that end a key component
     #[arg(long, value_name = "CHARS", default_value = "/:", value_parser = parse_delimiters)]
     pub delimiter: String,
     /// Print at most this many prefixes
@@ -29,7 +29,7 @@ pub struct GroupingArgs {
     pub limit: u32,
 }
 
-/// Keys are split by bytes, and only these characters have one byte each.
+/// Accepts only ASCII: keys are split bytewise, so each delimiter must be a single byte.
 fn parse_delimiters(text: &str) -> Result<String, String> {
     if text.is_ascii() && !text.is_empty() {
         Ok(text.to_owned())

@@ -1,4 +1,4 @@
-//! The options that choose entries, in a node's log or in an archive.
+//! The options that select entries from a node's log or from an archive.
 
 use std::ffi::OsString;
 use std::ops::Range;
@@ -11,12 +11,12 @@ use raft_model::Index;
 
 use super::datetime;
 
-/// From 2020 to 2100.
+/// The Unix timestamps from 2020 to 2100.
 const LIKELY_UNIX_SECONDS: Range<u64> = 1_577_836_800..4_102_444_800;
 
 const MS_PER_SECOND: u64 = 1000;
 
-/// The types that this version gives entries, and two that only filters know: `flush` and `expired`.
+/// The entry types of this version, plus two that exist only in filters: `flush` and `expired`.
 const ENTRY_TYPES: [&str; 27] = [
     "put",
     "del",
@@ -50,20 +50,20 @@ const ENTRY_TYPES: [&str; 27] = [
 // An entry must match each option that is given, and any of that option's values.
 #[derive(Args, Debug, Default)]
 pub struct FilterArgs {
-    /// Only writes of this key; can be repeated
+    /// Only writes to this key; can be repeated
     #[arg(long = "key", value_name = "KEY")]
     pub keys: Vec<OsString>,
-    /// Only writes of keys that begin with this; can be repeated
+    /// Only writes to keys with this prefix; can be repeated
     #[arg(long = "prefix", value_name = "PREFIX")]
     pub prefixes: Vec<OsString>,
-    /// Only writes of this user; can be repeated
+    /// Only writes by this user; can be repeated
     #[arg(long = "user", value_name = "NAME")]
     pub users: Vec<String>,
     /// Only entries of these types, such as put,txn,flush
     #[arg(long = "type", value_name = "LIST", value_delimiter = ',', value_parser = ENTRY_TYPES)]
     #[arg(hide_possible_values = true)]
     pub types: Vec<String>,
-    /// Only entries since then, such as 10m, 2d or 2026-12-28T14:05Z
+    /// Only entries since this time, such as 10m, 2d or 2026-12-28T14:05Z
     #[arg(long, value_name = "TIME", value_parser = datetime::parse_since)]
     pub since: Option<SystemTime>,
 }
@@ -72,12 +72,12 @@ pub struct FilterArgs {
 pub struct ListingArgs {
     #[command(flatten)]
     pub filter: FilterArgs,
-    /// Show what each entry has done, and expired keys
+    /// Show the effect of each entry, including expired keys
     ///
-    /// Applies the entries to a snapshot, which takes as much memory as the data does on a node.
+    /// Replays the entries on a snapshot, which needs as much memory as the data uses on a node.
     #[arg(long)]
     pub replay: bool,
-    /// Print whole values and all columns, even if the terminal is too narrow
+    /// Don't truncate values or omit columns to fit the terminal
     #[arg(long)]
     pub full: bool,
 }
@@ -97,7 +97,8 @@ pub(super) fn parse_restore_point(text: &str) -> Result<RestorePoint, String> {
         .ok_or_else(|| format!("expected an index, or {}", datetime::EXPECTED_FORMATS))
 }
 
-/// Warns of indexes that a log with the entries after `base` hasn't reached, or that may be meant as times.
+/// Warns about indexes that are beyond `last`, or that were probably meant as Unix timestamps. The
+/// log holds the entries after `base`.
 pub fn warn_if_out_of_range(points: [Option<RestorePoint>; 2], base: Index, last: Index) {
     let warning = |point| match point {
         // After a restore, all indexes exceed the Unix time in seconds.
@@ -120,7 +121,8 @@ fn beyond_end_warning(point: RestorePoint, last: Index) -> Option<String> {
     })
 }
 
-/// How to write this index as a time, if it looks like Unix seconds or milliseconds.
+/// Suggests the `@SECONDS` syntax if an index looks like a Unix timestamp in seconds or
+/// milliseconds.
 pub fn unix_time_hint(point: RestorePoint) -> Option<String> {
     let RestorePoint::Entry(Index(number)) = point else { return None };
     let (time, seconds) = if LIKELY_UNIX_SECONDS.contains(&number) {

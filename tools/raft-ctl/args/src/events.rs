@@ -11,19 +11,19 @@ use super::{datetime, parse};
 /// `events`
 #[derive(Args, Debug)]
 pub struct EventsArgs {
-    /// Also read these data directories, of nodes that are stopped
+    /// Also read the data directories of these stopped nodes
     #[arg(value_name = "DIR")]
     pub directories: Vec<PathBuf>,
-    /// Only events since then, such as 10m, 2d or 2026-12-28T14:05Z
+    /// Only events since this time, such as 10m, 2d or 2026-12-28T14:05Z
     #[arg(long, value_name = "TIME", value_parser = datetime::parse_since)]
     pub since: Option<SystemTime>,
-    /// Only events of this level and more serious ones: error, warn, info or debug
+    /// Minimum severity of the events: error, warn, info or debug
     #[arg(long, value_name = "LEVEL", default_value = "info", value_parser = parse::level)]
     pub level: Level,
-    /// Print the last ten, and new ones as they happen, until interrupted
+    /// Print the last ten events, then new ones as they occur, until interrupted
     #[arg(short, long)]
     pub follow: bool,
-    /// Draw how the cluster found its leader into this file, as SVG, instead of printing events
+    /// Plot the leader election to this SVG file instead of printing events
     #[arg(long, value_name = "FILE", conflicts_with = "follow")]
     pub plot: Option<PathBuf>,
 }

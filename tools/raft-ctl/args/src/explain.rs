@@ -10,16 +10,16 @@ use super::{datetime, parse};
 /// `explain`
 #[derive(Args, Debug)]
 pub struct ExplainArgs {
-    /// Also read these data directories, of nodes that are stopped
+    /// Also read the data directories of these stopped nodes
     #[arg(value_name = "DIR")]
     pub directories: Vec<PathBuf>,
-    /// Explain how this term began
+    /// Explain how this term started
     #[arg(long, value_name = "TERM", value_parser = parse::index)]
     pub term: Option<u64>,
-    /// Explain all changes since then, such as 10m, 2d or 2026-12-28T14:05Z
+    /// Explain all leader changes since this time, such as 10m, 2d or 2026-12-28T14:05Z
     #[arg(long, value_name = "TIME", value_parser = datetime::parse_since)]
     pub since: Option<SystemTime>,
-    /// List every incident, the oldest first, instead of ranking and grouping them
+    /// List every incident, oldest first, instead of ranking and grouping them
     #[arg(long)]
     pub all: bool,
 }

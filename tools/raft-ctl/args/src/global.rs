@@ -12,22 +12,22 @@ use super::parse;
 /// The output format.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, ValueEnum)]
 pub enum OutputFormat {
-    /// For people
+    /// Human-readable
     #[default]
     Text,
-    /// For programs
+    /// Machine-readable
     Json,
 }
 
-/// How fresh a read must be.
+/// The consistency level of reads.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, ValueEnum)]
 pub enum Consistency {
-    /// Shows everything that was done before the read began
+    /// Reflects every write that completed before the read started
     #[default]
     Linearizable,
-    /// The same, as long as the clocks are good: the leader may rely on its lease
+    /// Like linearizable, provided that the clocks are reliable: the leader may use its lease
     Lease,
-    /// Shows what one node has applied; works without a leader
+    /// Reflects what one node has applied; works without a leader
     Stale,
 }
 
@@ -36,7 +36,7 @@ pub enum Consistency {
 #[command(next_help_heading = "Global options")]
 #[command(mut_args(|option| option.global(true).hide_env(true)))]
 pub struct GlobalArgs {
-    /// Configuration that names the nodes (default: raft.ini)
+    /// Configuration file with the nodes (default: raft.ini)
     #[arg(
         short,
         long,
@@ -46,7 +46,7 @@ pub struct GlobalArgs {
     )]
     pub config: Option<PathBuf>,
 
-    /// Nodes to connect to (HOST:PORT,...), instead of the file's
+    /// Nodes to connect to (HOST:PORT,...); overrides raft.ini
     #[arg(
         short,
         long,
@@ -59,7 +59,7 @@ pub struct GlobalArgs {
     )]
     pub endpoints: Vec<String>,
 
-    /// Use only this node (number or label)
+    /// Use only this node (id or label)
     #[arg(short, long, value_name = "N", env = "RAFT_NODE")]
     pub node: Option<String>,
 
@@ -102,7 +102,7 @@ pub struct GlobalArgs {
     )]
     pub consistency: Option<Consistency>,
 
-    /// Certificates of the cluster's CA; connects with TLS
+    /// CA certificates of the cluster; enables TLS
     #[arg(
         long,
         value_name = "FILE",
@@ -113,7 +113,7 @@ pub struct GlobalArgs {
     )]
     pub ca: Option<PathBuf>,
 
-    /// Which name in a certificate is which node
+    /// Mapping from certificate names to nodes
     #[arg(
         long,
         value_name = "NAMES",
@@ -123,7 +123,7 @@ pub struct GlobalArgs {
     )]
     pub node_names: Option<String>,
 
-    /// Certificate of this client (default: client.pem)
+    /// Client certificate (default: client.pem)
     #[arg(
         long,
         value_name = "FILE",
@@ -132,11 +132,11 @@ pub struct GlobalArgs {
     )]
     pub cert: Option<PathBuf>,
 
-    /// Its private key, if it isn't beside it as NAME.key
+    /// Private key (default: NAME.key next to --cert)
     #[arg(long, value_name = "FILE", env = "RAFT_CERT_KEY")]
     pub cert_key: Option<PathBuf>,
 
-    /// File with a token that says which user this is
+    /// File with the user's authentication token
     #[arg(
         long,
         value_name = "FILE",
@@ -162,7 +162,7 @@ pub struct GlobalArgs {
     )]
     pub client_id: Option<String>,
 
-    /// Number of that request, from 1
+    /// Sequence number in the session, from 1
     #[arg(
         long,
         value_name = "N",
@@ -171,7 +171,7 @@ pub struct GlobalArgs {
     )]
     pub seq: Option<u64>,
 
-    /// Read keys as they are printed, as in '\xff1/'
+    /// Interpret escapes in keys, as in '\xff1/'
     #[arg(
         long,
         env = "RAFT_ESCAPED",
@@ -182,17 +182,17 @@ pub struct GlobalArgs {
     )]
     pub escaped: bool,
 
-    /// Answer questions with yes
+    /// Skip confirmation prompts
     #[arg(short, long, env = "RAFT_YES", value_parser = BoolishValueParser::new())]
     pub yes: bool,
 
-    /// Check everything, also the permissions, and change nothing
+    /// Check the input and permissions, but change nothing
     #[arg(long, env = "RAFT_DRY_RUN", value_parser = BoolishValueParser::new())]
     pub dry_run: bool,
 }
 
 impl GlobalArgs {
-    /// The files that say who the client is.
+    /// The paths of the CA certificates and the client's credentials.
     pub fn auth_files(&self) -> ClientAuthFiles {
         ClientAuthFiles {
             ca: self.ca.clone(),
@@ -202,7 +202,7 @@ impl GlobalArgs {
         }
     }
 
-    /// The output format that these options choose.
+    /// The output format selected by `--json` or `--output`.
     pub fn format(&self) -> OutputFormat {
         if self.json { OutputFormat::Json } else { self.output.unwrap_or_default() }
     }

@@ -1,8 +1,8 @@
-//! The list of commands in `--help`, in groups.
+//! Groups the commands in `--help` under headings.
 
 use clap::Command;
 
-/// Each group and its commands, the everyday ones first.
+/// Each heading with its commands, the most commonly used first.
 const GROUPS: &[(&str, &str)] = &[
     ("Keys", "get put del scan du watch history incr cas txn ttl lock elect session outcome"),
     (

@@ -15,41 +15,42 @@ use super::{KeyRangeArgs, parse};
     override_usage = "raft-ctl import [OPTIONS] FILE\n       raft-ctl import [OPTIONS] --from URL"
 )]
 pub struct ImportArgs {
-    /// JSON lines, dump.rdb, or an export of etcd or Consul; - for standard input
+    /// JSON lines, dump.rdb, or an etcd or Consul export; - for standard input
     file: Option<PathBuf>,
     /// redis://HOST:PORT[/DATABASE], etcd://HOST:PORT, or a file
     ///
-    /// rediss:// and etcds:// connect with TLS. USER@ or USER:PASSWORD@ before the host logs in.
+    /// rediss:// and etcds:// connect with TLS. To authenticate, put USER@ or USER:PASSWORD@ before
+    /// the host.
     #[arg(long, value_name = "URL")]
     from: Option<PathBuf>,
-    /// Keep up with the server's changes until Ctrl-C
+    /// Keep replicating the server's changes until Ctrl-C
     #[arg(long)]
     pub follow: bool,
-    /// First delete the cluster's keys where the source has its own
+    /// First delete the cluster's keys in the key ranges that the source covers
     #[arg(long)]
     pub replace: bool,
-    /// Go on although some of the source can't be imported
+    /// Continue even if parts of the source can't be imported
     #[arg(long)]
     pub skip_unsupported: bool,
     /// Only compare the source with the cluster
     #[arg(long, conflicts_with_all = ["follow", "replace"])]
     pub compare: bool,
-    /// Take only the keys of etcd or Consul that begin with this
+    /// Import only the etcd or Consul keys with this prefix
     #[arg(long, value_name = "PREFIX")]
     pub prefix: Option<OsString>,
-    /// Time to live for the keys with a lease in a file of etcdctl; ever: no limit
+    /// TTL for leased keys in an etcdctl export; "ever" for no expiry
     #[arg(long, value_name = "TIME", value_parser = parse::expiry_policy)]
     pub lease_ttl: Option<ExpiryPolicy>,
     /// File with the password for the server; or set RAFT_FROM_PASSWORD
     #[arg(long, value_name = "FILE")]
     pub from_password_file: Option<PathBuf>,
-    /// Certificates of the server's CA (default: those of the system)
+    /// CA certificates of the server (default: the system's trust store)
     #[arg(long, value_name = "FILE")]
     pub from_ca: Option<PathBuf>,
-    /// Certificate to show to the server
+    /// Client certificate to present to the server
     #[arg(long, value_name = "FILE", requires = "from_key")]
     pub from_cert: Option<PathBuf>,
-    /// Its private key
+    /// Private key of the client certificate
     #[arg(long, value_name = "FILE", requires = "from_cert")]
     pub from_key: Option<PathBuf>,
     /// Number of connections
@@ -68,12 +69,13 @@ impl ImportArgs {
         self.from.as_ref().or(self.file.as_ref()).expect("the parser requires one of them")
     }
 
-    /// The bytes of `--prefix`. Without that option they are empty, so that every key matches.
+    /// The value of `--prefix`. It is empty if the option is absent, so that every key matches.
     pub fn prefix_bytes(&self) -> Vec<u8> {
         self.prefix.as_ref().map_or(Vec::new(), |prefix| prefix.as_bytes().to_vec())
     }
 
-    /// Whether JSON lines are written as they arrive, without a check before and a comparison after.
+    /// Whether JSON lines are written as they arrive, without prior validation or a final
+    /// comparison.
     pub fn is_streaming(&self) -> bool {
         self.from.is_none() && !(self.replace || self.skip_unsupported || self.compare)
     }
@@ -83,10 +85,10 @@ impl ImportArgs {
 pub struct ExportArgs {
     #[command(flatten)]
     pub keys: KeyRangeArgs,
-    /// Keep times to live: add expires_at_ms to the keys that expire
+    /// Include TTLs: add expires_at_ms to the keys that expire
     #[arg(long)]
     pub ttl: bool,
-    /// json: lines for import; redis: commands for redis-cli --pipe, with times to live
+    /// json: lines for import; redis: commands for redis-cli --pipe, including TTLs
     #[arg(long, value_name = "FORMAT", default_value = "json", hide_possible_values = true)]
     pub format: ExportFormat,
 }

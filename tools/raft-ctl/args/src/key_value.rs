@@ -13,13 +13,13 @@ pub struct GetArgs {
     /// The keys
     #[arg(required = true, value_name = "KEY")]
     pub keys: Vec<OsString>,
-    /// Write only the bytes of the value (one key)
+    /// Print only the raw bytes of the value (single key only)
     #[arg(long, conflicts_with = "json")]
     pub raw: bool,
-    /// Print whole values on a terminal, too; unprintable bytes are escaped
+    /// Don't truncate values on a terminal; unprintable bytes are escaped
     #[arg(long)]
     pub full: bool,
-    /// Print the values as they were after this log entry; exit code 1 if that is no longer known
+    /// Print the values as of this log entry; exit code 1 if they are no longer retained
     #[arg(long, value_name = "INDEX", value_parser = parse::entry_index)]
     pub at: Option<u64>,
 }
@@ -28,7 +28,7 @@ pub struct GetArgs {
 pub struct HistoryArgs {
     /// The key
     pub key: OsString,
-    /// Print whole values, even if the terminal is too narrow
+    /// Don't truncate values to fit the terminal
     #[arg(long)]
     pub full: bool,
 }
@@ -48,7 +48,7 @@ pub struct PutArgs {
     /// The value; - reads standard input, @FILE reads a file
     #[arg(allow_negative_numbers = true)]
     pub value: Option<OsString>,
-    /// Take VALUE literally, even if it is - or begins with @
+    /// Take VALUE literally, even if it is - or starts with @
     #[arg(long)]
     pub literal: bool,
     /// Delete the key automatically after this time, for example 30s or 12h
@@ -103,7 +103,7 @@ Exit code 1 if the conditions don't hold.";
 pub struct TtlArgs {
     /// The key
     pub key: OsString,
-    /// New time to live, for example 30s or 12h, counted from now; ever: no limit
+    /// New TTL, counted from now, for example 30s or 12h; "ever" for no expiry
     #[arg(value_name = "TIME", value_parser = parse::expiry_policy)]
     pub time: Option<ExpiryPolicy>,
 }
@@ -138,7 +138,7 @@ pub struct CasArgs {
     /// Set the value only if the key has this version
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub version: Option<u64>,
-    /// Take OLD and NEW literally, even if one is - or begins with @
+    /// Take OLD and NEW literally, even if one is - or starts with @
     #[arg(long)]
     pub literal: bool,
 }
@@ -152,19 +152,19 @@ pub struct IncrementArgs {
     pub by: i64,
 }
 
-/// Selects keys, and their order.
+/// Selects a key range and its order.
 #[derive(Args, Debug)]
 pub struct KeyRangeArgs {
-    /// Only keys that begin with this
+    /// Only keys with this prefix
     #[arg(default_value = "", hide_default_value = true)]
     pub prefix: OsString,
-    /// Only this key and later ones
+    /// Start of the key range (inclusive)
     #[arg(long, value_name = "KEY", default_value = "", hide_default_value = true)]
     pub from: OsString,
-    /// Only keys before this one
+    /// End of the key range (exclusive)
     #[arg(long, value_name = "KEY", default_value = "", hide_default_value = true)]
     pub to: OsString,
-    /// List the last key first
+    /// List the keys in reverse order
     #[arg(long)]
     pub reverse: bool,
 }
@@ -179,7 +179,7 @@ pub struct ScanArgs {
     /// Print keys without their values
     #[arg(long)]
     pub keys_only: bool,
-    /// Print whole values, even if the terminal is too narrow
+    /// Don't truncate values to fit the terminal
     #[arg(long)]
     pub full: bool,
 }

@@ -1,4 +1,5 @@
-//! The command line of `raft-ctl`, in a crate of its own so that it is compiled without optimization.
+//! The command-line definition of `raft-ctl`. It is a separate crate so that it can be compiled
+//! without optimization.
 
 #![allow(missing_docs, reason = "the doc comments are help texts")]
 
@@ -71,10 +72,9 @@ pub use wire::WireArgs;
 
 /// Use and inspect a cluster of raft nodes.
 ///
-/// The nodes come from raft.ini (./raft.ini, else /etc/raft/raft.ini) or from
-/// --endpoints. Each global option can also be set in the environment, as
-/// RAFT_TIMEOUT=10s for --timeout. The command line takes precedence, and an empty
-/// variable counts as unset.
+/// Node addresses are read from raft.ini (./raft.ini, else /etc/raft/raft.ini) or from --endpoints.
+/// Each global option can also be set in the environment, for example RAFT_TIMEOUT=10s for
+/// --timeout. The command line takes precedence, and an empty variable counts as unset.
 #[derive(Parser, Debug)]
 #[command(
     name = "raft-ctl",
@@ -91,7 +91,7 @@ pub struct Cli {
     pub command: Command,
 }
 
-/// Describes the command line, for `--help`, the manual and shell completion.
+/// Builds the clap command that is used for `--help`, the man pages and shell completion.
 pub fn command() -> clap::Command {
     help::group_subcommands(Cli::command())
 }
@@ -108,7 +108,7 @@ Exit codes:
   7  data is corrupt
   8  reading or writing on this machine failed";
 
-/// The commands.
+/// The top-level subcommands.
 #[derive(Subcommand, Debug)]
 pub enum Command {
     /// Print the values of keys
@@ -118,171 +118,174 @@ pub enum Command {
     Get(GetArgs),
     /// List the recent changes of a key
     ///
-    /// Prints each change that the leader still knows, the oldest first, with the index of its log
+    /// Prints each change that the leader still retains, oldest first, with the index of its log
     /// entry. `get KEY --at INDEX` prints the value after any of these entries. Exit code 1 if the
-    /// key doesn't exist and no change is known.
+    /// key doesn't exist and has no recorded changes.
     History(HistoryArgs),
     /// Set the value of a key
     #[command(alias = "set")]
     Put(PutArgs),
     /// Delete keys
     ///
-    /// A key that doesn't exist is no error; the answer says whether there was one.
+    /// Deleting a missing key is not an error; the output shows whether the key existed.
     #[command(name = "del", visible_alias = "delete")]
     Delete(DeleteArgs),
     /// Replace a value if it is the expected one (compare and swap)
     Cas(CasArgs),
-    /// Add to a number
+    /// Increment an integer value
     ///
-    /// The value is a decimal number of 64 bits; a missing key counts as 0. If the outcome is
-    /// unknown, repeating it may add twice. To prevent that, use --client-id and --seq.
+    /// The value is a 64-bit decimal integer; a missing key counts as 0. Retrying after an unknown
+    /// outcome may increment it twice. To prevent that, use --client-id and --seq.
     #[command(name = "incr", visible_alias = "increment")]
     Increment(IncrementArgs),
-    /// Change several keys together, if conditions hold
+    /// Update several keys atomically, if conditions hold
     ///
-    /// All changes take effect at one entry of the log: no other change comes between them, and no
-    /// client sees only a part of them.
+    /// All writes take effect in a single log entry: no other write comes between them, and no
+    /// client sees a partial result.
     Txn(TxnArgs),
-    /// Show or set how long a key lives
+    /// Show or set the time to live (TTL) of a key
     Ttl(TtlArgs),
     /// Run a command while holding a lock
     Lock(LockArgs),
-    /// Show who is elected, or stand for election
+    /// Show the winner of an election, or campaign in it
     Elect(ElectArgs),
     /// List keys in order
     ///
-    /// Keys are ordered by their bytes. The list shows all of them as of one entry of the log,
-    /// whatever is written meanwhile. If a node fails and this isn't possible, a note on standard
-    /// error says so.
+    /// Keys are sorted bytewise. All keys are read as of the same log entry, regardless of
+    /// concurrent writes. If a node failure makes this impossible, a note is printed to standard
+    /// error.
     #[command(aliases = ["ls", "list"])]
     Scan(ScanArgs),
     /// Show which prefixes take the most space
     ///
-    /// Counts keys and bytes by the first parts of the keys, all as of one entry of the log. A part
-    /// ends with / or :, and keys without another part count for PREFIX itself. The values stay on
-    /// the nodes: only their lengths are read.
+    /// Counts keys and bytes, grouped by the leading components of the keys and all as of the same
+    /// log entry. A component ends with / or :, and keys without a further component count toward
+    /// PREFIX itself. Only the lengths of the values are transferred.
     ///
-    /// A collection counts with the memory that its elements take on the node.
+    /// The size of a collection is the memory that its elements use on the node.
     Du(DuArgs),
-    /// Follow the changes of keys
+    /// Watch keys for changes
     ///
-    /// Prints every change, in the order of the log, or runs a command for each. If a node fails,
-    /// it continues at another one and misses nothing.
+    /// Prints every change in log order, or runs a command for each. If a node fails, the watch
+    /// resumes on another node without missing a change.
     Watch(WatchArgs),
-    /// Put many keys from a file, Redis or etcd
+    /// Import keys from a file, Redis or etcd
     ///
-    /// Takes one JSON object per line: {"key":"user:1","value":"ann"}. Bytes that aren't UTF-8 are
-    /// written as {"b64":"..."}. The output of `export` can be imported, with its collections and times
-    /// to live. Every line takes effect exactly once, even if leaders change meanwhile. Lines with the
-    /// same key take effect in their order.
+    /// Reads one JSON object per line: {"key":"user:1","value":"ann"}. Bytes that aren't UTF-8 are
+    /// written as {"b64":"..."}. The output of `export` can be imported, including collections and
+    /// TTLs. Every line takes effect exactly once, even across leader changes. Lines with the same
+    /// key are applied in order.
     ///
-    /// It also recognizes a dump.rdb and the output of `etcdctl get -w json` and `consul kv export`.
-    /// These, and whatever --from names, are checked before anything is written, and compared with the
-    /// cluster afterwards.
+    /// The command also recognizes a dump.rdb and the output of `etcdctl get -w json` and
+    /// `consul kv export`. These formats, and any source given with --from, are validated before
+    /// anything is written, and compared with the cluster afterwards.
     ///
-    /// If nothing could be written for --timeout (30s here), the command gives up. You can always run
-    /// it again from the start.
+    /// The import fails if it makes no progress for --timeout (30s for this command). It is always
+    /// safe to run it again from the start.
     Import(ImportArgs),
     /// Print all keys as JSON lines
     ///
-    /// Prints one JSON object per line, in the order of the keys' bytes, all as of one entry of the
-    /// log. If a node fails in the middle, another one continues with a later state, and a note on
-    /// standard error says so. A hash, list, set, sorted set or stream takes one line for each 1,000
+    /// Prints one JSON object per line, sorted bytewise by key and all as of the same log entry. If
+    /// a node fails during the export, another node continues from a later state, and a note is
+    /// printed to standard error. A hash, list, set, sorted set or stream takes one line per 1,000
     /// elements.
     ///
-    /// Without --ttl, an import makes all keys permanent. A PREFIX covers only database 0 of Redis;
-    /// that of database 1 is --escaped '\xff1/PREFIX'.
+    /// Without --ttl, importing the output makes all keys permanent. PREFIX covers only Redis
+    /// database 0; for database 1, use --escaped '\xff1/PREFIX'.
     Export(ExportArgs),
     /// Open, list and close sessions
     ///
-    /// A request in a session takes effect once, even if it is repeated: give the session's name as
-    /// --client-id, and a number as --seq. Keys can be bound to a session and are deleted with it.
+    /// A request in a session takes effect only once, even if it is retried: pass the session name
+    /// as --client-id and a sequence number as --seq. Keys can be bound to a session and are
+    /// deleted with it.
     #[command(subcommand)]
     Session(SessionCommand),
-    /// Show the outcome of a numbered request
+    /// Show the outcome of a request in a session
     ///
-    /// Takes the --client-id and --seq of the request. Exit code 0 if it was done, 1 if it wasn't,
-    /// 5 if the cluster no longer remembers.
+    /// Takes the --client-id and --seq of the request. Exit code 0 if it was executed, 1 if it
+    /// wasn't, 5 if the cluster no longer has a record of it.
     Outcome,
     /// Show every node: role, log, lag
     ///
-    /// Works without a leader. Exit code 0 if any node answered, else 3.
+    /// Works without a leader. Exit code 0 if any node responded, else 3.
     Status(StatusArgs),
     /// Check whether anything needs attention
     Health(HealthArgs),
-    /// Show what happened on the nodes
+    /// Show the recent events of the nodes
     ///
-    /// Every node keeps its latest events, about 1 MiB of them, also in its data directory. This
-    /// prints those of all nodes together, ordered by the clocks of their hosts.
+    /// Every node keeps about 1 MiB of recent events, and also stores them in its data directory.
+    /// This command merges the events of all nodes, ordered by the clocks of their hosts.
     Events(EventsArgs),
-    /// Say why there was an election, and why writes stopped
+    /// Explain why there was an election, and why writes stopped
     ///
-    /// Reads the events of all nodes that answer and explains the last change of the leader: what was
-    /// wrong with the old one, who stood and why, who voted, and for how long writes stopped. For
-    /// nodes that are down, add their data directories. Exit code 1 if no event tells of a change.
+    /// Reads the events of all reachable nodes and explains the last leader change: what was wrong
+    /// with the old leader, which nodes campaigned and why, which nodes voted, and how long writes
+    /// were unavailable. For nodes that are down, pass their data directories. Exit code 1 if the
+    /// events contain no leader change.
     Explain(ExplainArgs),
-    /// Print what a bug report needs, without data or secrets
+    /// Print diagnostics for a bug report, without data or secrets
     ///
-    /// Packs status, settings, metrics, events and the sentences of `explain` into one text:
-    /// `raft-ctl report > report.txt`. It needs no leader, and says which nodes don't answer. It has no
-    /// keys, values, tokens or private keys, but it has host names, addresses and paths.
+    /// Combines status, settings, metrics, events and the output of `explain` in one text:
+    /// `raft-ctl report > report.txt`. Works without a leader, and lists the nodes that don't
+    /// respond. The report contains no keys, values, tokens or private keys, but it does contain
+    /// host names, addresses and paths.
     Report(ReportArgs),
     /// Show the load of the nodes and their busiest clients
     ///
-    /// The screen is drawn again each second; q or Ctrl-C ends it. Without a terminal, or with
-    /// --json, the same is printed each second until the command is interrupted.
+    /// The screen is refreshed every second; press q or Ctrl-C to quit. Without a terminal, or with
+    /// --json, a sample is printed every second until the command is interrupted.
     ///
-    /// SYNC is the p99 of the sync latency, and CPU a share of one processor. Each node reports its
+    /// SYNC is the p99 sync latency, and CPU is the utilization of one CPU. Each node reports its
     /// 20 busiest clients. In JSON, read_seconds and write_seconds are mean latencies.
     Top(TopArgs),
     /// Show the cluster and its keys in a browser
     ///
-    /// Serves a page on this machine until it is interrupted, and prints a link to it. The page
-    /// shows the nodes, their elections, their load and the keys, as far as you may see them. It
-    /// only reads. A link admits one browser; then the next link is printed.
+    /// Serves a read-only web page on this host until interrupted, and prints a link to it. The
+    /// page shows the nodes, their elections, their load, and the keys that you are permitted to
+    /// read. Each link works for one browser; once it is used, a new link is printed.
     Ui(UiArgs),
-    /// Print the state of every node for Prometheus
+    /// Print the metrics of every node in Prometheus format
     ///
-    /// The output includes nodes that are down. Exit code 0 if any node answered, else 3.
+    /// The output includes nodes that are down. Exit code 0 if any node responded, else 3.
     ///
-    /// While a node is being replaced, two nodes have its number. The figures of the one that
-    /// doesn't vote then also have the label `address`.
+    /// While a node is being replaced, two nodes share its id. The metrics of the non-voting one
+    /// then have the additional label `address`.
     Metrics,
     /// Wait for a leader or for an entry to be applied
     ///
     /// Gives up after --timeout with exit code 4.
     Wait(WaitArgs),
-    /// Measure the round trip to each node
+    /// Measure the round-trip time to each node
     ///
-    /// Measures requests and answers over one connection to each node: network and
-    /// event loop, no disk. Exit code 0 if any node answered, else 3.
+    /// Sends requests over one connection per node. The result covers the network and the event
+    /// loop, but not the disk. Exit code 0 if any node responded, else 3.
     Ping(PingArgs),
-    /// Show or set what running nodes log
+    /// Show or set the log level of running nodes
     ///
-    /// Applies to all nodes, or to the one of --node, until they are restarted. Exit code 1 if a
-    /// node that is up can't do it, 3 if no node answers.
+    /// Applies to all nodes, or to the one selected by --node, until they are restarted. Exit code
+    /// 1 if the request fails on a running node, 3 if no node responds.
     LogLevel(LogLevelArgs),
     /// List, add, replace and remove the nodes of the cluster
     ///
-    /// NODE is the number of a node or its label in the configuration; a new node can also be given
-    /// as HOST:PORT. Commands wait until their change is complete, up to an hour or --timeout. You
-    /// can repeat a command: if its change has already begun, it only waits. --dry-run shows the
-    /// result and changes nothing.
+    /// NODE is a node id or a label from the configuration; a new node can also be given as
+    /// HOST:PORT. Commands wait until the membership change is complete, for up to an hour or
+    /// --timeout. It is safe to repeat a command: if its change has already started, it only waits.
+    /// --dry-run shows the result and changes nothing.
     #[command(subcommand)]
     Members(MembersCommand),
-    /// List, add and remove users, and turn permissions on
+    /// List, add and remove users, and enable permissions
     ///
-    /// Until `user enable`, whoever reaches the nodes may do everything.
+    /// Until you run `user enable`, anyone who can reach the nodes has full access.
     #[command(subcommand)]
     User(UserCommand),
-    /// List, set and remove roles, which say what users may do
+    /// List, set and remove roles, which grant permissions
     #[command(subcommand)]
     Role(RoleCommand),
     /// Transfer leadership to another node
     ///
-    /// Waits until another node leads. Clients' requests are delayed by about one round trip.
+    /// Waits until another node is the leader. Client requests are delayed by about one round trip.
     TransferLeader(TransferArgs),
-    /// Make, renew and revoke certificates
+    /// Issue, renew and revoke certificates
     #[command(subcommand)]
     Tls(TlsCommand),
     /// Compare the state of the nodes
@@ -293,59 +296,59 @@ pub enum Command {
     /// Take, list and save snapshots, and read their files
     #[command(subcommand)]
     Snapshot(SnapshotCommand),
-    /// Back up continuously, and restore any moment
+    /// Back up continuously, and restore to any point in time
     #[command(subcommand)]
     Backup(BackupCommand),
-    /// Read a log on disk, or a captured connection; changes nothing
+    /// Inspect a log on disk or a captured connection (read-only)
     #[command(subcommand)]
     Log(LogCommand),
     /// Read the identity, term and vote of a node on disk
     #[command(subcommand)]
     Meta(MetaCommand),
-    /// Repair the damaged log of a stopped node from the others
+    /// Repair the damaged log of a stopped node from its peers
     #[command(subcommand)]
     Repair(RepairCommand),
-    /// Restart a cluster that lost its majority for good (offline)
+    /// Recover from the permanent loss of a majority (offline)
     #[command(subcommand)]
     Recover(RecoverCommand),
     /// Measure throughput and latency
     ///
-    /// Closed loop: --clients connections, each with --depth requests in flight. With --rate, open
-    /// loop: requests start on schedule, even if the cluster can't keep up, and latency counts from
-    /// the scheduled time.
+    /// By default the load is a closed loop: --clients connections, each with --depth requests in
+    /// flight. With --rate it is an open loop: requests start on schedule even if the cluster can't
+    /// keep up, and latency is measured from the scheduled time.
     ///
-    /// The same run measures the limits of this machine (the disk of the data directory, a round
-    /// trip over loopback) and prints the result as a share of them. The keys that it writes begin
-    /// with "bench:", and stay until `raft-ctl bench clean`.
+    /// The benchmark also measures the limits of this host (the disk of the data directory and a
+    /// loopback round trip) and reports the result relative to them. The keys that it writes start
+    /// with "bench:", and remain until you run `raft-ctl bench clean`.
     ///
     /// Ctrl-C prints the result so far, and exits with 130. --max-p99 measures several rates for
     /// --seconds each, and exits with 1 if none is within the limit.
     ///
-    /// --check takes 16 bytes of memory for each key and thread, and no other client may write
-    /// these keys meanwhile. Exit code 1 if it finds a wrong value.
+    /// --check uses 16 bytes of memory per key and thread, and requires that no other client writes
+    /// these keys during the run. Exit code 1 if it finds a wrong value.
     Bench(BenchArgs),
-    /// Check whether this machine is fit for a node
+    /// Check whether this host is suitable for running a node
     #[command(subcommand)]
     Check(CheckCommand),
     /// Run commands from a prompt, a file or a pipe
     ///
-    /// Commands are typed without `raft-ctl`, with the quotation marks of a shell. Requests share one
-    /// connection. The options given here hold for all commands. At the prompt, Tab completes
-    /// commands, options and keys, and Ctrl-C ends a command. The commands of a file or pipe end
-    /// with the first one that fails, and with its exit code.
+    /// Type commands without `raft-ctl`, using shell-style quoting. Requests share one connection.
+    /// The options given here apply to all commands. At the prompt, Tab completes commands, options
+    /// and keys, and Ctrl-C cancels a command. When reading from a file or pipe, the shell stops at
+    /// the first command that fails, and exits with its exit code.
     ///
-    /// The last 1,000 lines are kept in raft-ctl/history below XDG_STATE_HOME or ~/.local/state.
-    /// Lines with put, cas or txn are left out, since they may hold secrets, and so are lines that
-    /// begin with a space. Commands from a pipe can't read values from standard input.
+    /// The last 1,000 lines are saved in raft-ctl/history under XDG_STATE_HOME or ~/.local/state.
+    /// Lines with put, cas or txn are not saved, since they may contain secrets, and neither are
+    /// lines that start with a space. Commands from a pipe can't read values from standard input.
     Shell(ShellArgs),
     /// Print a shell completion script
     ///
-    /// For bash: raft-ctl completions bash > /etc/bash_completion.d/raft-ctl, or below
-    /// ~/.local/share/bash-completion/completions for yourself.
+    /// For bash: raft-ctl completions bash > /etc/bash_completion.d/raft-ctl, or save it in
+    /// ~/.local/share/bash-completion/completions for the current user only.
     Completions(CompletionsArgs),
     /// Print the manual page, or write one for each command
     ///
-    /// To read it at once: raft-ctl man > raft-ctl.1 && man ./raft-ctl.1
+    /// To read it without installing: raft-ctl man > raft-ctl.1 && man ./raft-ctl.1
     Man(ManArgs),
 }
 

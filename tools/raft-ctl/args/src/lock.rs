@@ -29,16 +29,16 @@ pub struct LockArgs {
 pub struct ElectArgs {
     /// Name of the election; its candidates are the keys NAME/lock-NUMBER
     pub name: OsString,
-    /// Text that others see once this candidate is elected
+    /// Value that other clients see once this candidate is elected
     pub candidate: Option<OsString>,
     #[command(flatten)]
     pub holding: LockOptions,
 }
 
-/// Options for waiting for a lock and for using it.
+/// Options for acquiring and holding a lock.
 #[derive(Args, Debug)]
 pub struct LockOptions {
-    /// Release the lock when the client has been gone for this time, at most 1h
+    /// Release the lock if the client is unresponsive for this long, at most 1h
     #[arg(
         long,
         value_name = "TIME",

@@ -5,17 +5,17 @@ use clap::{Args, Subcommand};
 /// Show and change the members of the cluster.
 #[derive(Subcommand, Debug)]
 pub enum MembersCommand {
-    /// List the members, and the progress of a change
+    /// List the members, and the progress of any membership change
     ///
     /// Works without a leader.
     #[command(alias = "list")]
     Ls,
     /// Add nodes to the cluster
     ///
-    /// Start each with an empty directory: raft -c raft.ini -n 4 --join. If one doesn't answer yet,
-    /// the command waits for it, up to --timeout (5s). A new node is a learner until it has caught
-    /// up with the log, and then votes. Until then only the present voters decide, so a new node
-    /// that is slow or down delays nothing.
+    /// Start each node with an empty directory: raft -c raft.ini -n 4 --join. If a node doesn't
+    /// respond yet, the command waits for it, up to --timeout (5s). A new node is a learner until
+    /// it has caught up with the log, and then becomes a voter. Until then only the current voters
+    /// count toward the quorum, so a new node that is slow or down causes no delay.
     Add(AddMembersArgs),
     /// Turn learners into voters, once they have caught up
     Promote(MembersArgs),
@@ -23,24 +23,23 @@ pub enum MembersCommand {
     Demote(MembersArgs),
     /// Remove members from the cluster
     ///
-    /// If the leader is removed, it finishes the change and then transfers leadership. The process
-    /// of a removed node exits with code 6 once it has heard of its removal. Its directory can't be
-    /// used again.
+    /// If the leader is removed, it finishes the change and then transfers leadership. A removed
+    /// node exits with code 6 once it learns of its removal. Its data directory can't be reused.
     #[command(name = "rm", visible_alias = "remove")]
     Remove(MembersArgs),
-    /// Replace a member by a node with an empty directory
+    /// Replace a member with a node that has an empty directory
     ///
-    /// For a disk or a machine that was lost, or to move a node: start the new node with an empty
-    /// directory and --join, under the same number. It catches up first; then the old node leaves
-    /// and the new one votes, in one step.
+    /// Use this after losing a disk or a host, or to move a node: start the new node with the same
+    /// id, an empty directory and --join. It catches up first; then the old node leaves and the new
+    /// one becomes a voter, in one step.
     Replace(ReplaceMemberArgs),
-    /// Make exactly these nodes the members
+    /// Set the membership to exactly these nodes
     ///
-    /// Any set can replace any other, in one change.
+    /// Any set of members can replace any other in a single change.
     Set(SetMembersArgs),
 }
 
-/// Options of all changes.
+/// Options shared by all membership changes.
 #[derive(Args, Debug)]
 pub struct MembershipChangeOptions {
     /// Don't wait until the change is complete; the cluster finishes it
@@ -51,7 +50,7 @@ pub struct MembershipChangeOptions {
 /// `members add`
 #[derive(Args, Debug)]
 pub struct AddMembersArgs {
-    /// The new nodes: HOST:PORT, or a number or label of the configuration
+    /// The new nodes: HOST:PORT, or a node id or label from the configuration
     #[arg(required = true, value_name = "NODE")]
     pub nodes: Vec<String>,
     /// Keep them as learners, which receive the log and don't vote
@@ -77,7 +76,7 @@ pub struct ReplaceMemberArgs {
     /// The member to replace
     #[arg(value_name = "NODE")]
     pub member: String,
-    /// The address of the new node, if it isn't that of the old one
+    /// The address of the new node, if it differs from the old one
     #[arg(value_name = "HOST:PORT")]
     pub with: Option<String>,
     #[command(flatten)]

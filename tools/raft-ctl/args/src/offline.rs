@@ -1,4 +1,4 @@
-//! The options of commands that read a data directory.
+//! The options of `log` and `meta`, which read a data directory directly.
 
 use std::path::{Path, PathBuf};
 
@@ -7,7 +7,7 @@ use clap::{Args, Subcommand};
 use super::entries::{FilterArgs, ListingArgs, RestorePoint, parse_restore_point};
 use super::{GroupingArgs, parse};
 
-/// Read a log on disk, also while its node runs. Changes nothing.
+/// Inspect a log on disk, even while its node is running. Read-only.
 #[derive(Subcommand, Debug)]
 #[command(after_long_help = LOG_HELP)]
 pub enum LogCommand {
@@ -16,21 +16,21 @@ pub enum LogCommand {
     Ls(DataDirArgs),
     /// Print entries, one per line
     ///
-    /// On a terminal, long values are cut to its width, and their length is shown.
+    /// On a terminal, long values are truncated to fit, and their length is shown.
     Dump(DumpArgs),
-    /// Print everything about one entry
+    /// Print all details of one entry
     Show(LogShowArgs),
-    /// Check every byte, and tell damage from the torn end that a crash leaves
+    /// Verify every byte, and distinguish corruption from a torn tail left by a crash
     ///
-    /// Checks the snapshots too. Exit code 0 if all is intact or the log has a torn end, 7 if
-    /// data that was durable is damaged.
+    /// Also verifies the snapshots. Exit code 0 if everything is intact or the log only has a torn
+    /// tail, 7 if durable data is corrupt.
     Verify(DataDirArgs),
     /// Count entries by type, prefix and user
     Stat(StatArgs),
     /// Compare the logs of two nodes
     ///
-    /// Exit code 0 if all entries that both hold are equal, 1 if not or if the logs are of
-    /// different clusters, 7 if one is damaged.
+    /// Exit code 0 if all entries present in both logs are equal, 1 if they differ or the logs
+    /// belong to different clusters, 7 if a log is corrupt.
     Diff(DiffArgs),
     /// Print the last entries
     Tail(TailArgs),
@@ -47,16 +47,16 @@ with 7.";
 /// `log ls`, `log verify`
 #[derive(Args, Debug)]
 pub struct DataDirArgs {
-    /// Data directory of the node, or a segment [default: that of --node]
+    /// Data directory of the node, or a segment [default: the directory of --node]
     pub dir: Option<PathBuf>,
 }
 
 #[derive(Args, Debug)]
 pub struct EntryRangeArgs {
-    /// Begin with this entry, or at this time, such as 2026-12-28T14:05:00Z
+    /// Start at this entry or time, such as 2026-12-28T14:05:00Z
     #[arg(long, value_name = "TIME|INDEX", value_parser = parse_restore_point)]
     pub from: Option<RestorePoint>,
-    /// End with this entry, or at this time
+    /// Stop at this entry or time
     #[arg(long, alias = "until", value_name = "TIME|INDEX", value_parser = parse_restore_point)]
     pub to: Option<RestorePoint>,
 }
@@ -89,19 +89,19 @@ pub struct StatArgs {
 #[derive(Args, Debug)]
 #[command(override_usage = "raft-ctl log show [OPTIONS] [DIR] <INDEX>")]
 pub struct LogShowArgs {
-    /// Data directory of the node, or a segment [default: that of --node]
+    /// Data directory of the node, or a segment [default: the directory of --node]
     dir: Option<PathBuf>,
     /// Index of the entry
     #[arg(value_parser = parse::index)]
     index: Option<u64>,
-    /// Print whole values and all bytes of the payload
+    /// Don't truncate values or the payload
     #[arg(long)]
     pub full: bool,
 }
 
 impl LogShowArgs {
-    /// A single argument is the index. clap's own way to omit the first one fails if an option stands
-    /// between the two.
+    /// Resolves the positional arguments; a single argument is the index. clap's built-in support
+    /// for omitting the first argument fails if an option comes between the two.
     pub fn dir_and_index(&self) -> Option<(Option<&Path>, u64)> {
         let first = self.dir.as_deref()?;
         match self.index {
@@ -116,7 +116,7 @@ impl LogShowArgs {
 pub struct DiffArgs {
     /// Data directory of one node
     pub dir: PathBuf,
-    /// Data directory of another node, or a copy of it [default: that of --node]
+    /// Data directory of another node, or a copy of it [default: the directory of --node]
     pub other: Option<PathBuf>,
 }
 
@@ -145,6 +145,6 @@ pub enum MetaCommand {
 /// `meta show`
 #[derive(Args, Debug)]
 pub struct MetaShowArgs {
-    /// Data directory of the node [default: that of --node]
+    /// Data directory of the node [default: the directory of --node]
     pub dir: Option<PathBuf>,
 }

@@ -1,4 +1,4 @@
-//! Parses the values of options: times, counts, sizes.
+//! Value parsers for command-line options: durations, counts and sizes.
 
 use std::time::Duration;
 
@@ -6,8 +6,8 @@ use log::Level;
 use raft_ops::config;
 use raft_state::kv::{ExpiryPolicy, MAX_TIME_TO_LIVE};
 
-/// A time with its unit, as in raft.ini. A bare number is refused: raft.ini takes it as
-/// milliseconds, but most people who type one here mean seconds.
+/// Parses a duration with a unit, as in raft.ini. A bare number is rejected: raft.ini reads it as
+/// milliseconds, but on a command line most users mean seconds.
 pub fn duration_with_unit(text: &str) -> Result<Duration, String> {
     if text.bytes().all(|byte| byte.is_ascii_digit()) && !text.is_empty() {
         return Err(format!("give a unit, as in {text}s or {text}ms"));
@@ -17,7 +17,7 @@ pub fn duration_with_unit(text: &str) -> Result<Duration, String> {
     })
 }
 
-/// A time from 1 ms to 1 day.
+/// Parses a duration from 1 ms to 1 day.
 pub(super) fn duration(text: &str) -> Result<Duration, String> {
     match duration_with_unit(text)? {
         duration if duration.is_zero() => Err("must be more than 0".to_owned()),
@@ -26,7 +26,7 @@ pub(super) fn duration(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// Like [`duration`], or in microseconds: `500us`.
+/// Like [`duration`], but also accepts microseconds: `500us`.
 pub(super) fn latency(text: &str) -> Result<Duration, String> {
     match text.strip_suffix("us") {
         Some(number) => count(number).map(Duration::from_micros),
@@ -35,12 +35,12 @@ pub(super) fn latency(text: &str) -> Result<Duration, String> {
     .map_err(|_| "expected a whole number with us, ms or s, for example 500us or 10ms".to_owned())
 }
 
-/// The least serious level of events.
+/// Parses the minimum severity of events.
 pub(super) fn level(text: &str) -> Result<Level, String> {
     text.parse().map_err(|_| "expected error, warn, info or debug".to_owned())
 }
 
-/// A time to live.
+/// Parses a nonzero duration of up to 100 years, such as a TTL.
 pub(super) fn long_duration(text: &str) -> Result<Duration, String> {
     match duration_with_unit(text)? {
         duration if duration.is_zero() => Err("must be more than 0".to_owned()),
@@ -49,7 +49,7 @@ pub(super) fn long_duration(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// A time to live, or `ever`.
+/// Parses a TTL, or `ever` for no expiry.
 pub(super) fn expiry_policy(text: &str) -> Result<ExpiryPolicy, String> {
     match text {
         "ever" => Ok(ExpiryPolicy::Permanent),
@@ -57,7 +57,7 @@ pub(super) fn expiry_policy(text: &str) -> Result<ExpiryPolicy, String> {
     }
 }
 
-/// The time after which an unused session expires.
+/// Parses the idle timeout of a session.
 pub(super) fn session_timeout(text: &str) -> Result<Duration, String> {
     let timeout = long_duration(text)?;
     if timeout < Duration::from_secs(1) || timeout > Duration::from_secs(366 * 24 * 3600) {
@@ -69,7 +69,7 @@ pub(super) fn session_timeout(text: &str) -> Result<Duration, String> {
 
 const MAX_DURATION: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// A count, as `100000` or `100k` or `2M`.
+/// Parses a positive count such as `100000`, `100k` or `2M`.
 pub(super) fn count(text: &str) -> Result<u64, String> {
     let units = [("k", 1000), ("M", 1_000_000)];
     let unit = units.iter().find_map(|(unit, scale)| Some((text.strip_suffix(unit)?, *scale)));
@@ -81,36 +81,36 @@ pub(super) fn count(text: &str) -> Result<u64, String> {
         .and_then(require_nonzero)
 }
 
-/// An index, or another number of entries.
+/// Parses a log index or a number of entries. Zero is allowed.
 pub(super) fn index(text: &str) -> Result<u64, String> {
     text.parse().map_err(|_| "expected a whole number, for example 0 or 883410".to_owned())
 }
 
-/// The index of an entry.
+/// Parses the index of an entry, which is at least 1.
 pub(super) fn entry_index(text: &str) -> Result<u64, String> {
     index(text).and_then(require_nonzero)
 }
 
-/// A number for `incr` to add.
+/// Parses the amount that `incr` adds.
 pub(super) fn delta(text: &str) -> Result<i64, String> {
     text.parse().map_err(|_| {
         format!("expected a whole number from {} to {}, for example -20", i64::MIN, i64::MAX)
     })
 }
 
-/// A size in bytes, as in raft.ini: `256`, `4KiB` or `1MiB`.
+/// Parses a size in bytes, as in raft.ini: `256`, `4KiB` or `1MiB`.
 pub(super) fn size(text: &str) -> Result<usize, String> {
     config::parse_size(text)
         .and_then(|size| usize::try_from(size).ok())
         .ok_or_else(|| "expected a size, for example 256, 4KiB or 1MiB".to_owned())
 }
 
-/// Requests per second, as `5000` or `20k`.
+/// Parses a rate in requests per second, such as `5000` or `20k`.
 pub(super) fn rate(text: &str) -> Result<f64, String> {
     count(text).map(|rate| rate as f64)
 }
 
-/// A share, 0 to 1.
+/// Parses a fraction from 0 to 1.
 pub(super) fn fraction(text: &str) -> Result<f64, String> {
     match text.parse::<f64>() {
         Ok(value) if (0.0..=1.0).contains(&value) => Ok(value),
@@ -118,7 +118,7 @@ pub(super) fn fraction(text: &str) -> Result<f64, String> {
     }
 }
 
-/// The exponent of Zipf's law: 0 makes all keys equally likely.
+/// Parses the exponent of a Zipf distribution. 0 gives a uniform distribution.
 pub(super) fn exponent(text: &str) -> Result<f64, String> {
     match text.parse::<f64>() {
         Ok(exponent) if (0.0..=10.0).contains(&exponent) => Ok(exponent),

@@ -9,7 +9,7 @@ pub enum UserCommand {
     /// List the users, their roles and tokens
     #[command(alias = "list")]
     Ls,
-    /// Add a user, or replace the roles of one
+    /// Add a user, or replace the roles of an existing user
     Add {
         /// Name of the user: lower-case letters, digits, - and _
         #[arg(value_name = "NAME")]
@@ -18,17 +18,17 @@ pub enum UserCommand {
         #[arg(long = "role", value_name = "ROLE,...", value_delimiter = ',')]
         roles: Vec<String>,
     },
-    /// Remove a user, with all tokens
+    /// Remove a user and all of the user's tokens
     #[command(name = "rm", visible_alias = "remove")]
     Remove {
         /// Name of the user
         #[arg(value_name = "NAME")]
         user: String,
     },
-    /// Print a new token for a user, or remove one
+    /// Create and print a token for a user, or remove one
     ///
-    /// A program proves with a token which user it is. The cluster keeps only a hash, so the token
-    /// can't be printed again. Write it to a file that only the program can read.
+    /// A program uses the token to authenticate as this user. The cluster stores only a hash, so
+    /// the token can't be printed again. Write it to a file that only the program can read.
     Token {
         /// Name of the user
         #[arg(value_name = "NAME")]
@@ -37,29 +37,29 @@ pub enum UserCommand {
         #[arg(long = "rm", value_name = "ID")]
         removed: Option<String>,
     },
-    /// Turn permissions on: users may do only what their roles permit
+    /// Enable permissions: users may do only what their roles permit
     ///
-    /// You must be connected as the user NAME, with a role that has `admin`. That shows that you can
-    /// change users and roles afterwards.
+    /// You must be connected as the user NAME, with a role that has `admin`. This proves that you
+    /// will still be able to manage users and roles afterwards.
     Enable {
         /// Name of the user
         #[arg(value_name = "NAME")]
         user: String,
     },
-    /// Turn permissions off: everybody may do everything; users and roles stay
+    /// Disable permissions: everyone has full access; users and roles are kept
     Disable,
-    /// Print which user you are, by your token or certificate
+    /// Print the user that your token or certificate identifies
     Whoami,
 }
 
 #[derive(Subcommand, Debug)]
 pub enum RoleCommand {
-    /// List the roles and what they permit
+    /// List the roles and their permissions
     #[command(alias = "list")]
     Ls,
-    /// Add a role, or replace what it permits
+    /// Add a role, or replace its permissions
     Set(RoleSetArgs),
-    /// Remove a role that no user has
+    /// Remove a role that isn't assigned to any user
     #[command(name = "rm", visible_alias = "remove")]
     Remove {
         /// Name of the role
@@ -73,10 +73,10 @@ pub struct RoleSetArgs {
     /// Name of the role: lower-case letters, digits, - and _
     #[arg(value_name = "NAME")]
     pub role: String,
-    /// Permit reading the keys with this prefix, '' for all keys; repeat it for more
+    /// Permit reading keys with this prefix, '' for all keys; can be repeated
     #[arg(long = "read", value_name = "PREFIX")]
     pub reads: Vec<OsString>,
-    /// Permit writing the keys with this prefix, '' for all keys; repeat it for more
+    /// Permit writing keys with this prefix, '' for all keys; can be repeated
     #[arg(long = "write", value_name = "PREFIX")]
     pub writes: Vec<OsString>,
     /// Permit events, explain, top and snapshot ls, which show no keys

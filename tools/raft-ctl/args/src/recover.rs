@@ -4,11 +4,11 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-/// Restart a cluster that lost its majority for good.
+/// Recover a cluster that has permanently lost its majority.
 #[derive(Subcommand, Debug)]
 #[command(after_long_help = HELP)]
 pub enum RecoverCommand {
-    /// Show what a surviving node holds
+    /// Summarize the data of a surviving node
     ///
     /// Reads every byte of the directory and changes nothing. --save writes a file for
     /// `recover plan` on another host.
@@ -24,10 +24,10 @@ pub enum RecoverCommand {
     /// Changes nothing. Prints the hash of the plan, which `recover apply` requires. The same
     /// directories always give the same plan.
     Plan(RecoverPlanArgs),
-    /// Begin the new epoch in the directories of the surviving nodes
+    /// Start the new epoch in the directories of the surviving nodes
     ///
-    /// If it is interrupted, each directory is either in the old epoch or in the new one, and
-    /// the same command finishes the rest. Nodes of different epochs refuse each other.
+    /// If the command is interrupted, each directory is in either the old or the new epoch; run it
+    /// again to finish. Nodes of different epochs reject each other.
     Apply(RecoverApplyArgs),
 }
 
@@ -47,10 +47,10 @@ With one host for each node:
 
 #[derive(Args, Debug)]
 pub struct RecoverPlanArgs {
-    /// Data directories of the surviving nodes, or files of `recover survey`
+    /// Data directories of the surviving nodes, or files saved by `recover survey`
     #[arg(required = true, value_name = "DIR|FILE")]
     pub survivors: Vec<PathBuf>,
-    /// Make only these nodes voters, for example 1,3 (default: all that are given)
+    /// Make only these nodes voters, for example 1,3 (default: all given nodes)
     #[arg(long, value_name = "NODES", value_delimiter = ',')]
     pub keep: Vec<u16>,
     /// Write the plan to this new file
@@ -63,11 +63,11 @@ pub struct RecoverPlanArgs {
 
 #[derive(Args, Debug)]
 pub struct RecoverApplyArgs {
-    /// Hash that `recover plan` has printed
+    /// Hash printed by `recover plan`
     #[arg(long, value_name = "HASH")]
     pub plan: String,
-    /// Read the plan from this file of `recover plan --save` (default: plan again, from all
-    /// directories)
+    /// Read the plan from this file, written by `recover plan --save` (default: recompute it from
+    /// all directories)
     #[arg(long, value_name = "FILE")]
     pub from: Option<PathBuf>,
     /// Make only these nodes voters, as given to `recover plan`

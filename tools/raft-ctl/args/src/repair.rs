@@ -18,10 +18,10 @@ pub enum RepairCommand {
     },
     /// Repair the damage
     ///
-    /// If it is interrupted, nothing is worse than before: make a new plan and apply that.
-    /// Damaged files are kept with the ending .bad.
+    /// Interrupting the repair is safe: create a new plan and apply it. Damaged files are kept with
+    /// the extension .bad.
     Apply {
-        /// Hash that `repair plan` has printed
+        /// Hash printed by `repair plan`
         #[arg(long, value_name = "HASH")]
         plan: String,
         /// Data directory of the node

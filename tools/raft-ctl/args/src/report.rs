@@ -7,7 +7,7 @@ use clap::Args;
 /// `report`
 #[derive(Args, Debug)]
 pub struct ReportArgs {
-    /// Also read the events in these data directories, of nodes that are stopped
+    /// Also read events from the data directories of these stopped nodes
     #[arg(value_name = "DIR")]
     pub directories: Vec<PathBuf>,
 }

@@ -14,17 +14,17 @@ pub enum SessionCommand {
     Open {
         /// A name that no other client uses
         name: OsString,
-        /// Expire after this time without a change, for example 30s or 10m (default and maximum: 1h)
+        /// Expire after this long without a write, for example 30s or 10m (default and maximum: 1h)
         #[arg(long = "ttl", value_name = "TIME", value_parser = parse::session_timeout)]
         session_timeout: Option<Duration>,
     },
-    /// List the sessions that the cluster remembers
+    /// List the cluster's sessions
     #[command(alias = "list")]
     Ls,
     /// Close a session, and delete the keys that are bound to it
     ///
-    /// From then on its numbers have no effect, number 1 included: `session open` with the same
-    /// name begins a new session.
+    /// Afterwards, requests in this session have no effect, not even with sequence number 1.
+    /// `session open` with the same name starts a new session.
     Close {
         /// Name of the session
         name: OsString,

@@ -10,7 +10,7 @@ pub struct ShellArgs {
     /// Read the commands from this file
     #[arg(short, long)]
     pub file: Option<PathBuf>,
-    /// Go on after a command that fails
+    /// Continue after a command fails
     #[arg(short, long)]
     pub keep_going: bool,
 }

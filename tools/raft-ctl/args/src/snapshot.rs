@@ -13,26 +13,26 @@ use super::parse;
 pub enum SnapshotCommand {
     /// Take a snapshot on every node now
     ///
-    /// Waits until the leader has written its snapshot, which takes longer the larger the state
-    /// is: --timeout is 10m here. Without a leader it fails within 5s.
+    /// Waits until the leader has written its snapshot. The time grows with the state size, so
+    /// --timeout defaults to 10m. Without a leader, the command fails within 5s.
     ///
     /// If the leader's disk is full, the command doesn't retry, since each attempt makes all nodes
     /// write their whole state.
     Trigger,
-    /// List the snapshots that the nodes keep
+    /// List the snapshots that the nodes retain
     ///
-    /// Works without a leader. The store's snapshots of the same entry must be equal: if any differ,
-    /// they are marked, and the exit code is 1.
+    /// Works without a leader. Key-value store snapshots at the same entry must be identical: if
+    /// any differ, they are marked, and the exit code is 1.
     #[command(alias = "list")]
     Ls,
     /// Save a snapshot to a local file, as a backup of all data
     ///
-    /// Saves the newest snapshot that a node keeps, from the leader if possible, or from the
-    /// node that --node names. The cluster goes on working. If a connection breaks, the
-    /// transfer continues at the same node, or at another one that keeps the same snapshot. It
-    /// gives up when no data has arrived for --timeout (30s here).
+    /// Downloads the newest retained snapshot, from the leader if possible, or from the node
+    /// selected by --node. The cluster stays available. If a connection fails, the transfer resumes
+    /// on the same node, or on another node that has the same snapshot. It fails if no data arrives
+    /// for --timeout (30s for this command).
     ///
-    /// FILE appears only when every byte is on the disk and verified. Until then the data is in
+    /// FILE appears only once all data is on disk and verified. Until then the data is in
     /// FILE.NUMBER.tmp, which can be removed if raft-ctl was killed.
     Save(SnapshotSaveArgs),
     /// Print the cluster, entry and members of a snapshot file, or its keys
@@ -73,10 +73,10 @@ pub struct SnapshotSaveArgs {
 pub struct SnapshotShowArgs {
     /// Snapshot file
     pub file: PathBuf,
-    /// List the keys, which takes as much memory as they do on a node
+    /// List the keys; needs as much memory as they use on a node
     #[arg(long)]
     pub keys: bool,
-    /// List only the keys that begin with this
+    /// List only keys with this prefix
     #[arg(long, value_name = "PREFIX")]
     pub prefix: Option<OsString>,
     /// List the keys with their values

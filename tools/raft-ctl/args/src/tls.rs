@@ -6,14 +6,15 @@ use clap::Subcommand;
 
 use super::parse;
 
-/// Make and renew the certificates with which nodes and clients identify themselves.
+/// Issue and renew the certificates that authenticate nodes and clients.
 #[derive(Subcommand, Debug)]
 #[command(after_help = HELP)]
 pub enum TlsCommand {
-    /// Make everything that the cluster of raft.ini needs
+    /// Create all certificates for the cluster in raft.ini
     ///
-    /// Makes a certificate authority (CA), a certificate for each node, and one for a user `admin`.
-    /// What exists already stays as it is, so you can repeat this after adding nodes to raft.ini.
+    /// Creates a certificate authority (CA), a certificate for each node, and one for the user
+    /// `admin`. Existing files are left unchanged, so you can run this again after adding nodes to
+    /// raft.ini.
     Init {
         /// How long certificates are valid
         #[arg(long, value_name = "TIME", value_parser = parse::long_duration, default_value = "365d")]
@@ -22,7 +23,7 @@ pub enum TlsCommand {
         #[arg(long, value_name = "TIME", value_parser = parse::long_duration, default_value = "3650d")]
         ca_valid: Duration,
     },
-    /// Make certificates for further nodes or users, or for gates
+    /// Issue certificates for additional nodes or users, or for gates
     Issue {
         /// For example node-4, user-alice or gate-redis.example.com
         #[arg(required = true, value_name = "NAME")]
@@ -31,34 +32,34 @@ pub enum TlsCommand {
         #[arg(long, value_name = "TIME", value_parser = parse::long_duration, default_value = "365d")]
         valid: Duration,
     },
-    /// Replace certificates before they end
+    /// Renew certificates before they expire
     ///
-    /// `renew ca` begins the change to another CA: ca.pem then has both, and all hosts need it before
-    /// other certificates are renewed. `revoke ca` ends the change.
+    /// `renew ca` starts a CA rotation: ca.pem then contains both CAs, and must be copied to all
+    /// hosts before other certificates are renewed. `revoke ca` completes the rotation.
     Renew {
         /// For example node-4; all except ca if none is given
         #[arg(value_name = "NAME")]
         names: Vec<String>,
-        /// Also make new keys; a revoked certificate always gets one
+        /// Also generate new keys; a revoked certificate always gets one
         #[arg(long)]
         new_key: bool,
         /// How long the new certificates are valid [default: 365d, for ca 3650d]
         #[arg(long, value_name = "TIME", value_parser = parse::long_duration)]
         valid: Option<Duration>,
     },
-    /// Withdraw certificates, for example if a key was stolen
+    /// Revoke certificates, for example if a key was stolen
     ///
-    /// Adds them, and all that they have replaced, to the list revoked.pem, which every node needs.
-    /// `tls renew` then makes new ones.
+    /// Adds the certificates and all of their predecessors to the revocation list revoked.pem,
+    /// which every node needs. `tls renew` then issues new ones.
     Revoke {
         /// For example node-4 or user-alice
         #[arg(required = true, value_name = "NAME")]
         names: Vec<String>,
     },
-    /// Show for whom each certificate is, until when, and what is wrong with it
+    /// Show the subject, expiry date and problems of each certificate
     ///
-    /// Exit code 1 if anything is wrong, or a certificate ends within a tenth of its lifetime (30
-    /// days at most).
+    /// Exit code 1 if there is any problem, or if a certificate expires within a tenth of its
+    /// validity period (at most 30 days).
     #[command(visible_alias = "check")]
     Show,
 }

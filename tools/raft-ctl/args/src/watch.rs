@@ -12,22 +12,22 @@ use super::parse;
     after_help = HELP
 )]
 pub struct WatchArgs {
-    /// Only keys that begin with this
+    /// Only keys with this prefix
     #[arg(conflicts_with_all = ["key", "from", "to"])]
     pub prefix: Option<OsString>,
     /// Only this key
     #[arg(long, value_name = "KEY", conflicts_with_all = ["from", "to"])]
     pub key: Option<OsString>,
-    /// Only this key and later ones
+    /// Start of the key range (inclusive)
     #[arg(long, value_name = "KEY")]
     pub from: Option<OsString>,
-    /// Only keys before this one
+    /// End of the key range (exclusive)
     #[arg(long, value_name = "KEY")]
     pub to: Option<OsString>,
-    /// Begin with the changes made by this log entry [default: new changes only]
+    /// Start with the changes made by this log entry [default: new changes only]
     #[arg(long, value_name = "INDEX", value_parser = parse::entry_index)]
     pub since: Option<u64>,
-    /// Print whole values, even if the terminal is too narrow
+    /// Don't truncate values to fit the terminal
     #[arg(long)]
     pub full: bool,
     /// Run this command for each change

@@ -1,4 +1,4 @@
-//! The options of the command that decodes a captured connection.
+//! The options of `log wire`, which decodes a captured connection.
 
 use std::path::PathBuf;
 
@@ -18,6 +18,6 @@ Examples:
 #[derive(Args, Debug)]
 #[command(after_long_help = WIRE_HELP)]
 pub struct WireArgs {
-    /// File that socat or tcpflow has saved, or - for standard input
+    /// Capture file saved by socat or tcpflow, or - for standard input
     pub file: PathBuf,
 }

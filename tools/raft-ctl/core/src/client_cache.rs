@@ -1,4 +1,5 @@
-//! What the commands of a shell share: a client, so that the next one needn't connect, and their cluster.
+//! State shared by the commands of `raft-ctl shell`: a cached client, which avoids reconnecting,
+//! and the identity of the cluster.
 
 use std::collections::HashMap;
 use std::ops::{Deref, DerefMut};
@@ -12,11 +13,12 @@ use crate::context::Context;
 #[derive(Clone, Default)]
 pub struct ClientCache {
     client: Arc<Mutex<Option<(CacheKey, Client)>>>,
-    /// The access of the first command that has used these nodes. It knows their cluster.
+    /// The auth state of the first command that used each combination of config file and endpoints.
+    /// It records which cluster those nodes belong to.
     auth_by_target: Arc<Mutex<HashMap<Vec<String>, ClientAuth>>>,
 }
 
-/// What a client was made from.
+/// The settings that a client was created with.
 #[derive(PartialEq, Eq)]
 struct CacheKey {
     options: Options,
@@ -25,7 +27,7 @@ struct CacheKey {
     node_names: Option<String>,
 }
 
-/// A client, which is kept when it is dropped.
+/// A client that returns to the cache when it is dropped.
 pub struct ClientGuard {
     /// This is `None` only during the drop.
     client: Option<(CacheKey, Client)>,
@@ -33,7 +35,8 @@ pub struct ClientGuard {
 }
 
 impl ClientCache {
-    /// Lets a command use the kept client, and keeps it with the cluster of the commands before it.
+    /// Attaches this cache to `context`, and pins the context to the cluster that earlier commands
+    /// reached.
     pub fn attach(&self, mut context: Context) -> Context {
         context.client_cache = self.clone();
         if context.auth.known_cluster().is_none() {
@@ -48,7 +51,7 @@ impl ClientCache {
         context
     }
 
-    /// Takes the client if it was made from the same options, or makes one.
+    /// Takes the cached client if it was created with the same settings, or else creates a new one.
     pub(crate) fn checkout(&self, context: &Context) -> ClientGuard {
         let options = context.options();
         let config = context.global.config.clone();

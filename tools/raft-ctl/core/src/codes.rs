@@ -1,10 +1,12 @@
-//! The closed list of error codes: the value of `"code"` in a failure's JSON.
+//! The complete list of error codes, which appear as `"code"` in the JSON output of a failed
+//! command.
 //!
-//! docs/output-formats.md lists them too, and a test holds the two together.
+//! docs/output-formats.md lists them too, and a test keeps the two lists in sync.
 
 use crate::exit::Exit;
 
-/// Declares the codes: name, exit code, outcome, meaning.
+/// Defines the error codes. Each row has the variant, JSON name, exit code, outcome and
+/// description.
 macro_rules! codes {
     ($($variant:ident $name:literal $exit:ident $outcome:literal $meaning:literal)*) => {
         /// Why a command failed.
@@ -35,7 +37,7 @@ macro_rules! codes {
                 match self { $(Code::$variant => $outcome),* }
             }
 
-            /// The value of `"retry_safe"`: the same command can be repeated without harm, and may
+            /// The value of `"retry_safe"`: whether retrying the command is harmless and may
             /// succeed.
             pub const fn retry_safe(self) -> bool {
                 matches!(self.exit(), Exit::TemporaryFailure | Exit::CannotConnect)

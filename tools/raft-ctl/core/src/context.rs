@@ -1,4 +1,5 @@
-//! The global options, evaluated: which nodes to use, and how.
+//! Resolves the global options and raft.ini into the endpoints, credentials and client options of a
+//! command.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -12,29 +13,29 @@ use crate::codes::Code;
 use crate::diagnose;
 use crate::error::CliError;
 
-/// How long a command tries without --timeout.
+/// The timeout of a command without `--timeout`.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The global options, evaluated.
+/// The resolved global options with which a command runs.
 #[derive(Clone)]
 pub struct Context {
     pub global: GlobalArgs,
     /// The nodes to connect to, at least one.
     pub endpoints: Vec<Endpoint>,
-    /// Whether only these nodes may be used, even if they name others.
+    /// Whether to use only `endpoints`, even if they redirect to other nodes.
     pub fixed_endpoints: bool,
     /// The configuration, if one was read.
     pub config: Option<Config>,
-    /// How the command proves who it is, and how it recognises the nodes.
+    /// The client's credentials, and the settings for authenticating nodes.
     pub auth: ClientAuth,
-    /// The name that the configuration gives the cluster, if any.
+    /// The cluster name, if the configuration sets one explicitly.
     cluster_name: Option<String>,
-    /// Where the client of an earlier command may be.
+    /// Holds the client of an earlier command for reuse.
     pub(crate) client_cache: ClientCache,
 }
 
 impl Context {
-    /// Evaluates the options. Reads the configuration if the nodes come from it.
+    /// Resolves the options, and loads the configuration unless only `--endpoints` is given.
     pub fn new(global: GlobalArgs) -> Result<Context, CliError> {
         let explicit = parse_endpoints(&global.endpoints)?;
         // With --endpoints, no configuration is needed.
@@ -62,7 +63,7 @@ impl Context {
         let auth = auth.cluster_id(config.as_ref().and_then(|config| config.cluster.cluster_id));
         let configured =
             config.as_ref().map_or(Vec::new(), |config| Options::from_config(config).endpoints);
-        // The configuration has the numbers and labels of the given endpoints.
+        // Look up the node ids and labels of explicit endpoints in the configuration.
         let with_node_info = |explicit: Endpoint| {
             configured
                 .iter()
@@ -83,8 +84,8 @@ impl Context {
         Ok(Context { global, endpoints, fixed_endpoints, config, auth, cluster_name, client_cache })
     }
 
-    /// Like [`Context::new`], for a command that can do without nodes: `None` if there are neither
-    /// options nor a configuration that name them.
+    /// Like [`Context::new`], for a command that also works without nodes. Returns `None` if
+    /// neither the options nor a configuration file specify any.
     pub fn new_if_configured(global: GlobalArgs) -> Result<Option<Context>, CliError> {
         let is_explicit = global.config.is_some() || !global.endpoints.is_empty();
         let is_configured = is_explicit || config::find_default_file().is_some();
@@ -101,29 +102,29 @@ impl Context {
         }
     }
 
-    /// Options for asking only these nodes, and each thing only once.
+    /// Returns client options that use only `endpoints` and don't retry.
     pub(crate) fn direct_options(&self, endpoints: Vec<Endpoint>, timeout: Duration) -> Options {
         Options { endpoints, timeout, fixed: true, patient: false, ..self.options() }
     }
 
-    /// A client of one node, with [`Context::direct_options`].
+    /// Creates a client for a single node, with [`Context::direct_options`].
     pub(crate) fn direct_client(&self, endpoint: &Endpoint, timeout: Duration) -> Client {
         Client::from_setup(
             self.direct_options(vec![endpoint.clone()], timeout).with_auth(&self.auth),
         )
     }
 
-    /// All that a new connection needs: the options and the credentials.
+    /// Returns the options and credentials for a new connection.
     pub fn client_setup(&self) -> ClientSetup {
         self.options().with_auth(&self.auth)
     }
 
-    /// A client with these options.
+    /// Returns a client for this context, reusing the cached one if possible.
     pub fn client(&self) -> ClientGuard {
         self.client_cache.checkout(self)
     }
 
-    /// Sends requests with [`Context::client`], and explains a failure.
+    /// Calls `send` with [`Context::client`], and converts a client error into a `CliError`.
     pub fn request<T>(
         &self,
         send: impl FnOnce(&mut Client) -> Result<T, ClientError>,
@@ -132,7 +133,7 @@ impl Context {
         result.map_err(|error| diagnose::to_cli_error(&error, self))
     }
 
-    /// How fresh reads must be.
+    /// The consistency level of reads.
     pub(crate) fn consistency(&self) -> raft_wire::Consistency {
         match self.global.consistency.unwrap_or_default() {
             Consistency::Linearizable => raft_wire::Consistency::Linearizable,
@@ -141,12 +142,12 @@ impl Context {
         }
     }
 
-    /// How long the command tries.
+    /// The timeout of the command.
     pub fn timeout(&self) -> Duration {
         self.timeout_or(DEFAULT_TIMEOUT)
     }
 
-    /// How long the command tries; `default` applies without --timeout.
+    /// The value of `--timeout`, or `default` if the option is absent.
     pub fn timeout_or(&self, default: Duration) -> Duration {
         self.global.timeout.unwrap_or(default)
     }
@@ -164,7 +165,7 @@ fn parse_endpoints(addresses: &[String]) -> Result<Vec<Endpoint>, CliError> {
     Ok(endpoints)
 }
 
-/// Reads the configuration, for a command that needs it and no nodes.
+/// Loads the configuration from `--config` or a default path, without resolving endpoints.
 pub fn load_config(global: &GlobalArgs) -> Result<LoadedConfig, CliError> {
     let file = global.config.clone().or_else(config::find_default_file).ok_or_else(|| {
         let [local_path, system_path] = DEFAULT_PATHS;
@@ -180,7 +181,7 @@ pub fn load_config(global: &GlobalArgs) -> Result<LoadedConfig, CliError> {
     })
 }
 
-/// The given data directory, or else that of `--node` in the configuration.
+/// Returns `path` if given, or else the configured data directory of `--node`.
 pub(crate) fn data_directory(
     path: Option<&Path>,
     global: &GlobalArgs,
@@ -217,7 +218,7 @@ fn select_endpoint(
         }
     }
     match endpoints {
-        // With a single endpoint, there is no doubt which one is meant.
+        // A single endpoint is unambiguous.
         [single] => Ok(single.clone()),
         _ => Err(CliError::usage(format!("--node {name}: none of the --endpoints has this name"))
             .hint("add --config FILE, or give only the endpoint of that node")),

@@ -1,4 +1,5 @@
-//! Explains a failed request: the cause, what happened to the data, and what to do next.
+//! Converts client errors into user-facing errors that state the cause, what happened to the data,
+//! and what to do next.
 
 use std::time::Duration;
 
@@ -15,15 +16,15 @@ use crate::context::Context;
 use crate::error::CliError;
 use crate::output;
 
-/// How long nodes may take to say why there is no leader.
+/// The timeout of the status requests that diagnose a missing leader.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What helps a client that a node doesn't let in.
+/// The hint for authentication errors.
 const AUTH_HINT: &str = "see --ca, --cert and --token-file, and [Tls] in raft.ini";
 
 const RETRY_HINT: &str = "try again; nothing was written";
 
-/// Turns a failed request into an error for people.
+/// Converts a client error into a user-facing error.
 pub fn to_cli_error(error: &ClientError, context: &Context) -> CliError {
     match error {
         ClientError::Refused(rejection) => self::rejection_error(rejection, context),
@@ -62,7 +63,7 @@ fn connect_error(attempts: &[Attempt]) -> CliError {
     ))
 }
 
-/// What to do if no node has answered, for these reasons.
+/// Returns the hint to show when every node failed with one of `errors`.
 pub fn unreachable_hint<'a>(mut errors: impl Iterator<Item = &'a ClientError>) -> &'static str {
     let is_auth_error = |error: &ClientError| match error {
         ClientError::Refused(rejection) => {
@@ -80,14 +81,14 @@ pub fn unreachable_hint<'a>(mut errors: impl Iterator<Item = &'a ClientError>) -
     }
 }
 
-/// One line for each node that was tried.
+/// Formats one line per attempted node.
 fn format_attempts(attempts: &[Attempt]) -> Vec<String> {
     let mut attempts: Vec<&Attempt> = attempts.iter().collect();
     attempts.sort_by_key(|attempt| &attempt.endpoint);
     attempts.iter().map(|attempt| format!("{}  {}", attempt.endpoint, attempt.result)).collect()
 }
 
-/// Asks the nodes why there is no leader.
+/// Queries the status of all nodes, and builds an error that explains why there is no leader.
 pub fn no_leader_error(context: &Context) -> CliError {
     let options = Options { timeout: STATUS_TIMEOUT, ..context.options() };
     let responses = survey_with(&options, &context.auth);
@@ -101,7 +102,7 @@ pub fn no_leader_error(context: &Context) -> CliError {
     {
         return error;
     }
-    // A node that is in no cluster has no vote.
+    // A node that hasn't joined a cluster has no vote.
     let is_bootstrapping = |status: &StatusReply| status.role == StatusRole::Forming;
     let statuses: Vec<&StatusReply> =
         statuses.into_iter().filter(|status| !is_bootstrapping(status)).collect();
@@ -165,7 +166,7 @@ fn not_bootstrapped_error(statuses: &[&StatusReply]) -> CliError {
         .hint("start raft on them, then `raft-ctl wait --leader`; nothing was written")
 }
 
-/// Why a node didn't answer, in a few words.
+/// Returns a short description of why a request to a node failed.
 pub fn short_reason(error: &ClientError) -> String {
     match error.attempts().last() {
         Some(Attempt { result: AttemptResult::Refused { text, .. }, .. }) => text.clone(),
@@ -174,12 +175,13 @@ pub fn short_reason(error: &ClientError) -> String {
     }
 }
 
-/// The name of the error if a node has refused a request.
+/// Returns the error code name for a node's rejection.
 pub(crate) fn rejection_code_name(code: RejectionCode, text: &str) -> &'static str {
     refine_rejection(code, text).map_or(code.name(), |(code, _)| code.name())
 }
 
-/// An error that shares its code with another one, with a hint.
+/// Returns a more specific error code and a hint for rejection causes that share a wire code with
+/// others.
 fn refine_rejection(code: RejectionCode, text: &str) -> Option<(Code, &'static str)> {
     let cause = RejectionCause::from_rejection(code, text)?;
     if cause.is_permission_denied() {
@@ -203,7 +205,8 @@ fn node_error(code: RejectionCode, text: &str, context: &Context) -> CliError {
         return error(code).hint(hint);
     }
     match code {
-        // A node that is in no cluster says so even if the others have formed one.
+        // A node that hasn't joined a cluster reports `NotFormed` even if its peers have
+        // bootstrapped one.
         RejectionCode::NoLeader | RejectionCode::NotFormed => no_leader_error(context),
         RejectionCode::NotLeader => error(Code::NotLeader).hint(
             "leave out --node to use the leader, or read from this node with --consistency stale; \

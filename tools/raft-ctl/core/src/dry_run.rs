@@ -1,4 +1,5 @@
-//! `--dry-run`: asks a node whether the user may do what the command would do.
+//! Support for `--dry-run`: has a node check the user's permissions for a request without executing
+//! it.
 
 use raft_client::{ClientError, RejectionReason};
 use raft_model::LogTime;
@@ -16,8 +17,8 @@ pub fn check_permission(intent: IntendedAction, context: &Context) -> Result<(),
     check_intents(vec![intent], context)
 }
 
-/// Like [`check_permission`], for commands of the store. With `--client-id`, the user must also be allowed to
-/// open that session.
+/// Like [`check_permission`], for key-value commands. With `--client-id`, the user must also be
+/// allowed to open that session.
 pub fn check_command_permissions(
     commands: &[Command<'_>],
     context: &Context,
@@ -27,8 +28,8 @@ pub fn check_command_permissions(
     check_intents(commands.iter().chain(&session).map(write_intent).collect(), context)
 }
 
-/// Fails only on a denial. Any other failure, as when no node answers, is a warning: the other
-/// checks of a dry run need no cluster.
+/// Fails only if access is denied. Any other error, such as an unreachable cluster, is logged as a
+/// warning, because the remaining checks of a dry run don't need the cluster.
 fn check_intents(intents: Vec<IntendedAction>, context: &Context) -> Result<(), CliError> {
     match context.client().check_permissions(intents) {
         Err(error) if is_access_denied(&error) => {
@@ -50,7 +51,7 @@ fn is_access_denied(error: &ClientError) -> bool {
         )
 }
 
-/// The intent to send this command. The node checks it without applying it.
+/// Wraps `command` in an intent, which the node checks without applying it.
 pub fn write_intent(command: &Command<'_>) -> IntendedAction {
     let mut encoded = Vec::new();
     command.encode(&mut encoded);
@@ -62,12 +63,13 @@ pub const fn sessionless_command(operation: Operation<'_>) -> Command<'_> {
     Command::Change { session: None, operation }
 }
 
-/// A stand-in for the session of this name. A dry run opens none, so it has no real time of opening.
+/// Returns a placeholder id for the named session. A dry run doesn't open the session, so there is
+/// no real opening time.
 pub const fn placeholder_session(name: &[u8]) -> SessionId<'_> {
     SessionId { name, opened_at: LogTime(0) }
 }
 
-/// The command that opens the session of this name.
+/// The command that opens the named session.
 pub const fn open_session_command(name: &[u8]) -> Command<'_> {
     Command::OpenSession { id: placeholder_session(name), timeout: None }
 }

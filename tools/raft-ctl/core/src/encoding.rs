@@ -1,22 +1,22 @@
-//! Reads text in UTF-8 or UTF-16 as UTF-8.
+//! A reader that detects UTF-16 input and transcodes it to UTF-8.
 
 use std::io::{self, BufRead, Read};
 
-/// The byte order mark that text may begin with. In UTF-8 it has no meaning and is skipped.
+/// The byte order mark (BOM) that text may start with. In UTF-8 it has no meaning and is skipped.
 pub const BYTE_ORDER_MARK: &str = "\u{feff}";
 
-/// A byte that UTF-8 never contains. It replaces invalid UTF-16, so that the parser refuses that
-/// place.
+/// A byte that never occurs in UTF-8. It replaces invalid UTF-16, so that the parser reports an
+/// error at that position.
 pub const INVALID_BYTE: u8 = 0xff;
 
-/// Converts UTF-16 to UTF-8 if the text begins with a byte order mark of UTF-16, and passes on any
-/// other text unchanged. The mark stays in the text.
+/// Transcodes input that starts with a UTF-16 BOM to UTF-8, and passes any other input through
+/// unchanged. The BOM is not removed.
 pub struct Utf8Reader<R> {
     inner: R,
     encoding: Encoding,
-    /// Bytes that aren't converted to UTF-8 yet: less than two characters.
+    /// Input that hasn't been transcoded yet. It is shorter than two characters.
     pending: Vec<u8>,
-    /// UTF-8 that the caller hasn't read yet, from `at` on.
+    /// Buffered UTF-8 output. The unread part starts at `pos`.
     decoded: Vec<u8>,
     pos: usize,
     bytes_read: u64,
@@ -27,7 +27,7 @@ enum Encoding {
     /// Nothing has been read yet.
     Unknown,
     Passthrough,
-    /// UTF-16, with the function that reads two bytes as a number in the byte order of the text.
+    /// UTF-16, with the function that decodes a code unit in the byte order of the input.
     Utf16(fn([u8; 2]) -> u16),
 }
 
@@ -67,7 +67,7 @@ impl<R: BufRead> Utf8Reader<R> {
         Ok(())
     }
 
-    /// Converts the next part to UTF-8. Returns false at the end.
+    /// Transcodes the next chunk of input. Returns `false` at the end of the input.
     fn transcode_chunk(&mut self, decode_unit: fn([u8; 2]) -> u16) -> io::Result<bool> {
         let chunk = self.inner.fill_buf()?;
         let length = chunk.len();
@@ -79,7 +79,7 @@ impl<R: BufRead> Utf8Reader<R> {
         let (pairs, odd_byte) = self.pending.as_chunks::<2>();
         let mut code_units: Vec<u16> = pairs.iter().map(|pair| decode_unit(*pair)).collect();
         let mut pending_len = odd_byte.len();
-        // The first half of a surrogate pair waits for the second.
+        // Hold back a trailing high surrogate until the low surrogate arrives.
         if length > 0 && code_units.pop_if(|last| (0xd800..0xdc00).contains(last)).is_some() {
             pending_len += 2;
         }
@@ -137,7 +137,7 @@ impl<R: BufRead> Read for Utf8Reader<R> {
 mod tests {
     use super::*;
 
-    /// The text in UTF-16, as Windows saves it.
+    /// Encodes `text` as UTF-16 with a BOM, as Windows does.
     pub(crate) fn encode_utf16(text: &str, to_bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
         format!("{BYTE_ORDER_MARK}{text}").encode_utf16().flat_map(to_bytes).collect()
     }

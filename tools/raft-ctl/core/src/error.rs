@@ -13,15 +13,15 @@ use crate::output::{
     BAD, BOLD, VERSION, print_note, sanitize_json, stderr_width, styled, wrap_text,
 };
 
-/// A failed command.
+/// The error returned by a failed command.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CliError {
     code: Code,
     message: String,
     details: Vec<String>,
     hint: Option<String>,
-    /// Whether nobody reads the output any more. Then nothing is printed, and the command counts as
-    /// done.
+    /// Whether the reader has closed standard output. In that case nothing is printed, and the
+    /// command counts as successful.
     silent: bool,
 }
 
@@ -49,18 +49,18 @@ impl CliError {
         CliError { code, message: message.into(), details: Vec::new(), hint: None, silent: false }
     }
 
-    /// The command line is wrong.
+    /// Creates an error for an invalid command line.
     pub fn usage(message: impl Into<String>) -> CliError {
         CliError::new(Code::Usage, message)
     }
 
-    /// The command line is wrong, as the parser describes it.
+    /// Converts a clap parse error into a usage error.
     pub fn from_clap(error: &clap::Error) -> CliError {
         if error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
             return CliError::usage("a command is missing").hint("--help lists the commands");
         }
         let text = error.render().to_string();
-        // clap lists the arguments that it means on lines of their own, up to an empty line.
+        // clap lists the offending arguments on separate lines, followed by an empty line.
         let mut lines = text.lines().map(str::trim).take_while(|line| !line.is_empty());
         let first_line = lines.next().unwrap_or_default();
         let arguments = lines.collect::<Vec<_>>().join(", ");
@@ -73,25 +73,26 @@ impl CliError {
         }
     }
 
-    /// Something on this machine has failed.
+    /// Creates an error for a failed operation on the local host.
     pub fn local_io(context: impl Display, error: impl Display) -> CliError {
         CliError::new(Code::LocalIo, format!("{context}: {error}"))
     }
 
-    /// A file on this machine can't be read or written.
+    /// Creates an error for a local file. `action` is a past participle, such as "read" or
+    /// "written".
     pub fn file_io(path: &Path, action: &str, error: &io::Error) -> CliError {
         CliError::local_io(format!("{} can't be {action}", path.display()), error)
     }
 
-    /// Standard output can't be written. If its reader has closed it, as `head` does, that is no
-    /// failure.
+    /// Creates an error for a failed write to standard output. A reader that closes the pipe, as
+    /// `head` does, is not a failure.
     pub fn stdout_io(error: io::Error) -> CliError {
         let silent = error.kind() == io::ErrorKind::BrokenPipe;
         CliError { silent, ..CliError::local_io("standard output can't be written", error) }
             .hint("the command itself was carried out; only its answer is lost")
     }
 
-    /// Adds what to do next, and what happened to the data.
+    /// Sets the hint, which says what to do next and what happened to the data.
     pub fn hint(mut self, hint: impl Into<String>) -> CliError {
         self.hint = Some(hint.into());
         self
@@ -108,7 +109,8 @@ impl CliError {
         self
     }
 
-    /// Passes the message and the hint through `map_message`, and each detail through `map_detail`, which may drop it.
+    /// Maps the message and the hint with `map_message`, and each detail with `map_detail`, which
+    /// may drop it.
     pub fn map_text(
         mut self,
         map_message: impl Fn(&str) -> String,
@@ -141,8 +143,8 @@ impl CliError {
         }
     }
 
-    /// Prints it on standard error for people and, with `json`, as one object on standard output
-    /// for programs.
+    /// Prints the error to standard error. If `json` is set, also prints it to standard output as a
+    /// JSON object.
     pub fn report(&self, json: bool) {
         if self.silent {
             return;

@@ -1,29 +1,29 @@
-//! The exit codes.
+//! The exit codes of `raft-ctl`.
 
 use std::process::ExitCode;
 
-/// The exit codes. Scripts rely on them.
+/// An exit code of `raft-ctl`. Scripts rely on the numeric values.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Exit {
-    /// Done.
+    /// The command succeeded.
     Success,
-    /// A negative answer: no such key, not swapped, unhealthy, states differ.
+    /// A negative result: no such key, not swapped, unhealthy, or states differ.
     NegativeResult,
-    /// The command line or the configuration is wrong.
+    /// The command line or the configuration is invalid.
     Usage,
     /// No node could be reached.
     CannotConnect,
-    /// Not done, nothing written; try again.
+    /// The request failed without writing anything, and can be retried.
     TemporaryFailure,
-    /// Unknown whether it was done.
+    /// The request may or may not have taken effect.
     UnknownOutcome,
-    /// Refused by a guard that protects the data.
+    /// The request was rejected by a safety check that protects the data.
     SafetyCheck,
     /// Data is corrupt.
     Corrupt,
-    /// Reading or writing on this machine failed.
+    /// I/O on the local host failed.
     LocalIo,
-    /// The exit code of the command that was run.
+    /// Any other code, such as that of a child process.
     Custom(u8),
 }
 

@@ -1,4 +1,4 @@
-//! Keys, values and confirmations from the command line.
+//! Reads and validates user input: keys, values, transactions and confirmations.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
@@ -15,7 +15,7 @@ use crate::encoding::{BYTE_ORDER_MARK, Utf8Reader};
 use crate::error::CliError;
 use crate::output;
 
-/// The bytes of a key, if their length is allowed.
+/// Returns the bytes of a key argument after validating their length.
 pub fn parse_key(text: &OsStr) -> Result<&[u8], CliError> {
     let bytes = text.as_bytes();
     validate_key(bytes).map_err(|message| {
@@ -29,7 +29,7 @@ pub fn parse_keys(args: &[OsString]) -> Result<Vec<&[u8]>, CliError> {
     args.iter().map(|arg| parse_key(arg)).collect()
 }
 
-/// The bytes of a session's name.
+/// Returns the bytes of a session name after validating their length.
 pub fn parse_session_name(text: &OsStr) -> Result<&[u8], CliError> {
     let bytes = text.as_bytes();
     match bytes.len() {
@@ -43,7 +43,7 @@ pub fn parse_session_name(text: &OsStr) -> Result<&[u8], CliError> {
 
 const MAX_NAME_BYTES: usize = MAX_SESSION_NAME_BYTES as usize;
 
-/// Says why bytes can't be a key.
+/// Checks that a key is neither empty nor too long.
 pub fn validate_key(bytes: &[u8]) -> Result<(), String> {
     match bytes.len() {
         0 => Err("a key has at least 1 byte".to_owned()),
@@ -54,8 +54,8 @@ pub fn validate_key(bytes: &[u8]) -> Result<(), String> {
     }
 }
 
-/// The value that an argument stands for: itself, standard input (`-` or no argument), or the
-/// content of a file (`@FILE`). With `literal`, it always stands for itself.
+/// Reads a value from the argument itself, from standard input (`-` or no argument), or from a file
+/// (`@FILE`). With `literal`, the argument is always used as is.
 pub fn read_value(argument: Option<&OsString>, literal: bool) -> Result<Vec<u8>, CliError> {
     match argument {
         Some(argument) if literal => Ok(argument.as_bytes().to_vec()),
@@ -63,7 +63,7 @@ pub fn read_value(argument: Option<&OsString>, literal: bool) -> Result<Vec<u8>,
     }
 }
 
-/// The text of a transaction, read from the same places as a value.
+/// Reads the text of a transaction from the same sources as a value.
 pub fn read_transaction(argument: Option<&OsString>) -> Result<String, CliError> {
     let mut text = String::new();
     match Utf8Reader::new(&read_argument("transaction", argument)?[..]).read_to_string(&mut text) {
@@ -72,13 +72,14 @@ pub fn read_transaction(argument: Option<&OsString>) -> Result<String, CliError>
     }
 }
 
-/// Reads what an argument stands for; `label` names it in messages.
+/// Reads the content that an argument refers to. `label` names the content in messages.
 fn read_argument(label: &str, argument: Option<&OsString>) -> Result<Vec<u8>, CliError> {
     let bytes = match argument.map(|argument| argument.as_bytes()) {
         Some(b"-") => return read_stdin(),
         Some(bytes) => bytes,
         None => {
-            // This may be a mistake: a variable of a script was empty, and the command reads on.
+            // Print a note, since this may be unintended: a script may have expanded an empty
+            // variable.
             let bytes = read_stdin()?;
             let amount = match bytes.len() {
                 0 => format!("nothing, so the {label} is empty"),
@@ -100,7 +101,8 @@ fn read_argument(label: &str, argument: Option<&OsString>) -> Result<Vec<u8>, Cl
     }
 }
 
-/// Says `description` will happen, and asks whether to go on. Only a person at a terminal is asked.
+/// Prints `description` and prompts for confirmation. Skips the prompt with `--yes` or without a
+/// terminal.
 pub fn confirm(description: &str, context: &Context) -> Result<(), CliError> {
     let stdin = io::stdin();
     let stderr = io::stderr();
@@ -117,10 +119,10 @@ pub fn confirm(description: &str, context: &Context) -> Result<(), CliError> {
     }
 }
 
-/// Whether standard input has the commands of a shell.
+/// Whether `raft-ctl shell` reads its commands from standard input.
 static STDIN_RESERVED: AtomicBool = AtomicBool::new(false);
 
-/// Keeps values from being read from standard input, which has the commands of a shell.
+/// Reserves standard input for shell commands, so that values can't be read from it.
 pub fn reserve_stdin() {
     STDIN_RESERVED.store(true, Ordering::Relaxed);
 }
@@ -138,7 +140,7 @@ fn read_stdin() -> Result<Vec<u8>, CliError> {
     read_bounded(Path::new("standard input"), input.lock())
 }
 
-/// Reads all bytes, unless there are more than any value can have.
+/// Reads to the end, and fails if the input exceeds the maximum size of any value.
 fn read_bounded(name: &Path, reader: impl Read) -> Result<Vec<u8>, CliError> {
     let mut bytes = Vec::new();
     let result = reader.take(MAX_COMMAND_BYTES as u64 + 1).read_to_end(&mut bytes);

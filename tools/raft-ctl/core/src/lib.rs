@@ -1,4 +1,5 @@
-//! The optimized part of `raft-ctl`: the commands that process many keys or entries, and what all commands share.
+//! The performance-sensitive part of `raft-ctl`: the commands that process many keys or entries,
+//! and the code that all commands share.
 //!
 //! The other commands are in `raft-ctl` itself, which is compiled without optimization.
 

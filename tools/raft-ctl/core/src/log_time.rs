@@ -1,17 +1,18 @@
-//! Compares the dates in the log with this machine's clock.
+//! Reports the skew between log timestamps and the local clock.
 //!
-//! Log time begins as the wall time of the node that forms the cluster, and advances only while a
-//! node leads. If a cluster was off for a month, all later dates in its log are a month too early.
+//! Log time starts at the wall time of the node that bootstraps the cluster, and advances only
+//! while there is a leader. If a cluster was down for a month, all later timestamps in its log are
+//! a month behind.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::output;
 
-/// Smaller differences come from the clocks, or from an entry that was just written.
+/// Smaller differences are due to clock inaccuracy, or to the age of a recently written entry.
 const MIN_REPORTED_SKEW: Duration = Duration::from_secs(60);
 
-/// Prints how far the time of an entry, in nanoseconds, is from this machine's clock. The entry may
-/// be that old, or log time may differ: only a running node can tell.
+/// Prints how far an entry's timestamp, in nanoseconds, is from the local clock. The entry may
+/// really be that old, or log time may be skewed; only a running node can distinguish the two.
 pub(crate) fn report_entry_skew(index: u64, time: u64) {
     if let Some(skew) = format_skew(time, now_nanos()) {
         let entry = output::format_count(index);
@@ -21,21 +22,22 @@ pub(crate) fn report_entry_skew(index: u64, time: u64) {
     }
 }
 
-/// Prints how far the present log time of a cluster, in nanoseconds, is from this machine's clock.
+/// Prints how far a cluster's current log time, in nanoseconds, is from the local clock.
 pub fn report_current_skew(time: u64) {
     if let Some(skew) = format_skew(time, now_nanos()) {
         output::print_note(&format!("note: log time isn't wall time: it is now {skew} this clock"));
     }
 }
 
-/// Says how far `time` is from `now`, for example `30d 0h behind`; `None` if they are close.
+/// Formats the distance of `time` from `now`, for example `30d 0h behind`. Returns `None` if it is
+/// negligible.
 fn format_skew(time: u64, now: u64) -> Option<String> {
     let skew = Duration::from_nanos(time.abs_diff(now));
     let direction = if time < now { "behind" } else { "ahead of" };
     (skew >= MIN_REPORTED_SKEW).then(|| format!("{} {direction}", output::format_duration(skew)))
 }
 
-/// Nanoseconds since 1970 by this machine's clock.
+/// Nanoseconds since the Unix epoch, according to the local clock.
 fn now_nanos() -> u64 {
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since_epoch.as_nanos()).unwrap_or(u64::MAX)

@@ -1,4 +1,5 @@
-//! Notices on standard error while a command runs: what the client library and the commands log.
+//! The `log` backend, which prints the messages of the commands and the client library to standard
+//! error.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -10,24 +11,25 @@ use raft_model::log_target;
 
 use crate::output::{self, WARN, styled};
 
-/// Prints what is logged, but not the same text again and again.
+/// A logger that suppresses repeated messages.
 struct StderrLogger {
-    /// When each text was last printed.
+    /// When each message was last printed.
     last_printed: Mutex<BTreeMap<String, Instant>>,
 }
 
-/// The same text is printed again after this time: a command that runs for days may need it.
+/// How long a duplicate message is suppressed. It must reappear eventually, since a command may run
+/// for days.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 
 static LOGGER: StderrLogger = StderrLogger { last_printed: Mutex::new(BTreeMap::new()) };
 
-/// Starts to print what is logged.
+/// Installs the logger.
 pub fn init(format: OutputFormat) {
     log::set_logger(&LOGGER).expect("this is the only logger");
     set_level_for(format);
 }
 
-/// With JSON output, only warnings are printed.
+/// Sets the log level for an output format. With JSON output, only warnings and errors are printed.
 pub fn set_level_for(format: OutputFormat) {
     log::set_max_level(match format {
         OutputFormat::Text => LevelFilter::Info,

@@ -1,8 +1,8 @@
-//! Runs blocking requests side by side.
+//! Runs blocking requests concurrently.
 
 use std::thread;
 
-/// Calls `job` for all inputs at once, each on a thread. The results are in their order.
+/// Calls `job` for every input on a separate thread, and returns the results in input order.
 pub fn parallel_map<I: Send, O: Send>(
     inputs: impl IntoIterator<Item = I>,
     job: impl Fn(I) -> O + Sync,

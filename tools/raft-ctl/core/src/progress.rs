@@ -1,16 +1,16 @@
-//! Progress on standard error, if that is a terminal.
+//! Progress bars and spinners. They are drawn on standard error, and only if it is a terminal.
 
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
-/// A line that shows the progress of a command. It is removed when this is dropped.
+/// A one-line progress indicator, which is cleared on drop.
 pub struct Progress {
     bar: ProgressBar,
 }
 
-/// How often the line is drawn at most.
+/// The maximum refresh rate.
 const DRAWS_PER_SECOND: u8 = 10;
 
 impl Progress {
@@ -20,7 +20,7 @@ impl Progress {
         Progress::new(ProgressBar::new(total), template)
     }
 
-    /// Counts things whose total is unknown.
+    /// Shows a running count whose total is unknown.
     pub(crate) fn counter(unit: &str) -> Progress {
         let template = format!("{{spinner}} {{human_pos}} {unit}  {{per_sec}}  {{msg}}");
         Progress::new(ProgressBar::no_length(), &template)
@@ -31,7 +31,7 @@ impl Progress {
         Progress { bar: ProgressBar::hidden() }
     }
 
-    /// Shows progress through a known time.
+    /// Shows progress through a known duration.
     pub(crate) fn time(total: Duration) -> Progress {
         Progress::steps(total.as_millis() as u64)
     }
@@ -41,12 +41,12 @@ impl Progress {
         Progress::new(ProgressBar::new(total), "{wide_bar} {msg}")
     }
 
-    /// Shows how long a task has taken whose progress is unknown.
+    /// Shows a spinner with a fixed label and the elapsed time.
     pub(crate) fn spinner(label: &str) -> Progress {
         Progress::with_steady_tick(&format!("{{spinner}} {label}  {{elapsed}}"))
     }
 
-    /// Shows what a command waits for, and for how long.
+    /// Shows a spinner with an updatable message and the elapsed time.
     pub fn message_spinner() -> Progress {
         Progress::with_steady_tick("{spinner} {msg}  {elapsed}")
     }
@@ -59,7 +59,7 @@ impl Progress {
         progress
     }
 
-    /// Shows how many of the keys are written.
+    /// Shows how many keys a read benchmark has preloaded.
     pub(crate) fn preload(total: u64) -> Progress {
         let template = "{wide_bar} {human_pos}/{human_len} keys written before they are read";
         Progress::new(ProgressBar::new(total), template)
@@ -94,7 +94,7 @@ impl Progress {
         self.bar.set_position(position);
     }
 
-    /// Sets the position, and the total that it is a part of.
+    /// Sets the position, and updates the total if it has changed.
     pub(crate) fn set_position_and_total(&mut self, position: u64, total: u64) {
         if self.bar.length() != Some(total) {
             self.bar.set_length(total);
@@ -106,27 +106,27 @@ impl Progress {
         !self.bar.is_hidden()
     }
 
-    /// Takes the line away while `print` runs.
+    /// Hides the progress line while `print` runs.
     pub(crate) fn suspend<T>(&self, print: impl FnOnce() -> T) -> T {
         self.bar.suspend(print)
     }
 
-    /// Prints a note above the line.
+    /// Prints a note above the progress line.
     pub(crate) fn print_note(&self, text: &str) {
         self.suspend(|| crate::output::print_note(text));
     }
 
-    /// Sets the message in the line.
+    /// Sets the message of the progress line.
     pub fn set_message(&mut self, message: String) {
         self.bar.set_message(crate::output::sanitize(&message));
     }
 
-    /// Removes the line, for example before an error.
+    /// Clears the progress line, for example before printing an error.
     pub(crate) fn clear(&mut self) {
         self.bar.finish_and_clear();
     }
 
-    /// Removes the line, and prints the result if standard error is a terminal.
+    /// Clears the progress line, and prints `message` if standard error is a terminal.
     pub(crate) fn finish(&mut self, message: &str) {
         let was_visible = self.is_visible();
         self.clear();

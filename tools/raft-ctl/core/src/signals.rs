@@ -1,4 +1,4 @@
-//! Signals that end a command early.
+//! Handles the signals that terminate a command.
 
 use std::{fs, process, thread};
 
@@ -8,13 +8,14 @@ use signal_hook::iterator::Signals;
 use crate::error::CliError;
 use crate::exit::Exit;
 
-/// Calls `handler` with each signal that would end the process, in a thread of its own.
+/// Calls `handler` on a dedicated thread for each signal that would otherwise terminate the
+/// process.
 pub fn on_termination(handler: impl FnMut(i32) + Send + 'static) -> Result<(), CliError> {
     spawn_handler(&[SIGHUP, SIGINT, SIGQUIT, SIGTERM], handler)
 }
 
-/// Makes SIGINT and SIGTERM end the command with exit code 0 from now on: it runs until it is
-/// stopped, so that is how it succeeds.
+/// Makes SIGINT and SIGTERM exit the process with code 0. This is for commands that run until they
+/// are stopped.
 pub fn exit_successfully_on_signal() -> Result<(), CliError> {
     spawn_handler(&[SIGINT, SIGTERM], |_| process::exit(i32::from(Exit::Success.code())))
 }
@@ -31,16 +32,17 @@ fn spawn_handler(
     result.map(drop).map_err(|error| CliError::local_io("can't wait for signals", error))
 }
 
-/// These signals without SIGHUP and SIGQUIT if those are ignored; otherwise `nohup` would have no
-/// effect. SIGINT stays: scripts start background jobs with SIGINT ignored, but may still send it.
+/// Removes SIGHUP and SIGQUIT from `signals` if they are ignored, since handling them would defeat
+/// `nohup`. SIGINT is kept: scripts start background jobs with SIGINT ignored, but may still send
+/// it.
 pub fn filter_for_nohup(signals: &[i32]) -> impl Iterator<Item = i32> {
     let mut ignored = ignored_signals();
     ignored.retain(|signal| [SIGHUP, SIGQUIT].contains(signal));
     signals.iter().copied().filter(move |signal| !ignored.contains(signal))
 }
 
-/// The signals that the parent process made this one ignore: `nohup` does so with SIGHUP, and a
-/// shell with SIGINT for the background jobs of a script. A handler would undo that.
+/// Returns the signals that this process inherited as ignored: `nohup` ignores SIGHUP, and a shell
+/// ignores SIGINT for the background jobs of a script. Installing a handler would override that.
 pub fn ignored_signals() -> Vec<i32> {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));

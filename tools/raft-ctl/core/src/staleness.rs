@@ -1,4 +1,4 @@
-//! The age of a stale read.
+//! Reports how out of date the result of a stale read may be.
 
 use std::time::Duration;
 
@@ -9,25 +9,25 @@ use serde::{Serialize, Serializer};
 use crate::context::Context;
 use crate::output::{self, Seconds};
 
-/// How long before its answer a node last heard from a leader; `None` if it hasn't since its start.
-/// The answer may lack everything that was written after that.
+/// The time between a node's last contact with a leader and its response, or `None` if it has had
+/// no contact since it started. The response may lack any write made after that contact.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Staleness(Option<Duration>);
 
 impl Staleness {
-    /// The age of a stale answer; other answers have none.
+    /// Returns the staleness of a response, or `None` unless `--consistency stale` is set.
     pub fn from_response<T>(response: &ReadResponse<T>, context: &Context) -> Option<Staleness> {
         (context.global.consistency == Some(Consistency::Stale))
             .then_some(Staleness(response.heard_ago))
     }
 
-    /// The greater of two ages.
+    /// Returns the greater of `self` and `other`.
     pub fn max_with(self, other: Option<Staleness>) -> Staleness {
         let Some(other) = other else { return self };
         Staleness(self.0.zip(other.0).map(|(elapsed, other)| elapsed.max(other)))
     }
 
-    /// Prints the age beside the answer.
+    /// Prints the staleness as a note on standard error.
     pub fn print(self) {
         output::print_note(&format!("note: stale: {}", self.describe()));
     }

@@ -1,4 +1,5 @@
-//! Transactions as text: what `txn` reads. What the log's listing shows looks the same.
+//! Parses the transaction syntax of `raft-ctl txn`. Log listings print transactions in the same
+//! syntax.
 //!
 //! ```text
 //! if version(config) = 3; number(stock) >= 10; absent(lock)
@@ -25,7 +26,7 @@ use crate::output;
 #[derive(Debug, Default)]
 pub struct ParsedTransaction {
     pub builder: TransactionBuilder,
-    /// Warnings: parts that probably don't mean what was intended.
+    /// Warnings about input that is valid but probably unintended.
     pub warnings: Vec<String>,
 }
 
@@ -47,7 +48,7 @@ pub fn parse(text: &str) -> Result<ParsedTransaction, CliError> {
         .hint("`raft-ctl txn --help` shows the form; nothing was sent"))
 }
 
-/// The part of a transaction that is being parsed.
+/// The clause that is being parsed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Clause {
     /// Before `if`, `then` or `else`: steps without a condition.
@@ -63,9 +64,11 @@ struct Parser<'a> {
     parsed: ParsedTransaction,
 }
 
+/// The error describes the input that was expected.
 type ParseResult<T> = Result<T, &'static str>;
 
-/// The highest number in a condition on how many keys there are, a little below the cluster's limit.
+/// The largest count allowed in a `keys(PREFIX)` condition. It is slightly below the cluster's
+/// limit.
 const MAX_KEY_COUNT: u32 = 1000;
 
 impl<'a> Parser<'a> {
@@ -140,7 +143,7 @@ impl<'a> Parser<'a> {
         Ok(())
     }
 
-    /// Requires that this many keys begin with `prefix`.
+    /// Adds conditions that compare the number of keys under `prefix` with `count`.
     fn require_key_count(&mut self, prefix: &[u8], sign: CompareOp, count: u32) -> ParseResult<()> {
         let range = KeyRange::prefix(prefix);
         let to = range.end().unwrap_or_default();
@@ -149,7 +152,7 @@ impl<'a> Parser<'a> {
             self.parsed.builder.require(&Condition { key: prefix, sign, operand });
         };
         // The cluster compares the count together with the newest index, which is 0 only if there
-        // are no keys. So only these signs depend on the count alone.
+        // are no keys. So only the operators used below depend on the count alone.
         let next = count + 1;
         match sign {
             CompareOp::Less | CompareOp::AtLeast => require(sign, count),
@@ -206,7 +209,7 @@ impl<'a> Parser<'a> {
             word if word.eq_ignore_ascii_case("ever") => Some(ExpiryPolicy::Permanent),
             word if word.eq_ignore_ascii_case("session") => Some(ExpiryPolicy::Session),
             word => {
-                // A time from the log may need several units, or finer ones.
+                // A duration copied from a log listing may have several units, or finer ones.
                 let ttl =
                     duration_with_unit(word).or_else(|_| humantime::parse_duration(word)).ok()?;
                 (!ttl.is_zero() && ttl <= MAX_TIME_TO_LIVE).then_some(ExpiryPolicy::TimeToLive(ttl))
@@ -216,7 +219,8 @@ impl<'a> Parser<'a> {
 
     fn parse_operator(&mut self) -> ParseResult<CompareOp> {
         self.skip_while(is_inline_whitespace);
-        // Reads the whole sign, so that `=>` isn't taken for `=` and a value that begins with `>`.
+        // Read the whole operator, so that `=>` isn't parsed as `=` followed by a value that starts
+        // with `>`.
         let rest = self.rest();
         let head_len = usize::from(rest.starts_with(['=', '!', '<', '>']));
         let tail_len = rest[head_len..].find(|ch| !matches!(ch, '=' | '<' | '>' | '~'));
@@ -239,7 +243,7 @@ impl<'a> Parser<'a> {
         self.expect("a key of 1 to 4096 bytes", |parser| parser.parse_string().filter(is_key))
     }
 
-    /// One of these words, in any letter case.
+    /// Parses one of the `known` keywords, ignoring case.
     fn parse_keyword(
         &mut self,
         known: &[&'static str],
@@ -251,7 +255,7 @@ impl<'a> Parser<'a> {
         })
     }
 
-    /// Goes back if `parse` fails, so that the error shows what was found instead.
+    /// Runs `parse`, and backtracks if it fails, so that the error shows what was found instead.
     fn expect<T>(
         &mut self,
         expected: &'static str,
@@ -262,7 +266,7 @@ impl<'a> Parser<'a> {
         parse(self).ok_or(expected).inspect_err(|_| self.pos = start)
     }
 
-    /// A word, or the text between quotation marks.
+    /// Parses a bare word or a double-quoted string.
     fn parse_string(&mut self) -> Option<Vec<u8>> {
         self.skip_while(is_inline_whitespace);
         if !self.rest().starts_with('"') {
@@ -311,7 +315,7 @@ impl<'a> Parser<'a> {
         self.rest().is_empty() || self.rest().starts_with([';', '\n', '\r'])
     }
 
-    /// Skips this keyword if it comes next.
+    /// Consumes the keyword if it comes next.
     fn eat_keyword(&mut self, word: &str) -> bool {
         self.skip_while(is_inline_whitespace);
         let is_next = self.is_at_keyword(word);
@@ -319,7 +323,7 @@ impl<'a> Parser<'a> {
         is_next
     }
 
-    /// Whether this keyword comes next, in any letter case.
+    /// Whether the keyword comes next, ignoring case.
     fn is_at_keyword(&self, word: &str) -> bool {
         let Some((head, tail)) = self.rest().split_at_checked(word.len()) else { return false };
         head.eq_ignore_ascii_case(word) && tail.chars().next().is_none_or(|ch| ch.is_whitespace())

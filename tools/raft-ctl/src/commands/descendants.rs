@@ -1,8 +1,8 @@
-//! Finds, terminates and kills the processes that descend from this one.
+//! Finds, terminates and kills the descendants of this process.
 //!
-//! They are found by their parents, not by their process group, because `timeout`, `sudo` and
-//! shells with job control start new groups. This process must be a subreaper, so that it becomes
-//! the parent of those whose own parent has exited.
+//! Descendants are found through their parent PIDs rather than their process group, because
+//! `timeout`, `sudo` and shells with job control start new groups. This process must be a
+//! subreaper, so that orphaned descendants are reparented to it.
 
 use std::fs;
 use std::os::unix::process::ExitStatusExt;
@@ -15,22 +15,23 @@ use raft_ctl_core::output;
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, wait};
 
-/// The time in which the kernel normally kills everything that it can.
+/// How long the kernel normally needs to kill every process that it can.
 const KILL_TIMEOUT: Duration = Duration::from_millis(500);
 
 struct ProcessStat {
     pid: Pid,
     parent: Option<Pid>,
-    /// `None` if it belongs to another container.
+    /// `None` if the session belongs to another container.
     session: Option<Pid>,
 }
 
 impl ProcessStat {
-    /// Parses a line of `/proc/PID/stat`. Returns `None` for a process that has exited, too.
+    /// Parses the contents of `/proc/PID/stat`. Returns `None` if it is malformed, or if the
+    /// process has exited.
     fn parse(line: &str) -> Option<ProcessStat> {
         let parse_pid = |field: &str| field.parse().ok().and_then(Pid::from_raw);
         let (pid, rest) = line.split_once(' ')?;
-        // The name, in parentheses, can hold anything.
+        // The parenthesized process name can contain any character.
         let mut fields = rest.rsplit_once(") ")?.1.split(' ');
         let state = fields.next()?;
         let parent = fields.next()?;
@@ -46,8 +47,8 @@ impl ProcessStat {
     }
 }
 
-/// The descendants of this process, parents before their children. Those that have left its
-/// session, as daemons do, aren't included: they are meant to continue.
+/// Returns the descendants of this process, parents before children. Processes that have left its
+/// session, such as daemons, are excluded, because they are meant to keep running.
 pub(super) fn list_running() -> Vec<Pid> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     let lines = entries.filter_map(|file| fs::read(file.path().join("stat")).ok());
@@ -68,8 +69,8 @@ pub(super) fn list_running() -> Vec<Pid> {
 
 /// Sends SIGTERM to each descendant once.
 pub(super) fn terminate_all() {
-    // All are stopped first. Otherwise one could start another process before it gets its signal,
-    // and the processes that it starts to clean up would get SIGTERM, too.
+    // Stop all descendants first. Otherwise one could spawn another process before it gets its
+    // signal, and the processes that it spawns to clean up would get SIGTERM too.
     let mut stopped_pids: Vec<Pid> = Vec::new();
     let mut is_denied = false;
     loop {
@@ -96,8 +97,8 @@ pub(super) fn terminate_all() {
     }
 }
 
-/// Kills all descendants, and waits until they have exited. Gives up if all that are left belong to
-/// another user.
+/// Kills all descendants, and waits until they have exited. Gives up if all remaining ones belong
+/// to another user.
 pub(super) fn kill_all() {
     let deadline = Instant::now() + KILL_TIMEOUT;
     loop {
@@ -126,7 +127,7 @@ pub(super) fn reap(mut on_exit: impl FnMut(Pid, ExitStatus)) {
         match wait(WaitOptions::NOHANG) {
             Ok(Some((pid, status))) => on_exit(pid, ExitStatus::from_raw(status.as_raw())),
             Err(Errno::INTR) => {}
-            // None has exited, or there are none.
+            // No child has exited, or there are no children.
             Ok(None) | Err(_) => return,
         }
     }

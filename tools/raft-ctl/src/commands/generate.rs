@@ -1,4 +1,4 @@
-//! `completions` and `man`: generated from the description of the command line.
+//! `completions` and `man`: generate shell completions and manual pages from the clap definition.
 
 use std::fs;
 use std::path::Path;
@@ -14,8 +14,8 @@ pub(super) fn completions(args: &CompletionsArgs, out: &mut Output) -> Result<Ex
     let mut script = Vec::new();
     clap_complete::generate(args.shell, &mut Cli::command(), "raft-ctl", &mut script);
     let script = String::from_utf8(script).expect("commands and options have ASCII names");
-    // In its script for bash, clap_complete 4.6 spells the hyphen of the program's name in two
-    // ways, so that the options of commands wouldn't be completed.
+    // In its bash script, clap_complete 4.6 encodes the hyphen in the program name in two different
+    // ways, which breaks the completion of subcommand options.
     out.write_raw(script.replace("raft__subcmd__ctl", "raft__ctl").as_bytes())?;
     Ok(Exit::Success)
 }
@@ -34,7 +34,7 @@ pub(super) fn man(args: &ManArgs, out: &mut Output) -> Result<Exit, CliError> {
     Ok(Exit::Success)
 }
 
-/// Writes the manual page of a command, and of all commands below it.
+/// Writes the manual pages of a command and, recursively, of its subcommands.
 fn write_man_pages(command: &clap::Command, directory: &Path) -> Result<(), CliError> {
     let name = command.get_display_name().unwrap_or_else(|| command.get_name());
     let path = directory.join(format!("{name}.1"));

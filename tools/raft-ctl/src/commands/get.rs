@@ -18,10 +18,9 @@ use serde::Serialize;
 
 use super::history;
 
-/// How many keys one request asks for at most.
 const MAX_KEYS_PER_REQUEST: usize = 256;
 
-/// How many elements of a collection a terminal gets without --full.
+/// How many elements of a collection are printed to a terminal without --full.
 const MAX_DISPLAYED_ELEMENTS: usize = 20;
 
 #[derive(Serialize)]
@@ -38,9 +37,10 @@ struct GetJson<'a> {
     age_seconds: Option<Staleness>,
 }
 
-/// What a read has found under a key.
+/// The result of reading one key.
 pub(super) struct KeyLookup {
-    /// `None` if the key doesn't exist. For a collection, this has only the versions, and an empty value.
+    /// `None` if the key doesn't exist. For a collection, only the version and modification index
+    /// are set, and the value is empty.
     pub(super) value: Option<Value>,
     pub(super) collection: Option<CollectionChunk>,
     read_index: Index,
@@ -63,7 +63,7 @@ pub(crate) fn run(args: &GetArgs, context: &Context, out: &mut Output) -> Result
         let age = Staleness::from_response(&response, context);
         oldest_age = age.map(|age| age.max_with(oldest_age));
         for (key, value) in batch.iter().zip(&response.answer) {
-            // To a plain read, a collection is an empty value.
+            // A plain read returns a collection as an empty value.
             let is_empty = value.as_ref().is_some_and(|value| value.value.is_empty());
             let lookup = if is_empty {
                 read_typed(key, context)?
@@ -79,7 +79,7 @@ pub(crate) fn run(args: &GetArgs, context: &Context, out: &mut Output) -> Result
                 exit = Exit::NegativeResult;
             }
         }
-        // If the values are large, a node answers only for the first keys.
+        // If the values are large, the response covers only the first keys.
         remaining_keys = &remaining_keys[response.answer.len()..];
     }
     if let Some(age) = oldest_age.filter(|_| !out.is_json()) {
@@ -89,7 +89,8 @@ pub(crate) fn run(args: &GetArgs, context: &Context, out: &mut Output) -> Result
     Ok(exit)
 }
 
-/// Prints the keys as they were after an entry, or nothing if one of them isn't known.
+/// Prints the keys as of log index `index`. Prints nothing if the history of any of them is
+/// unavailable.
 fn run_at_index(
     keys: &[&[u8]],
     index: Index,
@@ -112,7 +113,7 @@ fn run_at_index(
     Ok(exit)
 }
 
-/// Prints what was read of a key, as JSON or as text.
+/// Prints the result for one key, as JSON or as text.
 fn print_lookup(
     key: &[u8],
     lookup: &KeyLookup,
@@ -140,7 +141,7 @@ fn print_lookup(
     }
 }
 
-/// Reads a key with its type. Of a collection, it reads only the first elements.
+/// Reads a key along with its type. For a collection, only the first elements are read.
 pub(super) fn read_typed(key: &[u8], context: &Context) -> Result<KeyLookup, CliError> {
     let mut lookup = KeyLookup { value: None, collection: None, read_index: Index::ZERO };
     let end = single_key_scan_end(key);
@@ -161,9 +162,9 @@ pub(super) fn read_typed(key: &[u8], context: &Context) -> Result<KeyLookup, Cli
     Ok(lookup)
 }
 
-/// The end of a scan for this key alone, with the key as its prefix.
+/// The end bound that restricts a scan with `key` as its prefix to that key alone.
 pub(super) fn single_key_scan_end(key: &[u8]) -> Vec<u8> {
-    // The prefix alone ends the range if no key is longer.
+    // A key of maximum length needs no end bound, since no other key has it as a prefix.
     if key.len() < MAX_KEY_BYTES as usize { [key, &[0]].concat() } else { Vec::new() }
 }
 

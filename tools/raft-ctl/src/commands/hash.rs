@@ -1,4 +1,4 @@
-//! `hash`: compare the states of the nodes.
+//! `hash`: compare the state hashes of the nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::thread;
@@ -11,13 +11,13 @@ use raft_ctl_core::exit::Exit;
 use raft_ctl_core::output::{self, BAD, GOOD, Output, Table, VERSION, WARN, styled};
 use serde::Serialize;
 
-/// The interval between questions, until all nodes report the hash of the same entry.
+/// How often the nodes are polled until all have reported a hash for the same log index.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Serialize)]
 struct HashComparison {
     v: u32,
-    /// Null if the nodes that answered reported no entry in common.
+    /// Null if the responding nodes reported no log index in common.
     agree: Option<bool>,
     index: Option<u64>,
     nodes: Vec<NodeJson>,
@@ -31,7 +31,7 @@ struct NodeJson {
     state_hash_index: Option<u64>,
 }
 
-/// The state hashes that each node has reported, by entry.
+/// The reported state hashes, by node id and log index.
 type HashesByNode = BTreeMap<u16, BTreeMap<u64, u128>>;
 
 pub(crate) fn run(context: &Context, out: &mut Output) -> Result<Exit, CliError> {
@@ -53,7 +53,7 @@ pub(crate) fn run(context: &Context, out: &mut Output) -> Result<Exit, CliError>
     Ok(if comparison.agree == Some(false) { Exit::NegativeResult } else { Exit::Success })
 }
 
-/// Compares the hashes of the latest entry that all nodes have reported.
+/// Compares the hashes at the highest log index that all nodes have reported.
 fn compare_hashes(nodes: &ClusterStatus, hashes_by_node: &HashesByNode) -> HashComparison {
     let is_common =
         |index: &u64| hashes_by_node.values().all(|node_hashes| node_hashes.contains_key(index));

@@ -1,4 +1,4 @@
-//! `health`: whether anything needs attention.
+//! `health`: report whether anything in the cluster needs attention.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -20,19 +20,19 @@ use serde::Serialize;
 /// Slower syncs delay every write, and come close to an election timeout.
 const SLOW_SYNC_THRESHOLD: Duration = Duration::from_millis(250);
 
-/// A node that exceeds both limits isn't only a moment late.
+/// A node counts as lagging, rather than briefly delayed, only if it exceeds both limits.
 const MAX_LAG_ENTRIES: u64 = 1000;
 const MAX_LAG_TIME: Duration = Duration::from_secs(5);
 
-/// Backups are made every night. One may fail.
+/// Backups run nightly, so this tolerates one failed run.
 const MAX_BACKUP_AGE: Duration = Duration::from_secs(2 * 24 * 3600);
 
-/// A line has the code of a reason in so many columns. With the indent and a space, its message begins at
-/// the second of these.
+/// The width of the code column. The message follows the indent, the code and a space, at
+/// `MESSAGE_INDENT`.
 const CODE_WIDTH: usize = 14;
 const MESSAGE_INDENT: usize = CODE_WIDTH + 3;
 
-/// Something that needs attention.
+/// A problem that makes the cluster unhealthy. The JSON output lists these as `reasons`.
 #[derive(Serialize)]
 pub(super) struct HealthIssue {
     pub(super) code: String,
@@ -58,8 +58,8 @@ struct HealthJson<'a> {
     archive_age_seconds: Option<Seconds>,
 }
 
-/// What people should know about nodes that accept connections without TLS. It is no reason for an
-/// alarm, because that may be intended.
+/// Printed if nodes accept connections without TLS. It isn't a health issue, because it may be
+/// intentional.
 const NO_TLS_NOTICE: &str = "no TLS: anyone who can reach the nodes can read and change all data";
 
 pub(crate) fn run(
@@ -103,12 +103,13 @@ pub(crate) fn run(
     Ok(if healthy { Exit::Success } else { Exit::NegativeResult })
 }
 
-/// Whether all nodes that answered did so over TLS. One that didn't accepts everybody.
+/// Whether all responding nodes used TLS. A node that didn't accepts any client.
 pub(super) fn uses_tls(nodes: &ClusterStatus) -> bool {
     nodes.nodes.iter().all(|node| node.status().is_none() || node.certificate.is_some())
 }
 
-/// Tells people what may be intended, and so is no reason for an alarm, but is easily forgotten.
+/// Prints reminders about settings that are easily forgotten. They may be intentional, so they
+/// aren't health issues.
 pub(super) fn print_notices(nodes: &ClusterStatus, out: &mut Output) -> Result<(), CliError> {
     if out.is_json() {
         return Ok(());
@@ -133,13 +134,13 @@ pub(super) fn feature_level_cap(nodes: &ClusterStatus) -> Option<u32> {
     nodes.nodes.iter().filter_map(|node| node.info.held_level).min()
 }
 
-/// A reason as a line of text.
+/// Formats an issue as a line of text.
 pub(super) fn format_issue(issue: &HealthIssue) -> String {
     format!("{:<CODE_WIDTH$} {}", issue.code, issue.message)
 }
 
-/// What needs attention in the cluster, and then on this machine: other programs here may use the same
-/// certificate as this command.
+/// The cluster's issues, followed by those of the local host, where other programs may use the same
+/// client certificate as this command.
 pub(super) fn all_issues(nodes: &ClusterStatus, context: &Context) -> Vec<HealthIssue> {
     let mut issues = cluster_issues(nodes);
     let validity = context.auth.validity();
@@ -149,7 +150,7 @@ pub(super) fn all_issues(nodes: &ClusterStatus, context: &Context) -> Vec<Health
     issues
 }
 
-/// Everything in the cluster that needs attention, the most serious first.
+/// The cluster's issues, most serious first.
 pub(super) fn cluster_issues(nodes: &ClusterStatus) -> Vec<HealthIssue> {
     let mut issues = Vec::new();
     check_quorum_and_members(nodes, &mut issues);
@@ -158,7 +159,7 @@ pub(super) fn cluster_issues(nodes: &ClusterStatus) -> Vec<HealthIssue> {
         let mut add = |code, message| issues.push(HealthIssue::new(code, node.raw_id(), message));
         let name = node.name();
         let Some(status) = node.status() else {
-            // The file may still name a node that was removed.
+            // The configuration file may still list a node that was removed.
             if nodes.may_be_member(node.id()) {
                 let error = node.down_reason().unwrap_or_default();
                 let code = match node.exclusion {
@@ -230,14 +231,14 @@ fn check_quorum_and_members(nodes: &ClusterStatus, issues: &mut Vec<HealthIssue>
     let has_joined =
         |id| members.iter().any(|member| member.id == id && member.incarnation.is_some());
     let is_up = |id| nodes.live_statuses().any(|status| status.node.id == id);
-    // A node that answers under a voter's number, but doesn't count as that voter, is its successor.
+    // A node that responds with a voter's id, but isn't counted as that voter, is its replacement.
     for id in voters.difference(&voters_up).copied().filter(|id| has_joined(*id) && is_up(*id)) {
         let message = format!("node {id} replaces a lost member, and votes once it has caught up");
         issues.push(HealthIssue::new("data_lost", Some(id.number()), message));
     }
 }
 
-/// Reports a directory without a backup of the last two days.
+/// Returns an issue if `directory` has no backup from the last two days.
 fn check_backups(directory: &Path) -> Option<HealthIssue> {
     let message = match newest_backup_age(directory) {
         Ok(Some(age)) if age < MAX_BACKUP_AGE => return None,
@@ -248,21 +249,21 @@ fn check_backups(directory: &Path) -> Option<HealthIssue> {
     Some(HealthIssue::new("backup_old", None, format!("{}: {message}", directory.display())))
 }
 
-/// The age of the newest backup.
 fn newest_backup_age(directory: &Path) -> io::Result<Option<Duration>> {
     let mut ages = Vec::new();
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
         if entry.path().extension().is_some_and(|extension| extension == "snap") {
             let age = entry.metadata()?.modified()?.elapsed();
-            // One from the future was made before the clock was set back. It may be old.
+            // A backup with a future timestamp was made before the clock was set back, so it may be
+            // old.
             ages.push(age.unwrap_or_else(|ahead| ahead.duration()));
         }
     }
     Ok(ages.into_iter().min())
 }
 
-/// Finds nodes with different states at the same entry.
+/// Reports nodes whose state hashes differ at the same log index.
 fn check_state_hashes(nodes: &ClusterStatus, issues: &mut Vec<HealthIssue>) {
     let mut hashes: BTreeMap<u64, Vec<(u16, u128)>> = BTreeMap::new();
     for status in nodes.live_statuses().filter(|status| status.state_hash_index.0 > 0) {
@@ -279,11 +280,11 @@ fn check_state_hashes(nodes: &ClusterStatus, issues: &mut Vec<HealthIssue>) {
     }
 }
 
-/// Adds what the nodes report about themselves, unless it is in the list already.
+/// Adds the issues that the nodes report themselves, skipping duplicates.
 fn add_node_reported_issues(nodes: &ClusterStatus, issues: &mut Vec<HealthIssue>) {
     for reported in nodes.live_statuses().flat_map(|status| &status.reasons) {
         let node = reported.node.map(|node| node.number());
-        // A reason about the whole cluster covers the same one about a node.
+        // A cluster-wide issue subsumes a per-node issue with the same code.
         let is_duplicate = |issue: &HealthIssue| {
             issue.code == reported.code && (issue.node == node || issue.node.is_none())
         };

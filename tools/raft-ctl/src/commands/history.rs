@@ -1,4 +1,4 @@
-//! `history`, and the read of `get --at`: the earlier values of a key.
+//! `history` and `get --at`: read earlier values of a key.
 
 use raft_client::{KeyChange, KeyHistory, Value, ValueAt};
 use raft_ctl_args::HistoryArgs;
@@ -13,7 +13,7 @@ use raft_ctl_core::output::{self, Blob, DIM, Output, VERSION, styled};
 use raft_model::Index;
 use serde::Serialize;
 
-/// The last line of `--json`.
+/// The last line of the `--json` output.
 #[derive(Serialize)]
 struct SummaryJson {
     v: u32,
@@ -48,7 +48,7 @@ pub(crate) fn run(
         if changes.is_empty() {
             output::print_note(&format!("no such key: {}", output::quote(key)));
         }
-        // The log begins with entry 1, so only a later one means that changes are unknown.
+        // The log starts at index 1, so history is missing only if `known_since` is higher.
         if known_since > Index(1) {
             output::print_note(&format!("note: the key isn't known before entry {known_since}"));
         }
@@ -85,7 +85,7 @@ fn print_change(
     out.print_line(format!("{} {description}", styled(DIM, index)))
 }
 
-/// Reads a key as it was after an entry. It is an error if that isn't known.
+/// Reads a key as of log index `index`. Fails if its history doesn't cover that index.
 pub(super) fn value_at(
     key: &[u8],
     index: Index,

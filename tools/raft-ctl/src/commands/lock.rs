@@ -124,7 +124,7 @@ fn acquire_and_run(
     let mut lock = held_lock.lock;
     let was_held = !matches!(run_result, Ok(None)) && is_held(&mut lock);
     if Instant::now() < lock.alive_until() || was_held {
-        // Release it after a loss, too: if its key was overwritten, it still exists and blocks
+        // Release even a lost lock: if its key was overwritten, the key still exists and blocks
         // other clients.
         let is_released = lock.release().is_ok();
         if !is_released && was_held {
@@ -138,8 +138,8 @@ fn acquire_and_run(
     }
 }
 
-/// Returns a flag that is set by the signals that would otherwise end the program, so that it can
-/// release the lock first.
+/// Returns a flag that is set by the signals that would otherwise terminate the process, so that it
+/// can release the lock first.
 fn register_stop_signals() -> Result<Arc<AtomicBool>, CliError> {
     let stop_requested = Arc::new(AtomicBool::new(false));
     for signal in signals::filter_for_nohup(&[SIGHUP, SIGINT, SIGQUIT, SIGTERM]) {
@@ -149,13 +149,13 @@ fn register_stop_signals() -> Result<Arc<AtomicBool>, CliError> {
     Ok(stop_requested)
 }
 
-/// Returns a flag that is set as soon as the place in the queue is lost, for example because its
-/// key was deleted.
+/// Returns a flag that is set as soon as this client loses its position in the lock's queue, for
+/// example because its key was deleted.
 fn watch_for_loss(lock: &Lock) -> Arc<AtomicBool> {
     let is_key_gone = Arc::new(AtomicBool::new(false));
     let mut waiter = lock.waiter();
     let thread_flag = Arc::clone(&is_key_gone);
-    // The thread ends with the process.
+    // The thread is detached, and runs at most until the process exits.
     thread::spawn(move || {
         while !waiter.is_gone_within(Duration::MAX) {}
         thread_flag.store(true, Ordering::Relaxed);
@@ -183,7 +183,7 @@ fn is_held(lock: &mut Lock) -> bool {
     }
 }
 
-/// Waits for the lock. Returns whether it is held.
+/// Returns whether the lock was acquired before the timeout or a stop signal.
 fn wait_for_lock(
     lock: &mut Lock,
     timeout: Option<Duration>,
@@ -196,7 +196,8 @@ fn wait_for_lock(
         match lock.acquire(attempt_timeout) {
             Ok(true) => return Ok(true),
             Ok(false) => {}
-            // The place may still exist, and a later answer may say that it is the first one.
+            // Retry as long as this client may still be queued: a later response may show that it
+            // is first.
             Err(error)
                 if error.is_session_ended()
                     || Instant::now() >= lock.alive_until()
@@ -216,7 +217,7 @@ fn wait_for_lock(
 
 struct HeldLock {
     lock: Lock,
-    /// Whether its place in the queue is gone.
+    /// Set once this client has lost its position in the lock's queue.
     is_key_gone: Arc<AtomicBool>,
 }
 
@@ -244,15 +245,16 @@ fn run_command(
     if exit.is_none() {
         command.kill();
     }
-    // A command that was ended because the lock was about to expire didn't end by itself.
+    // Discard the exit code if the command was terminated because the lock was about to expire.
     Ok(exit.filter(|_| !is_terminating || was_stopped))
 }
 
-/// Holds the lock until standard input ends or a signal arrives. Returns `None` if it was lost.
+/// Holds the lock until standard input reaches EOF or a signal arrives. Returns `None` if the lock
+/// was lost.
 fn hold_until_stopped(held_lock: &mut HeldLock, stop_requested: &Arc<AtomicBool>) -> Option<Exit> {
     let thread_flag = Arc::clone(stop_requested);
     thread::spawn(move || {
-        // An input that can't be read counts as ended.
+        // A read error counts as EOF.
         let _ = io::copy(&mut io::stdin().lock(), &mut io::sink());
         thread_flag.store(true, Ordering::Relaxed);
     });
@@ -260,11 +262,11 @@ fn hold_until_stopped(held_lock: &mut HeldLock, stop_requested: &Arc<AtomicBool>
 }
 
 impl HeldLock {
-    /// Keeps the lock, and calls `poll_exit` at short intervals until it returns a result. The argument
-    /// of `poll_exit` says whether the command must end now, because the lock is lost or about to
-    /// expire. Returns `None` if there is no result within [`GRACE_PERIOD`] after that.
+    /// Keeps the lock alive, and calls `poll_exit` at short intervals until it returns a result.
+    /// The argument of `poll_exit` is true if the command must exit now, because the lock is lost
+    /// or about to expire. Returns `None` if there is no result within [`GRACE_PERIOD`] after that.
     fn poll_until<T>(&mut self, mut poll_exit: impl FnMut(bool) -> Option<T>) -> Option<T> {
-        // The time by which the command must have ended, once the lock is lost.
+        // Set once the lock is lost.
         let mut exit_deadline: Option<Instant> = None;
         loop {
             let deadline = exit_deadline.unwrap_or(self.lock.alive_until());

@@ -1,4 +1,4 @@
-//! `log-level`: show or set what running nodes log.
+//! `log-level`: show or set the log levels of running nodes.
 
 use raft_ctl_args::LogLevelArgs;
 use raft_ctl_core::commands::cluster_status::ClusterStatus;
@@ -40,7 +40,7 @@ pub(crate) fn run(
     }
     let request = AdminRequest::LogLevels { set: new_levels };
     let responses = nodes.request_each(context, |client| client.admin_request(&request));
-    // If none of them does it, the reason is most likely the same for all.
+    // If all nodes fail, the cause is most likely the same, so report only the first error.
     if let Some(Err(first_error)) = responses.iter().flatten().next()
         && responses.iter().flatten().all(Result::is_err)
     {

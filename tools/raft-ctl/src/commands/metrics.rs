@@ -1,7 +1,7 @@
-//! `metrics`: print the state of every node in the text format of Prometheus.
+//! `metrics`: print the metrics of every node in the Prometheus text format.
 //!
-//! Which metrics there are, and what they mean, is in `raft_ops::metrics`: a node's own `/metrics`
-//! has the same.
+//! The metrics are defined and documented in `raft_ops::metrics`, which a node's `/metrics`
+//! endpoint also uses.
 
 use std::collections::BTreeMap;
 use std::time::UNIX_EPOCH;
@@ -37,7 +37,7 @@ fn as_number<S: Serializer>(value: &MetricValue, serializer: S) -> Result<S::Ok,
     }
 }
 
-/// Prints something even if no node answers, since that is what an alert waits for.
+/// Prints metrics even if no node responds, since alerts depend on them in exactly that case.
 pub(crate) fn run(context: &Context, out: &mut Output) -> Result<Exit, CliError> {
     let nodes = ClusterStatus::query(context);
     for (metric, samples) in collect_metrics(&nodes, context) {
@@ -89,12 +89,12 @@ fn node_labels(nodes: &ClusterStatus, node: &QueriedNode) -> Labels {
     if owns_node_id(nodes, node) { labels } else { labels.with("address", address) }
 }
 
-/// Whether this node is the one that its number stands for. While a node is being replaced, its
-/// successor has the same number, but no two samples may have the same name and labels.
+/// Whether this node's samples are labelled with its id alone. A node that is being replaced shares
+/// its id with its replacement, but no two samples may have the same name and labels.
 fn owns_node_id(nodes: &ClusterStatus, node: &QueriedNode) -> bool {
     let nodes_with_id =
         nodes.nodes.iter().filter(|other| other.id().is_some() && other.id() == node.id());
-    // If several are equal, the first one.
+    // Ties go to the first node.
     let owner = nodes_with_id.rev().max_by_key(|node| node.status().map(|status| status.voter));
     owner.is_none_or(|owner| std::ptr::eq(owner, node))
 }

@@ -1,4 +1,4 @@
-//! The commands.
+//! Dispatches a parsed command line to its subcommand.
 
 mod descendants;
 mod events;
@@ -40,8 +40,7 @@ use raft_ctl_core::exit::Exit;
 use raft_ctl_core::output::Output;
 pub(crate) use watchdog::run as run_as_watchdog;
 
-/// Runs the command that the command line names. Its requests use the client that is kept, if they
-/// can.
+/// Runs the selected subcommand. Its requests reuse the client in `client_cache` where possible.
 pub(crate) fn run(
     cli: Cli,
     client_cache: &ClientCache,

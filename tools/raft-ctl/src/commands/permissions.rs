@@ -1,4 +1,4 @@
-//! `user` and `role`: who may do what.
+//! `user` and `role`: manage users, their tokens, and role-based permissions.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -26,13 +26,13 @@ use raft_state::kv::{
 use raft_wire::{IntendedAction, StatusReply};
 use serde_json::{Value, json};
 
-/// What helps if a change wasn't made, or perhaps wasn't.
+/// The hint for a change that failed, or whose outcome is unknown.
 const LIST_HINT: &str = "`raft-ctl user ls` and `raft-ctl role ls` show what there is";
 
 const PERMISSIONS_OFF_MESSAGE: &str =
     "permissions are off: whoever reaches the nodes may do everything";
 
-/// How long `user token` waits at most until all nodes know the token.
+/// How long `user token` waits for all nodes to apply a new token.
 const TOKEN_PROPAGATION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The health reason of a node that runs with `--ignore-permissions`.
@@ -177,8 +177,8 @@ fn add_token(user: &str, context: &Context, out: &mut Output) -> Result<Exit, Cl
     Ok(Exit::Success)
 }
 
-/// Waits until the nodes that are up have applied this entry. With `Mode = require`, a node that doesn't
-/// know a token yet refuses a client that has nothing else to show.
+/// Waits until all reachable nodes have applied the entry at `index`. With `Mode = require`, a node
+/// that doesn't know a token yet rejects a client that has no other credentials.
 fn wait_until_applied(index: u64, context: &Context) {
     let deadline = Instant::now() + TOKEN_PROPAGATION_TIMEOUT;
     loop {
@@ -199,7 +199,7 @@ fn wait_until_applied(index: u64, context: &Context) {
     }
 }
 
-/// Carries out a change, and prints `message` for people.
+/// Applies a change, and prints `message` unless the output is JSON.
 fn apply_and_print(
     change: &PermissionChange<'_>,
     message: &str,
@@ -218,7 +218,7 @@ fn apply_and_print(
     Ok(Exit::Success)
 }
 
-/// Carries out a change. Returns the index of its entry.
+/// Applies a change, and returns its log index.
 fn apply_change(change: &PermissionChange<'_>, context: &Context) -> Result<u64, CliError> {
     let response = context.client().change_permissions(change);
     let response = response.map_err(|client_error| {
@@ -236,7 +236,7 @@ fn rejection_error(rejection: PermissionRejection) -> CliError {
     CliError::new(Code::BadPermissions, rejection.to_string()).hint(LIST_HINT)
 }
 
-/// The dry run of a change.
+/// Checks whether a change would succeed, without applying it.
 fn dry_run_change(
     change: &PermissionChange<'_>,
     context: &Context,
@@ -372,7 +372,8 @@ fn list_roles(context: &Context, out: &mut Output) -> Result<Exit, CliError> {
     Ok(Exit::Success)
 }
 
-/// `admin, read "config/", write all keys`. `None` if the role permits nothing.
+/// Describes a role, as in `admin, read "config/", write all keys`. Returns `None` if the role
+/// permits nothing.
 fn describe_role(role: &Role) -> Option<String> {
     let mut parts = Vec::new();
     if role.is_admin() {

@@ -1,4 +1,4 @@
-//! `ping`: measure the round trip to each node.
+//! `ping`: measure the round-trip time to each node.
 
 use std::time::Duration;
 
@@ -65,7 +65,7 @@ pub(crate) fn run(args: &PingArgs, context: &Context, out: &mut Output) -> Resul
     Ok(Exit::Success)
 }
 
-/// The round trips, from the shortest to the longest.
+/// Returns the round-trip times in ascending order.
 fn measure_round_trips(client: &mut Client, count: u32) -> Result<Vec<Duration>, ClientError> {
     let mut round_trips = (0..count).map(|_| client.ping()).collect::<Result<Vec<_>, _>>()?;
     round_trips.sort();

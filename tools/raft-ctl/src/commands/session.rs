@@ -1,4 +1,5 @@
-//! `session` and `outcome`: sessions, which make requests take effect once.
+//! `session` and `outcome`: manage client sessions, which deduplicate retried writes, and look up
+//! the outcome of a write.
 
 use std::time::Duration;
 
@@ -70,7 +71,7 @@ fn open_session(
     out.print_line(if was_open {
         "it was open already, and stays open".to_owned()
     } else {
-        // Number 1 would open another session if this one had expired.
+        // Sequence number 1 would open a new session if this one had expired.
         format!("open; use it with --client-id {name} and --seq 2, 3, ...")
     })?;
     out.print_line(format!("it expires after {granted_ttl} without a change"))
@@ -143,12 +144,13 @@ fn session_json(name: &[u8], state: &SessionState, now: LogTime) -> serde_json::
     })
 }
 
-/// `outcome`: show the outcome of a numbered request.
+/// `outcome`: print the outcome of the request with the given client id and sequence number.
 pub(crate) fn run_outcome(context: &Context, out: &mut Output) -> Result<Exit, CliError> {
     let (Some(name), Some(seq)) = (&context.global.client_id, context.global.seq) else {
         return Err(CliError::usage("outcome needs --client-id and --seq: those of the request"));
     };
-    // The client can't decode the answer to a batch of Redis commands, so that case is tried first.
+    // The client can't decode the response to a batch of Redis commands, so that case is tried
+    // first.
     let encoded = context.request(|client| client.encoded_outcome(name.as_bytes(), seq))?;
     if let Some(WriteResponse { id, answer: result }) = encoded.answer
         && let Some((replies, text)) = redis_replies::format_batch_response(&result)

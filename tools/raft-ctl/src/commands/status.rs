@@ -20,7 +20,8 @@ use table::{build_table, match_index, round_trip_time};
 
 use super::health;
 
-/// The time over which the rate of commits is measured, and how long the leader may take to answer.
+/// The interval over which the commit rate is measured, and the timeout for each request to the
+/// leader.
 const RATE_SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 const RATE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -40,7 +41,7 @@ pub(super) struct StatusJson {
     max_feature_level: Option<u32>,
 }
 
-/// A node. If it is down, all fields after `up` are null except for `error`.
+/// The status of one node. If the node is down, all fields after `up` are null except for `error`.
 #[derive(Default, Serialize)]
 struct NodeJson {
     id: Option<u16>,
@@ -76,7 +77,8 @@ struct NodeJson {
     clients: Option<u32>,
     segments: Option<u32>,
     writes: Option<u64>,
-    /// What the leader knows about the node, even if it is down.
+    /// The node's match index. It comes from the leader, so it is available even if the node is
+    /// down.
     matched: Option<u64>,
     round_trip_seconds: Option<Seconds>,
     waits_for: Vec<u16>,
@@ -134,7 +136,7 @@ fn print_status(
     health::print_notices(nodes, out)
 }
 
-/// The lines of the heading and of the table of nodes.
+/// Renders the heading and the node table.
 pub(super) fn overview_lines(
     nodes: &ClusterStatus,
     commit_rate: Option<f64>,
@@ -147,7 +149,7 @@ pub(super) fn overview_lines(
     lines
 }
 
-/// The present number of commits per second.
+/// Measures the current number of commits per second.
 fn measure_commit_rate(nodes: &ClusterStatus, context: &Context) -> Option<f64> {
     let leader = nodes.leader()?;
     let node = nodes.nodes.iter().find(|node| node.id() == Some(leader.node.id))?;
@@ -163,8 +165,8 @@ fn measure_commit_rate(nodes: &ClusterStatus, context: &Context) -> Option<f64> 
     Some(entries as f64 / start.elapsed().as_secs_f64())
 }
 
-/// `cluster 6f1d2c  leader 2 "B" since 3d 4h (term 7)  voters 3/3 up  commit 883,410 (2,114/s)`, in
-/// as many lines as the width requires.
+/// Renders the summary, wrapped to `width`: `cluster 6f1d2c  leader 2 "B" since 3d 4h (term 7)
+/// voters 3/3 up  commit 883,410 (2,114/s)`.
 pub(super) fn heading_lines(
     nodes: &ClusterStatus,
     commit_rate: Option<f64>,
@@ -178,9 +180,9 @@ pub(super) fn heading_lines(
         match best_status
             .map(|status| (status.cluster.map(|cluster| cluster.to_string()), status.epoch))
         {
-            // The beginning of an id is enough for people.
+            // A prefix of the id is enough for human readers.
             Some((Some(cluster), Epoch(0 | 1))) => format!("cluster {cluster:.6}"),
-            // It was recovered after the loss of a majority.
+            // The cluster was recovered after losing its majority.
             Some((Some(cluster), epoch)) => format!("cluster {cluster:.6} epoch {epoch}"),
             Some((None, _)) => "cluster not formed".to_owned(),
             None => styled(BAD, "no node answers"),
@@ -213,7 +215,7 @@ pub(super) fn heading_lines(
     parts.extend(storage.map(|storage| styled(WARN, storage.name())));
     parts.extend(version.map(|version| format!("version {version}")));
     parts.push(if healthy { styled(GOOD, "healthy") } else { styled(BAD, "unhealthy") });
-    // If one line is too short for everything, the second one begins with the voters.
+    // If the heading doesn't fit on one line, prefer to break it before the voter count.
     let lines = output::wrap_parts(&parts, width);
     let two_lines = [parts[..2].join("  "), parts[2..].join("  ")];
     if lines.len() > 1 && two_lines.iter().all(|line| output::display_width(line) <= width) {
@@ -252,7 +254,7 @@ fn node_json(nodes: &ClusterStatus, node: &QueriedNode) -> NodeJson {
         round_trip_seconds: round_trip_time(nodes, node).map(Seconds),
         ..NodeJson::default()
     };
-    // One that has lost its data counts as down, but it answers.
+    // A node that has lost its data counts as down, but still responds.
     let Ok(status) = &node.response else { return base };
     let (behind, behind_time) = nodes.lag(status);
     NodeJson {

@@ -83,7 +83,7 @@ fn transfer_leadership(
     }
     match Client::from_setup(options.with_auth(&context.auth)).transfer_leadership(target) {
         Ok(new_leader) => Ok(new_leader),
-        // The requested node leads already.
+        // The target is already the leader.
         Err(_) if target.is_some() && target == old_leader => {
             Ok(nodes.leader().map(|leader| (leader.node.id, leader.term)).expect("it led before"))
         }
@@ -103,7 +103,7 @@ fn transfer_leadership(
     }
 }
 
-/// An error if the node isn't a member of the cluster.
+/// Returns an error if `target` isn't a member of the cluster.
 fn non_member_error(target: NodeId, nodes: &ClusterStatus) -> Option<CliError> {
     let members = nodes.most_up_to_date()?.configuration.members();
     if members.is_empty() || members.iter().any(|member| member.id == target) {
@@ -133,7 +133,7 @@ fn wait_for_leader(deadline: Instant, context: &Context) -> Option<(NodeId, Term
     None
 }
 
-/// The node with this number or label.
+/// Resolves a node id or label.
 fn resolve_target(name: &str, context: &Context) -> Result<NodeId, CliError> {
     let configured = context.config.as_ref().and_then(|config| config.node(name));
     let parse_id = || name.parse().ok().and_then(NodeId::new);
@@ -143,7 +143,7 @@ fn resolve_target(name: &str, context: &Context) -> Result<NodeId, CliError> {
     })
 }
 
-/// Whether the node votes, and will still vote after the change in progress.
+/// Whether the node is a voter, and will remain one after the membership change in progress.
 fn can_lead(target: NodeId, leader: &StatusReply) -> bool {
     let mut members = leader.configuration.members().iter().filter(|member| member.id == target);
     members.any(|member| {
@@ -151,7 +151,7 @@ fn can_lead(target: NodeId, leader: &StatusReply) -> bool {
     })
 }
 
-/// Checks that a transfer is possible. Returns the present leader and its term.
+/// Checks that a transfer is possible. Returns the current leader and its term.
 fn check_transfer(target: Option<NodeId>, context: &Context) -> Result<(NodeId, Term), CliError> {
     let nodes = ClusterStatus::query(context);
     nodes.require_reachable()?;

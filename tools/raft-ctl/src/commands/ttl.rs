@@ -1,4 +1,4 @@
-//! `ttl`: show or set how long a key lives.
+//! `ttl`: show or set the TTL of a key.
 
 use std::time::Duration;
 
@@ -53,7 +53,8 @@ fn print_ttl(key: &[u8], context: &Context, out: &mut Output) -> Result<bool, Cl
     Ok(exists)
 }
 
-/// How long a key lives: in words, in seconds from `now`, and as the name of its session.
+/// Returns a key's expiry as text, the seconds remaining at `now`, and the name of the session that
+/// the key is bound to.
 pub(super) fn describe_expiry(
     expiry: &KeyExpiry,
     now: LogTime,

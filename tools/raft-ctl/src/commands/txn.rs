@@ -1,4 +1,4 @@
-//! `txn`: make several changes at one entry, if conditions hold.
+//! `txn`: apply several writes atomically, if the given conditions hold.
 
 use raft_client::{TransactionResult, WriteResponse};
 use raft_ctl_args::TxnArgs;

@@ -23,7 +23,7 @@ struct WaitJson {
 pub(crate) fn run(args: &WaitArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
     let is_done = |nodes: &ClusterStatus| match args.applied {
         Some(index) => min_applied_index(nodes).is_some_and(|applied| applied >= index),
-        // A single node can only say which leader it follows.
+        // A single node can only report which leader it follows.
         None if context.fixed_endpoints => {
             nodes.live_statuses().any(|status| status.leader.is_some())
         }
@@ -56,8 +56,8 @@ pub(crate) fn run(args: &WaitArgs, context: &Context, out: &mut Output) -> Resul
     Ok(Exit::Success)
 }
 
-/// The lowest applied index of all nodes, or `None` if a node doesn't answer. A removed node, which
-/// the file may still name, doesn't count: it applies nothing any more.
+/// The lowest applied index of all members, or `None` if a member doesn't respond. A removed node
+/// that the configuration file still lists is ignored, since it no longer applies entries.
 fn min_applied_index(nodes: &ClusterStatus) -> Option<u64> {
     let members = nodes.nodes.iter().filter(|node| nodes.may_be_member(node.id()));
     let applied = members.map(|node| Some(node.status()?.applied.0));

@@ -1,18 +1,18 @@
 //! Runs a command that must not outlive the lock that it needs, even if raft-ctl is killed.
 //!
-//! Nothing can run after SIGKILL. The kernel can end only a child that has asked for it
-//! (`PR_SET_PDEATHSIG`), not the processes that the child has started. So raft-ctl starts the
-//! command through a *watchdog*: this program once more, under another name, so that `pkill
-//! raft-ctl` doesn't reach it. The kernel signals the end of raft-ctl to the watchdog, which then
-//! ends the command and everything that the command has started. If the watchdog itself is killed,
-//! raft-ctl does that.
+//! A process can't clean up after SIGKILL, and the kernel signals only a direct child that has
+//! opted in (`PR_SET_PDEATHSIG`), not that child's descendants. So raft-ctl starts the command
+//! through a *watchdog*: a second instance of this program, under another name so that
+//! `pkill raft-ctl` doesn't match it. When raft-ctl exits, the kernel signals the watchdog, which
+//! terminates the command and all its descendants. If the watchdog is killed instead, raft-ctl
+//! kills them.
 //!
-//! With a terminal, the command stays in the process group of raft-ctl. Only the foreground group
-//! may read from the terminal, as ssh and getpass do whatever standard input is. A group of its own
-//! in the foreground would take the terminal from other programs that need it, as in `raft-ctl lock
-//! NAME -- CMD | less`. Ctrl-C and Ctrl-Z reach all of them directly. Without a terminal, the
-//! command has a group of its own, so that a script that kills its group (`kill 0`) kills nothing
-//! else.
+//! With a controlling terminal, the command stays in raft-ctl's process group. Only the foreground
+//! group may read from the terminal, which ssh and getpass do regardless of standard input. A
+//! separate foreground group would take the terminal away from other programs that need it, as in
+//! `raft-ctl lock NAME -- CMD | less`. Ctrl-C and Ctrl-Z reach all these processes directly.
+//! Without a terminal, the command gets its own group, so that a script that kills its group
+//! (`kill 0`) kills nothing else.
 
 use std::env;
 use std::ffi::{OsStr, OsString};
@@ -37,15 +37,15 @@ use signal_hook::iterator::Signals;
 
 use super::descendants;
 
-/// The name by which the program recognises that it runs as a watchdog.
+/// The `argv[0]` that makes the program run as a watchdog.
 const WATCHDOG_NAME: &str = "lock-watchdog";
 
 /// The command gets SIGTERM this long before its lock expires, and is killed when the lock expires.
 /// If the lock is lost earlier, the command still gets this time between the two signals.
 pub(super) const GRACE_PERIOD: Duration = Duration::from_millis(500);
 
-/// The signals that would end the watchdog before the command. Signals of a terminal reach the
-/// command directly, and have their usual effect there.
+/// The signals that would otherwise terminate the watchdog before the command. Terminal signals
+/// reach the command directly, and have their usual effect there.
 const CAUGHT_SIGNALS: &[i32] =
     &[SIGALRM, SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2];
 
@@ -55,8 +55,8 @@ pub(super) struct SupervisedCommand {
 }
 
 impl SupervisedCommand {
-    /// Starts the command. If it can't be run, the watchdog prints why, and exits with the code for
-    /// that.
+    /// Spawns the command. If it can't be run, the watchdog prints the error and exits with the
+    /// corresponding code.
     pub(super) fn spawn(
         program: &OsStr,
         args: &[OsString],
@@ -76,16 +76,17 @@ impl SupervisedCommand {
         Ok(SupervisedCommand { watchdog: child::spawn(&mut command)? })
     }
 
-    /// Terminates the command, and everything that it has started.
+    /// Terminates the command and all its descendants.
     pub(super) fn terminate(&self) {
         let pid = Pid::from_child(&self.watchdog);
-        // This fails only if it has exited. If it is stopped, it gets the signal when it continues.
+        // This fails only if the watchdog has exited. If it is stopped, it gets SIGTERM when it
+        // continues.
         let _ = kill_process(pid, Signal::TERM);
         let _ = kill_process(pid, Signal::CONT);
     }
 
-    /// The exit code of the command, once it has exited. After [`Self::terminate`], everything that
-    /// it has started has exited, too.
+    /// Returns the command's exit code if it has exited. After [`Self::terminate`], this implies
+    /// that all its descendants have exited too.
     pub(super) fn try_wait(&mut self) -> Option<Exit> {
         let status = self.watchdog.try_wait().ok()??;
         if status.signal().is_some() {
@@ -94,9 +95,9 @@ impl SupervisedCommand {
         Some(exit_from_status(status))
     }
 
-    /// Kills the command, and everything that it has started.
+    /// Kills the command and all its descendants.
     pub(super) fn kill(mut self) {
-        // It may have exited meanwhile.
+        // The watchdog may already have exited.
         let _ = self.watchdog.kill();
         let _ = self.watchdog.wait();
         descendants::kill_all();
@@ -120,7 +121,7 @@ pub(crate) fn run() -> Option<ExitCode> {
     Some(exit.into())
 }
 
-/// Runs the command, and ends it if `parent` asks for that or has exited.
+/// Runs the command, and terminates it if `parent` sends SIGTERM or exits.
 fn supervise(parent: Pid, program: &OsStr, args: &[OsString]) -> Result<Exit, CliError> {
     // Sets the name that `killall` and `ps` see. If that fails, they see `exe`, the last part of
     // the path by which this process was started.
@@ -131,7 +132,7 @@ fn supervise(parent: Pid, program: &OsStr, args: &[OsString]) -> Result<Exit, Cl
     set_child_subreaper(Some(getpid())).map_err(spawn_error)?;
     let is_orphaned = || getppid() != Some(parent);
     if is_orphaned() {
-        // raft-ctl was killed before this process asked for a signal.
+        // raft-ctl was killed before the parent-death signal was set.
         return Ok(Exit::UnknownOutcome);
     }
     let mut command = Command::new(program);
@@ -174,7 +175,7 @@ fn supervise(parent: Pid, program: &OsStr, args: &[OsString]) -> Result<Exit, Cl
     }
 }
 
-/// Whether there is a terminal that sends signals to this process's session.
+/// Whether this process has a controlling terminal.
 fn has_terminal() -> bool {
     File::open("/dev/tty").is_ok()
 }

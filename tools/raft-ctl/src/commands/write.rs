@@ -1,4 +1,4 @@
-//! `put`, `del`, `cas`, `incr`: change one key.
+//! The single-key write commands: `put`, `del`, `cas` and `incr`.
 
 use std::ffi::OsString;
 
@@ -15,10 +15,10 @@ use raft_model::Index;
 use raft_state::kv::{ExpectedState, ExpiryPolicy, Operation};
 use serde::Serialize;
 
-/// The most columns for the value that a failed `cas` has found.
+/// The maximum width, in columns, of the actual value that a failed `cas` prints.
 const MAX_ACTUAL_VALUE_WIDTH: usize = 48;
 
-/// The result of a change, as `--json` prints it.
+/// The `--json` output of a write.
 #[derive(Serialize)]
 struct WriteJson<'a> {
     v: u32,
@@ -30,8 +30,8 @@ struct WriteJson<'a> {
     answer: WriteResultJson<'a>,
 }
 
-/// The fields that depend on the command. The last four variants are the outcomes of `cas`. A field of
-/// the type `()` is printed as null.
+/// The command-specific fields. The last four variants are the outcomes of `cas`. Fields of type
+/// `()` are serialized as null.
 #[derive(Serialize)]
 #[serde(untagged)]
 enum WriteResultJson<'a> {
@@ -44,7 +44,7 @@ enum WriteResultJson<'a> {
     Longer { swapped: bool, version: u64, value: (), value_bytes: u32, mod_index: u64 },
 }
 
-/// What `--dry-run` prints.
+/// The `--json` output of a dry run.
 #[derive(Serialize)]
 struct DryRunJson<'a> {
     v: u32,
@@ -195,7 +195,7 @@ pub(crate) fn increment(
     Ok(Exit::Success)
 }
 
-/// Sends one request, as a numbered request of a session if the options say so.
+/// Sends one write. With `--client-id` and `--seq`, it uses that session and sequence number.
 pub(super) fn send_write<T>(
     context: &Context,
     send: impl FnOnce(&mut Client) -> Result<T, ClientError>,
@@ -232,7 +232,8 @@ fn print_result<T>(
     out.print_line(format!("{text}  {}", kv_format::format_log_id(response.id)))
 }
 
-/// The dry run of these changes. Values don't matter for it.
+/// Checks that `operations` are permitted, and prints what would be sent. Their values are
+/// irrelevant.
 pub(super) fn dry_run_writes(
     op: &'static str,
     operations: &[Operation<'_>],

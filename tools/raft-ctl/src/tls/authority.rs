@@ -12,8 +12,8 @@ use rcgen::{
 use super::certificate::{Certificate, CertificateSerial};
 use super::subject::Subject;
 
-/// How far the clock of another host may be behind this one: certificates are valid from this much
-/// earlier on. Short-lived ones begin later, since the time of warnings follows from their lifetime.
+/// Certificates are backdated by this much, in case another host's clock is behind. Short-lived
+/// ones are backdated less, since expiry warnings are timed relative to the validity period.
 const MAX_CLOCK_SKEW: Duration = Duration::from_secs(3600);
 
 /// A CA with its private key.
@@ -23,8 +23,8 @@ pub(crate) struct CertificateAuthority {
 }
 
 impl CertificateAuthority {
-    /// Makes the CA of a cluster. Its name has a random part, so that the next CA of the same cluster
-    /// has another name.
+    /// Creates a cluster's CA. Its name has a random part, so that successive CAs of one cluster
+    /// have different names.
     pub(crate) fn create(
         cluster: &str,
         key: KeyPair,
@@ -39,7 +39,7 @@ impl CertificateAuthority {
         CertificateAuthority::from_parts(parse_generated(certificate.der()), key)
     }
 
-    /// The CA with this certificate and the key that belongs to it.
+    /// Builds a CA from its certificate and the matching key.
     pub(crate) fn from_parts(
         certificate: Certificate,
         key: KeyPair,
@@ -48,8 +48,7 @@ impl CertificateAuthority {
         Ok(CertificateAuthority { certificate, issuer: issuer.map_err(generation_error)? })
     }
 
-    /// Signs a certificate for the holder of `key`. It ends when the CA does, if
-    /// that is earlier.
+    /// Signs a certificate for `key`. The certificate expires no later than the CA.
     pub(crate) fn issue(
         &self,
         subject: &Subject,
@@ -88,7 +87,7 @@ impl CertificateAuthority {
     }
 }
 
-/// Makes a private key.
+/// Generates an ECDSA P-256 key pair.
 pub(crate) fn generate_key() -> Result<KeyPair, CliError> {
     KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(generation_error)
 }

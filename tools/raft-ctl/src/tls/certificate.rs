@@ -1,4 +1,4 @@
-//! Reads certificates.
+//! Parses X.509 certificates, and defines the format of the serial numbers that this tool issues.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -13,15 +13,16 @@ use x509_parser::time::ASN1Time;
 
 const PEM_TAG: &str = "CERTIFICATE";
 
-/// A certificate, as far as these commands need to know it.
+/// The parts of an X.509 certificate that the `tls` commands need.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Certificate {
     pub(super) der: Vec<u8>,
     pub(crate) serial: CertificateSerial,
     pub(crate) not_after: SystemTime,
-    /// For whom it is, unless that is nobody of a cluster, as for a CA.
+    /// The node or user that the certificate identifies. `None` for any other certificate, such as
+    /// a CA's.
     pub(crate) name: Option<CertificateName>,
-    /// The holder's full name, as encoded in the certificate.
+    /// The subject's distinguished name, as encoded in the certificate.
     pub(crate) subject: Vec<u8>,
     public_key: Vec<u8>,
 }
@@ -47,7 +48,7 @@ impl Certificate {
         })
     }
 
-    /// Reads all certificates of a PEM file, at least one.
+    /// Parses all certificates in a PEM file. Fails if there are none.
     pub(crate) fn parse_pem(text: &[u8]) -> Result<Vec<Certificate>, String> {
         let sections = parse_pem_sections(text, PEM_TAG)?;
         let sections = sections.iter().map(|section| Certificate::from_der(section.contents()));
@@ -59,7 +60,7 @@ impl Certificate {
         }
     }
 
-    /// For whom a node with these names takes it.
+    /// Returns the identity that a node configured with `names` would derive from this certificate.
     pub(crate) fn resolve_subject(&self, names: &CertificateNames) -> Option<CertificateSubject> {
         tls::Certificate::from_der(&self.der, names)?.subjects(None).next().cloned()
     }
@@ -76,16 +77,16 @@ impl Certificate {
         let parsed =
             [self, authority].map(|certificate| X509Certificate::from_der(&certificate.der));
         let [Ok((_, leaf)), Ok((_, authority))] = parsed else { return false };
-        // Nodes look for the CA by its name.
+        // Nodes look up the CA by its name, so the issuer name must match too.
         leaf.issuer().as_raw() == authority.subject().as_raw()
             && leaf.verify_signature(Some(authority.public_key())).is_ok()
     }
 }
 
-/// The parts of a PEM file with this tag.
+/// Returns the sections of a PEM file that have this tag.
 pub(super) fn parse_pem_sections(text: &[u8], tag: &str) -> Result<Vec<Pem>, String> {
     let mut sections = pem::parse_many(text).map_err(|error| format!("not a PEM file: {error}"))?;
-    // The library leaves out a part without an end.
+    // The `pem` crate silently skips a section that has no END line.
     let begin_marker = b"-----BEGIN ";
     if text.windows(begin_marker.len()).filter(|bytes| bytes == begin_marker).count()
         != sections.len()
@@ -102,22 +103,22 @@ fn to_system_time(time: ASN1Time) -> SystemTime {
 
 /// The serial number of a certificate.
 ///
-/// In those made here, it consists of a number that the holder got with its first certificate, and
-/// of how often that was renewed. So the latest certificate is enough to revoke all earlier ones
-/// too, which may still be valid.
+/// Serial numbers issued by this tool consist of a random id, chosen for the subject's first
+/// certificate, and a renewal counter. The latest certificate is therefore enough to also revoke
+/// all its predecessors, which may still be valid.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub(crate) struct CertificateSerial(pub(crate) Vec<u8>);
 
-/// The first byte of the serial numbers made here, which are 11 bytes long.
+/// The first byte of the 11-byte serial numbers issued by this tool.
 const SERIAL_PREFIX: u8 = b'R';
 
 impl CertificateSerial {
-    /// The number of a holder's first certificate.
+    /// Generates the serial number for a subject's first certificate.
     pub(crate) fn generate() -> CertificateSerial {
         CertificateSerial::from_parts(rand::random(), 0)
     }
 
-    /// The number of the certificate that renews this one.
+    /// Returns the serial number for the renewal of this certificate.
     pub(crate) fn next_renewal(&self) -> CertificateSerial {
         let next = self
             .to_parts()
@@ -127,7 +128,7 @@ impl CertificateSerial {
         })
     }
 
-    /// This number, and those of all certificates that it has renewed.
+    /// Returns this serial number and those of all certificates that it succeeds.
     pub(crate) fn with_predecessors(&self) -> Vec<CertificateSerial> {
         match self.to_parts() {
             Some((subject_id, last)) => (0..=last)

@@ -1,4 +1,4 @@
-//! The directory with the certificates and keys of a cluster.
+//! Reads and writes the directory that holds a cluster's certificates and keys.
 
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, Write};
@@ -17,16 +17,16 @@ use super::certificate::Certificate;
 use super::key;
 use super::revocations::RevocationLists;
 
-/// The files of the CA, without their endings.
+/// The file stem of the CA's certificate and key.
 pub(crate) const CA_STEM: &str = "ca";
 
-/// The files of the user that programs on this machine are, without their endings.
+/// The file stem of the certificate and key with which clients on this host authenticate.
 pub(crate) const CLIENT_STEM: &str = "client";
 
-/// The file with the lists of revoked certificates, without its ending.
+/// The file stem of the certificate revocation lists.
 pub(crate) const REVOKED_STEM: &str = "revoked";
 
-/// The file modes of a certificate, which everybody may read, and of a private key.
+/// The file modes of a certificate, which is world-readable, and of a private key.
 const PUBLIC_MODE: u32 = 0o644;
 const PRIVATE_MODE: u32 = 0o600;
 const GROUP_READ_BIT: u32 = 0o040;
@@ -38,15 +38,15 @@ pub(crate) enum IfExists {
     Replace,
 }
 
-/// The directory with the certificates and keys of a cluster. A certificate `NAME.pem` belongs to the
-/// key `NAME.key`. raft.ini may say that `ca.pem` and `revoked.pem` are other files.
+/// The directory with a cluster's certificates and keys. The key for the certificate `NAME.pem` is
+/// `NAME.key`. raft.ini may override the paths of `ca.pem` and `revoked.pem`.
 pub(crate) struct TlsDirectory {
     pub(crate) path: PathBuf,
     ca_path: PathBuf,
     revoked_path: PathBuf,
-    /// Which name in a certificate is which node or user.
+    /// Maps the names in certificates to nodes and users.
     pub(crate) certificate_names: CertificateNames,
-    /// Whether nothing is to be written.
+    /// If set, all writes are skipped.
     pub(crate) dry_run: bool,
 }
 
@@ -61,7 +61,7 @@ impl TlsDirectory {
         }
     }
 
-    /// Where `NAME.pem` is.
+    /// Returns the path of `NAME.pem`.
     pub(crate) fn pem_path(&self, name: &str) -> PathBuf {
         match name {
             CA_STEM => self.ca_path.clone(),
@@ -74,20 +74,20 @@ impl TlsDirectory {
         self.path.join(format!("{name}.key"))
     }
 
-    /// The name of a file in the directory, or the path of one that is elsewhere.
+    /// Formats a path relative to the directory, or in full if the file is elsewhere.
     pub(crate) fn display_path(&self, path: &Path) -> String {
         path.strip_prefix(&self.path).unwrap_or(path).display().to_string()
     }
 
-    /// Waits until no other command writes to the directory. Others then wait for the result to be
-    /// dropped.
+    /// Takes an exclusive lock on the directory, waiting for any other command that is writing to
+    /// it. Dropping the returned file releases the lock.
     pub(crate) fn lock(&self) -> Result<File, CliError> {
         let result =
             File::open(&self.path).and_then(|directory| directory.lock().map(|()| directory));
         result.map_err(|error| CliError::file_io(&self.path, "locked", &error))
     }
 
-    /// Makes the directory unless it exists. Only its owner may enter it.
+    /// Creates the directory, accessible only to its owner, unless it exists.
     pub(crate) fn create(&self) -> Result<(), CliError> {
         if self.dry_run {
             return Ok(());
@@ -96,7 +96,7 @@ impl TlsDirectory {
         result.map_err(|error| CliError::file_io(&self.path, "made", &error))
     }
 
-    /// The names of all certificates in the directory, without their endings.
+    /// Lists the file stems of all certificates in the directory.
     pub(crate) fn list_stems(&self) -> Result<Vec<String>, CliError> {
         let read_error = |error| CliError::file_io(&self.path, "read", &error);
         let mut stems = Vec::new();
@@ -129,7 +129,7 @@ impl TlsDirectory {
         Ok(stems)
     }
 
-    /// The certificates in `NAME.pem`, if the file exists: at least one.
+    /// Reads the certificates in `NAME.pem`, if the file exists. The list is never empty.
     pub(crate) fn read_certificates(
         &self,
         name: &str,
@@ -137,12 +137,12 @@ impl TlsDirectory {
         parse_file(&self.pem_path(name), Certificate::parse_pem)
     }
 
-    /// The key in `NAME.key`, if the file exists.
+    /// Reads the key in `NAME.key`, if the file exists.
     pub(crate) fn read_key(&self, name: &str) -> Result<Option<KeyPair>, CliError> {
         parse_file(&self.key_path(name), key::parse_pem)
     }
 
-    /// Makes a new key, and writes it to `NAME.key`. An existing key is never used instead: it may have
+    /// Generates a key, and writes it to `NAME.key`. An existing key is never reused: it may have
     /// been stolen, and its certificate removed for that reason.
     pub(crate) fn create_key(&self, name: &str, if_exists: IfExists) -> Result<KeyPair, CliError> {
         let key = generate_key()?;
@@ -165,13 +165,13 @@ impl TlsDirectory {
         self.write_file(&self.pem_path(name), &text, PUBLIC_MODE, if_exists)
     }
 
-    /// The lists of revoked certificates, if the file exists.
+    /// Reads the revocation lists, if the file exists.
     pub(crate) fn read_revocations(&self) -> Result<Option<RevocationLists>, CliError> {
         parse_file(&self.revoked_path, RevocationLists::from_pem)
     }
 
-    /// The lists of revoked certificates, to which `authority` may add others. Fails if the file is
-    /// missing: a new one would accept again what was revoked earlier.
+    /// Reads the revocation lists so that `authority` can extend them. Fails if the file is
+    /// missing, since a new file would make previously revoked certificates valid again.
     pub(crate) fn require_revocations(
         &self,
         authority: &CertificateAuthority,
@@ -193,7 +193,7 @@ impl TlsDirectory {
         }
     }
 
-    /// Adds the list of an authority that hasn't revoked anything yet.
+    /// Adds an empty list for a CA that hasn't revoked anything yet.
     pub(crate) fn init_revocations(
         &self,
         authority: &CertificateAuthority,
@@ -208,7 +208,7 @@ impl TlsDirectory {
         self.write_file(&self.revoked_path, &revocations.to_pem(), PUBLIC_MODE, IfExists::Replace)
     }
 
-    /// The CA with its private key.
+    /// Loads the CA with its private key.
     pub(crate) fn load_authority(&self) -> Result<CertificateAuthority, CliError> {
         let missing_error = |path: &Path| {
             CliError::new(Code::Configuration, format!("{} is missing", path.display())).hint(
@@ -230,7 +230,7 @@ impl TlsDirectory {
         }
     }
 
-    /// The CA with its private key, for new certificates. Fails if it has expired.
+    /// Loads the CA for signing new certificates. Fails if it has expired.
     pub(crate) fn load_unexpired_authority(&self) -> Result<CertificateAuthority, CliError> {
         let authority = self.load_authority()?;
         if authority.certificate.not_after > SystemTime::now() {
@@ -241,7 +241,7 @@ impl TlsDirectory {
         }
     }
 
-    /// Writes a file that appears as a whole and durably, or not at all.
+    /// Writes a file atomically and durably.
     fn write_file(
         &self,
         path: &Path,
@@ -259,7 +259,7 @@ impl TlsDirectory {
     }
 }
 
-/// The error for a file that isn't to be replaced.
+/// Builds the error for a file that must not be overwritten.
 pub(crate) fn file_exists_error(path: &Path) -> CliError {
     CliError::new(Code::FileExists, format!("{} exists already", path.display())).hint(
         "it is unchanged: `raft-ctl tls renew` replaces certificates; remove a key that has none",
@@ -280,13 +280,14 @@ fn parse_file<T>(
 }
 
 fn write_atomically(path: &Path, text: &str, mut mode: u32, if_exists: IfExists) -> io::Result<()> {
-    // The parent of a name alone is empty.
+    // The parent of a bare file name is empty.
     let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty());
     let directory = directory.unwrap_or(Path::new("."));
-    // At first only the owner can read it.
+    // The temporary file is initially readable only by its owner.
     let mut file = NamedTempFile::new_in(directory)?;
     file.write_all(text.as_bytes())?;
-    // A service that could read the earlier file can read the new one.
+    // Preserve ownership and group access, so that a service that could read the old file can read
+    // the new one.
     if if_exists == IfExists::Replace
         && let Ok(old_metadata) = fs::metadata(path)
     {

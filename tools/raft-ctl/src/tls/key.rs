@@ -1,7 +1,7 @@
-//! Reads private keys in the forms that a node accepts: PKCS #8, SEC1 and PKCS #1.
+//! Parses private keys in the formats that a node accepts: PKCS #8, SEC1 and PKCS #1.
 //!
-//! `rcgen` reads only PKCS #8. That form is a key in one of the two others together with the name
-//! of its algorithm. So such a key is wrapped:
+//! `rcgen` reads only PKCS #8, which is a SEC1 or PKCS #1 key together with an algorithm
+//! identifier. Keys in those two formats are therefore wrapped:
 //!
 //! ```text
 //! SEQUENCE { version 0, SEQUENCE { algorithm }, OCTET STRING { the key in SEC1 or PKCS #1 } }
@@ -9,7 +9,7 @@
 
 use rcgen::KeyPair;
 
-// Tags of DER.
+// DER tags.
 const SEQUENCE: u8 = 0x30;
 const OCTET_STRING: u8 = 0x04;
 
@@ -25,7 +25,7 @@ const RSA: &[u8] = b"\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x01\x01\x05\x00";
 const UNUSABLE_KEY_MESSAGE: &str =
     "the private key is damaged, has a password, or is of a kind that isn't supported";
 
-/// Reads the first private key of a PEM file. The error never quotes the file.
+/// Parses the first private key in a PEM file. The error never quotes the file.
 pub(super) fn parse_pem(text: &[u8]) -> Result<KeyPair, String> {
     let sections = pem::parse_many(text).map_err(|_| "not a PEM file")?;
     let section = sections.iter().find(|section| section.tag().ends_with("PRIVATE KEY"));
@@ -47,10 +47,10 @@ fn wrap_in_pkcs8(algorithm: &[u8], key: &[u8]) -> Vec<u8> {
     encode_der(SEQUENCE, &[VERSION_0, &algorithm, &key].concat())
 }
 
-/// Encodes a value of DER: its tag, its length, and its content.
+/// Encodes a DER value: tag, length and content.
 fn encode_der(tag: u8, content: &[u8]) -> Vec<u8> {
-    /// A shorter length is a single byte. For a longer one, that byte has this bit, and says how many
-    /// bytes of the length follow.
+    /// A length below this value is encoded as a single byte. Otherwise the first byte has this bit
+    /// set, and gives the number of length bytes that follow.
     const LONG_FORM: u8 = 0x80;
 
     let mut encoded = vec![tag];

@@ -1,4 +1,5 @@
-//! The certificates of a cluster and their directory.
+//! Creates, parses and stores a cluster's certificates, keys and revocation lists, for the `tls`
+//! commands.
 
 mod authority;
 mod certificate;

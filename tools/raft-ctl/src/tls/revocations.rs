@@ -1,4 +1,4 @@
-//! Revocation lists (CRL): which certificates are no longer valid, although their time isn't over.
+//! Certificate revocation lists (CRLs), which invalidate certificates before they expire.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +23,7 @@ struct Crl {
     der: Vec<u8>,
     /// The name of the CA that has signed the list.
     issuer: Vec<u8>,
-    /// The revoked certificates, and since when.
+    /// The revocation time of each revoked certificate.
     revoked: BTreeMap<CertificateSerial, OffsetDateTime>,
 }
 
@@ -50,12 +50,11 @@ impl RevocationLists {
         self.0.iter().any(|list| list.revoked.contains_key(&certificate.serial))
     }
 
-    /// How many certificates are revoked.
     pub(crate) fn revoked_count(&self) -> u64 {
         self.0.iter().map(|list| list.revoked.len() as u64).sum()
     }
 
-    /// Revokes certificates that `authority` has signed, and all that they have renewed.
+    /// Revokes certificates signed by `authority`, along with the predecessors that they renewed.
     pub(crate) fn revoke(
         &mut self,
         authority: &CertificateAuthority,
@@ -73,7 +72,7 @@ impl RevocationLists {
         }
         let crl = CertificateRevocationListParams {
             this_update: now,
-            // No list is published at fixed times, so this one is good for as long as its signer.
+            // Lists aren't published on a schedule, so this one stays valid for as long as its CA.
             next_update: authority.certificate.not_after.into(),
             crl_number: SerialNumber::from(u64::try_from(now.unix_timestamp()).unwrap_or(0)),
             issuing_distribution_point: None,

@@ -1,13 +1,12 @@
-//! For whom a certificate is.
+//! The subjects that certificates are issued to, and the names of their files.
 
 use std::net::IpAddr;
 
 use raft_client::tls::{CertificateName, CertificateSubject};
 
-/// How the names of the files of gates begin.
 const GATE_FILE_PREFIX: &str = "gate-";
 
-/// For whom a certificate is.
+/// The entity that a certificate identifies.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Subject {
     /// A node or a user of a cluster.
@@ -17,7 +16,7 @@ pub(crate) enum Subject {
 }
 
 impl Subject {
-    /// The name of its files, without their endings.
+    /// Returns the file stem of the subject's certificate and key.
     pub(crate) fn file_stem(&self) -> String {
         match self {
             Subject::Member(name) => match name.subject() {
@@ -28,16 +27,16 @@ impl Subject {
         }
     }
 
-    /// The host of a gate, if its files have this name.
+    /// Extracts the host from a file stem of the form `gate-HOST`.
     pub(crate) fn parse_gate_host(stem: &str) -> Option<&str> {
         let host = stem.strip_prefix(GATE_FILE_PREFIX)?;
-        // With the name of a node, whoever has the key could pretend to be that node.
+        // If the host were a node's name, anyone with the gate's key could impersonate that node.
         let is_member = host.parse::<CertificateName>().is_ok();
         (is_valid_host(host) && !is_member).then_some(host)
     }
 }
 
-/// Whether this can be a host name or an IP address.
+/// Whether `text` is a valid host name or IP address.
 fn is_valid_host(text: &str) -> bool {
     let is_label = |label: &str| {
         let is_label_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);

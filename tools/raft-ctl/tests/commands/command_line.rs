@@ -1,11 +1,11 @@
-//! How the program handles other names of commands, the environment, and shell completion.
+//! Tests of command aliases, environment variables and shell completion.
 
 use std::io::Write;
 use std::process::{Command, Stdio};
 
 use crate::support::{FakeCluster, NodeBehavior, raft_ctl, raft_ctl_command};
 
-/// The variables of all options.
+/// The environment variables of all options, with sample values.
 const ENV_VARS: &[(&str, &str)] = &[
     ("RAFT_CONFIG", ""),
     ("RAFT_NODE", "1"),
@@ -21,7 +21,7 @@ const ENV_VARS: &[(&str, &str)] = &[
     ("RAFT_DRY_RUN", "0"),
 ];
 
-/// The exit code and the answer.
+/// Runs `raft-ctl`, and returns its exit code and standard output.
 fn run_with_env(cluster: &FakeCluster, variables: &[(&str, &str)], args: &[&str]) -> (i32, String) {
     let mut command = raft_ctl_command(args);
     command.env("RAFT_ENDPOINTS", cluster.endpoint());
@@ -52,11 +52,11 @@ fn env_vars_supply_missing_options() {
     let cluster = FakeCluster::start(NodeBehavior::Healthy);
     let session = [("RAFT_CLIENT_ID", "job")];
     for _ in 0..2 {
-        // The request takes effect once, and each repetition gets the same answer.
+        // The request takes effect once, and each retry gets the same response.
         let (code, stdout) = run_with_env(&cluster, &session, &["incr", "n", "--seq", "1"]);
         assert_eq!((code, stdout.as_str()), (0, "1\n"));
     }
-    // A script that has lost the number must not change anything without it.
+    // A script that has lost its sequence number must not write without one.
     let missing_seq = [("RAFT_CLIENT_ID", "job"), ("RAFT_SEQ", "")];
     assert_eq!(run_with_env(&cluster, &missing_seq, &["incr", "n"]).0, 2);
     assert_eq!(run_with_env(&cluster, &session, &["get", "n"]), (0, "1\n".to_owned()));

@@ -1,4 +1,4 @@
-//! What operators use at a terminal: `du`, `log-level`, `top` and `shell`.
+//! Tests of the commands that operators use interactively: `du`, `log-level`, `top` and `shell`.
 
 use std::fs;
 use std::io::Write;
@@ -11,7 +11,7 @@ use crate::support::{
     run_on_terminal, terminal_output, wait_until,
 };
 
-/// Runs the program on a terminal, with what is typed there.
+/// Runs a subcommand on a terminal, and types `keystrokes` into it.
 fn run_interactive(
     cluster: &FakeCluster,
     subcommand: &str,
@@ -107,7 +107,7 @@ fn shell_script_shares_connection_and_stops_at_first_failure() {
 #[test]
 fn shell_rejects_invalid_usage() {
     let cluster = FakeCluster::start(NodeBehavior::Healthy);
-    // The next command isn't the value.
+    // `put` must not read the next command as its value.
     let output = cluster.run_with_input(&["shell"], b"put a\nput b 1\n");
     output.expect_code(2).expect_stderr("standard input has the commands, not a value");
     let output = cluster.run_with_input(&["shell"], b"put b 1\nput 'c\n");
@@ -138,7 +138,7 @@ fn ctrl_c_interrupts_pending_request() {
     assert!(stderr.contains("interrupted in line 1 of standard input; the rest"), "{stderr}");
 }
 
-/// Runs a shell whose commands know its process id.
+/// Builds a `raft-ctl shell` command that exports its process id as `SHELL_ID`.
 fn shell_exporting_pid(cluster: &FakeCluster) -> Command {
     let mut command = command_with_default_signals("sh");
     command
@@ -148,7 +148,7 @@ fn shell_exporting_pid(cluster: &FakeCluster) -> Command {
     command
 }
 
-/// Succeeds, although Ctrl-C was pressed meanwhile.
+/// A command that sends SIGINT to its shell, as Ctrl-C does, and then succeeds.
 const INTERRUPTING_COMMAND: &str = "lock l -- sh -c 'kill -INT $SHELL_ID'";
 
 #[test]
@@ -200,7 +200,7 @@ fn prompt_requests_share_one_connection() {
     let (code, screen) = run_interactive(&cluster, "shell", "incr n\nincr n\nexit\n", &state_dir);
     assert_eq!(code, 0, "{screen}");
     assert_eq!(cluster.run_line("get n").stdout, "2\n", "{screen}");
-    // `get` has opened the other one.
+    // The second connection is from the `get` above.
     assert_eq!(cluster.connection_count(), 2);
 }
 
@@ -216,7 +216,7 @@ fn prompt_history_omits_commands_with_values() {
     assert!(screen.contains("voters up"), "{screen}");
     let history = fs::read_to_string(directory.path().join("raft-ctl/history")).unwrap();
     assert_eq!(history, "#V2\nget a\nhealth\nexit\n");
-    // The first arrow brings back `exit`, the second one `health`.
+    // The first Up arrow recalls `exit`, and the second one `health`.
     let (code, screen) = run_interactive(&cluster, "shell", "\x1b[A\x1b[A\nexit\n", &state_dir);
     assert_eq!((code, screen.matches("voters up").count()), (0, 1), "{screen}");
 }

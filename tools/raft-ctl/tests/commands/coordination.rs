@@ -1,4 +1,4 @@
-//! Transactions, times to live, sessions and locks: what the commands print, and their exit codes.
+//! Tests of the output and exit codes of the commands for transactions, TTLs, sessions and locks.
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Read, Write};
@@ -117,7 +117,7 @@ fn sessions_are_opened_listed_and_closed_and_report_outcomes() {
     run_with_seq("outcome", 1).expect_code(0);
     assert_eq!(cluster.run_ok("session close job"), "closed\n");
     run_with_seq("outcome", 1).expect_code(5);
-    // A repeated request of the closed session has no effect, whatever its number.
+    // A retried request of the closed session has no effect, whatever its sequence number.
     let output = cluster.run_line("put k late --client-id job --seq 1");
     output.expect_code(5).expect_stderr("Open a new session with `raft-ctl session open`");
     cluster.run_ok("session open job");
@@ -156,7 +156,7 @@ fn lock_passes_token_to_command_and_returns_its_exit_code() {
 #[test]
 fn lock_queue_ignores_keys_without_open_session() {
     let cluster = FakeCluster::start(NodeBehavior::Healthy);
-    // The last key looks like a place in the queue, as after an import, but belongs to no session.
+    // The last key looks like a waiter's key, as after an import, but belongs to no session.
     for key in ["l/last", "l/lock-timeout", "l/lock-0123456789abcdeF", "l/lock-0123456789abcdef"] {
         cluster.run(&["put", key, "30s"]).expect_code(0);
         assert_eq!(cluster.run_line("elect l").expect_code(1).stdout, "", "{key}");
@@ -182,7 +182,7 @@ fn locks_whose_names_nest_do_not_block_each_other() {
 fn lock_lost_during_command_is_reported() {
     let cluster = FakeCluster::start(NodeBehavior::Healthy);
     let raft_ctl = format!("{RAFT_CTL_BIN} -e {}", cluster.endpoint());
-    // Its place in the queue is a key that ends with the name of its session.
+    // The holder's key in the lock queue ends with the name of its session.
     let script = format!(
         "key=$({raft_ctl} scan l/ --keys-only); session=${{key#*/}}; {raft_ctl} session close \
          ${{session%\\\"}}"
@@ -205,8 +205,8 @@ fn elected_candidate_is_visible_while_command_runs() {
     cluster.run_line("elect chair").expect_code(1);
 }
 
-/// Starts the program, through another one if `wrapper` names one, and returns the first line that it
-/// prints.
+/// Spawns `raft-ctl`, through the `wrapper` command unless that is empty. Returns the child and the
+/// first line that it prints.
 fn spawn_and_read_line(cluster: &FakeCluster, wrapper: &[&str], args: &[&str]) -> (Child, String) {
     let endpoint = cluster.endpoint();
     let argv = [wrapper, &[RAFT_CTL_BIN, "-e", &endpoint], args].concat();
@@ -230,8 +230,7 @@ fn process_state(pid: &str) -> Option<(char, Pid)> {
     (state != 'Z').then_some((state, parent))
 }
 
-/// A command that continues when the shell that has started it ends. `timeout` has a process group
-/// of its own.
+/// Commands that outlive the shell that started them. `timeout` creates its own process group.
 const BACKGROUND_COMMANDS: [&str; 3] =
     ["sleep 600", "timeout 600 sleep 600", "sh -c 'kill -STOP $$; exec sleep 600'"];
 
@@ -257,7 +256,7 @@ fn command_exits_when_lock_holder_is_killed() {
     {
         let signal = if index % 2 == 0 { Signal::KILL } else { Signal::USR1 };
         let script = format!("{background} & echo $!; wait");
-        // After its holder was killed, the lock isn't free at once.
+        // Use a new lock each time, since a killed holder's lock isn't released immediately.
         let name = format!("l{index}");
         let (mut holder, pid) =
             spawn_and_read_line(&cluster, &[], &["lock", &name, "--", "sh", "-c", &script]);
@@ -280,13 +279,13 @@ fn command_does_not_outlive_lock_when_its_parent_is_killed() {
     assert_eq!(process_state(&pid), None, "it works on without the lock");
 }
 
-/// Root without the permission to signal processes of other users.
+/// A wrapper that runs a command as root without the capability to signal other users' processes.
 const WITHOUT_CAP_KILL: [&str; 3] = ["setpriv", "--bounding-set=-kill", "--inh-caps=-kill"];
 
 #[test]
 #[ignore = "needs root"]
 fn lock_is_held_while_command_cannot_be_signalled() {
-    // As with a command that sudo runs: another user's, which raft-ctl may not signal.
+    // As under sudo, the command belongs to another user, so raft-ctl isn't allowed to signal it.
     let as_other_user = "setpriv --reuid 65534 --clear-groups sh -c 'echo $$; exec sleep 600'";
     let probe = ["--reuid", "65534", "--clear-groups", "true"];
     let probe = Command::new(WITHOUT_CAP_KILL[0]).args(&WITHOUT_CAP_KILL[1..]).args(probe).status();
@@ -309,7 +308,7 @@ fn lock_is_held_while_command_cannot_be_signalled() {
 #[test]
 fn lock_holder_survives_sighup_under_nohup() {
     let cluster = FakeCluster::start(NodeBehavior::Healthy);
-    // If the signal had an effect, the command would be terminated well within its second.
+    // If the signal had an effect, the command would be terminated well before its sleep ends.
     let script = "echo begun; sleep 1; exit 7";
     let args = ["lock", "l", "--", "sh", "-c", script];
     for (wrapper, code) in [(&["nohup"][..], 7), (&[], 143)] {
@@ -335,7 +334,7 @@ fn command_exit_is_detected_when_sigchld_is_ignored() {
     }
 }
 
-/// Runs a shell script on a terminal of its own, and returns the other end of the terminal.
+/// Spawns a shell script with a new controlling terminal, and returns the terminal's master side.
 fn spawn_on_terminal(cluster: &FakeCluster, script: &str) -> (Child, File) {
     let (master, slave) = open_pty();
     let raft_ctl = format!("{RAFT_CTL_BIN} -e {}", cluster.endpoint());

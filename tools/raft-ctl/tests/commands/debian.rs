@@ -1,5 +1,5 @@
-//! The scripts and units of the Debian package, without systemd. `tools/debian/test` runs them
-//! with it.
+//! Tests of the Debian packages' scripts and unit files, without systemd. `tools/debian/test` runs
+//! them under systemd.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
@@ -14,7 +14,7 @@ fn packaging_path(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../debian").join(name)
 }
 
-/// The values of a key in a unit of this package.
+/// Returns the values of `key` in a systemd unit. `unit` is relative to the raft-ctl package.
 fn unit_values(unit: &str, key: &str) -> Vec<String> {
     let text = fs::read_to_string(packaging_path("raft-ctl").join(unit)).unwrap();
     let lines = text.lines().filter_map(|line| line.strip_prefix(key)?.strip_prefix('='));
@@ -64,7 +64,7 @@ fn client_tls_script_mirrors_only_client_files() {
     fs::set_permissions(source_dir.join("client.key"), Permissions::from_mode(0o640)).unwrap();
     sync_and_check(&client_files);
 
-    // Clients load a file again whenever it is another one.
+    // Unchanged files must keep their inode, since clients reload a file whenever it is replaced.
     let inode = || copy_dir.join("client.pem").metadata().unwrap().ino();
     let original_inode = inode();
     fs::remove_file(source_dir.join("revoked.pem")).unwrap();
@@ -106,11 +106,11 @@ fn gate_tls_script_copies_all_but_node_and_ca_keys() {
     assert_eq!(inode(), original_inode);
 }
 
-/// What a package's `prerm` tells systemd.
+/// Runs a package's `prerm` script, and returns the arguments of its `systemctl` calls.
 fn run_prerm(package: &str, action: &str) -> String {
     deadline::start();
     let script = fs::read_to_string(packaging_path(package).join("prerm")).unwrap();
-    // As if systemd ran here.
+    // Pretend that systemd is running.
     let script = script.replace("/run/systemd/system", "/");
     let script = format!("systemctl() {{ echo \"$@\"; }}\n{script}");
     let output = Command::new("sh").args(["-c", &script, "prerm", action]).output().unwrap();

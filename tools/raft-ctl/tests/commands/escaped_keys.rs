@@ -1,4 +1,4 @@
-//! Keys that are given as they are printed.
+//! Tests of `--escaped`, which accepts keys in the escaped form in which they are printed.
 
 use crate::support::{FakeCluster, NodeBehavior};
 

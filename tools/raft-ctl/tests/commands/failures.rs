@@ -1,4 +1,4 @@
-//! How commands fail: the exit code, the JSON object, and the text.
+//! Tests of how commands report errors: the exit code, the JSON object and the message.
 
 use std::process::Stdio;
 use std::thread;
@@ -12,7 +12,8 @@ use crate::support::{
     split_args, voter,
 };
 
-/// Checks that the command fails with this exit code and error code, in both forms.
+/// Asserts that a command failed with this exit code and error code, and reported it both as JSON
+/// and as text.
 #[track_caller]
 fn assert_error(
     output: ProcessOutput,
@@ -129,7 +130,7 @@ fn missing_leader_is_reported() {
 
 #[test]
 fn unresolvable_leader_is_not_reported_as_election() {
-    // No DNS label is that long, so the look-up fails without asking a server.
+    // No DNS label can be that long, so the lookup fails without querying a server.
     let address = format!("{}.invalid:3111", "x".repeat(64));
     let leader = raft_model::MemberInfo { address: address.clone(), ..voter(9, 9, 1) };
     let cluster = FakeCluster::with_peers(NodeBehavior::Follower, &[leader]);
@@ -172,7 +173,8 @@ fn each_rejection_has_its_code_and_hint() {
     let bench = "bench put --clients 1 --seconds 1 --warm-up 0 --no-limits";
     let oversized_bench = format!("{bench} --depth 1 --value-size 2MiB");
     for (behavior, line, exit_code, error_code, expected) in [
-        // The last attempt is shorter than the node takes, but the node isn't said to be down.
+        // The last attempt times out before the node responds, but the node must not be reported as
+        // down.
         (NodeBehavior::SlowLeaderless, "-t 1s snapshot trigger", 4, "no_leader", ""),
         (NodeBehavior::Bootstrapping, put, 4, "not_formed", nothing_written),
         (NodeBehavior::RejectRequests(RejectionCode::Busy), put, 4, "busy", nothing_written),
@@ -329,7 +331,7 @@ fn signals_do_not_extend_timeout() {
         if let Some(status) = child.try_wait().unwrap() {
             break status;
         }
-        // The program may not handle signals before it has sent its request.
+        // The signal handlers might not be installed until the request has been sent.
         if cluster.request_count() > 0 {
             kill_process(Pid::from_child(&child), Signal::HUP).unwrap();
         }

@@ -1,4 +1,4 @@
-//! The commands that show the cluster: what they print, and their exit codes.
+//! Tests of the output and exit codes of the commands that inspect or benchmark a cluster.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
@@ -63,7 +63,7 @@ fn health_reports_missing_or_old_backup() {
     for (name, age_days, expected) in [
         ("other", 0, "there is no backup"),
         ("old.snap", 3, "the newest backup is 3d 0h old"),
-        // The clock was set back since.
+        // The clock was set back after this file was written.
         ("future.snap", -9, "the newest backup is 3d 0h old"),
         ("new.snap", 1, ""),
     ] {
@@ -337,7 +337,7 @@ fn open_loop_bench_does_not_exceed_its_rate() {
     let output = cluster.run_line(&format!("bench put {load} --no-limits --json")).expect_code(0);
     let rate = output.stdout.split("\"ops_per_second\":").nth(1).unwrap();
     let rate: f64 = rate.split(',').next().unwrap().parse().unwrap();
-    // A busy machine makes this slower, but never faster.
+    // A busy host can lower the rate, but never raise it.
     assert!((50.0..=510.0).contains(&rate), "{rate}");
 }
 

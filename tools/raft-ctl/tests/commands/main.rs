@@ -1,5 +1,5 @@
-//! Tests of the whole program: what each command prints and how it exits, against a node with the
-//! real store.
+//! End-to-end tests of the output and exit codes of `raft-ctl`, run against a fake node that is
+//! backed by the real key-value store.
 
 #![allow(clippy::unwrap_used, reason = "the helpers of tests may panic, too")]
 

@@ -1,4 +1,4 @@
-//! What commands print on standard error while they run.
+//! Tests of the notices and warnings that commands print to standard error while they run.
 
 use std::io::{BufRead, BufReader, Read};
 use std::net::{Ipv4Addr, TcpListener};
@@ -26,7 +26,7 @@ fn waiting_command_prints_endpoints_being_tried() {
         let output = raft_ctl(&[&args[..], &["--json"]].concat(), b"");
         assert!(output.stderr.starts_with("error: "), "{command:?}: {}", output.stderr);
     };
-    // Each waits for its whole timeout.
+    // Run the cases in parallel, since each waits for its full timeout.
     std::thread::scope(|scope| {
         for (command, notice) in cases {
             scope.spawn(move || check(command, notice));

@@ -1,4 +1,5 @@
-//! The commands that read a data directory, with one that the real storage has written.
+//! Tests of the commands that read a data directory offline. The directories are written by the
+//! real storage layer.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,7 +15,7 @@ use raft_storage::{
 
 use crate::support::{log_time_at, member, raft_ctl, run_with_path};
 
-/// A directory with a bootstrap entry and three commands in two blocks.
+/// Creates a data directory with a bootstrap entry and three commands in two blocks.
 pub(crate) fn create_data_dir() -> (tempfile::TempDir, PathBuf) {
     let parent = tempfile::tempdir().unwrap();
     let path = parent.path().join("3");
@@ -97,7 +98,7 @@ pub(crate) fn sample_bootstrap() -> Bootstrap {
     }
 }
 
-/// The only segment that holds entries.
+/// Returns the path of the only segment that holds entries.
 fn first_segment_path(path: &Path) -> PathBuf {
     let mut paths: Vec<PathBuf> = fs::read_dir(path.join("log"))
         .unwrap()
@@ -128,7 +129,7 @@ fn log_dump_prints_decoded_entries() {
     assert_eq!(lines.len(), 6);
 }
 
-/// After a cluster was off for a month, its log time is a month early.
+/// After a cluster has been down for a month, its log time is a month behind the wall clock.
 #[test]
 fn log_time_is_never_shown_as_a_date() {
     let (_parent, path) = create_data_dir();
@@ -220,7 +221,7 @@ fn log_tail_and_stat_report_last_entries_and_kinds() {
     assert!(output.stdout.lines().all(|line| line.len() <= 80), "{}", output.stdout);
 }
 
-/// An entry of another leader after the last one.
+/// Appends entry 5, as written by the leader of `term`.
 fn append_entry(path: &Path, term: u64) {
     let OpenOutcome::Recovered(mut storage) = open_data_dir(path) else { panic!("it has a log") };
     let mut payload = Vec::new();
@@ -371,7 +372,7 @@ fn check_disk_measures_and_leaves_no_files() {
     assert_eq!(missing_dir_output.code, 8, "{missing_dir_output:?}");
 }
 
-/// An event of node 3, in milliseconds after a moment.
+/// Returns the JSON line for an event of node 3, `offset_ms` after a fixed time.
 fn event_line(offset_ms: u64, name: &str) -> String {
     format!(
         "{{\"v\":1,\"time\":\"2026-11-23T13:05:17.{offset_ms:03}Z\",\"level\":\"info\",\"node\":3,\

@@ -1,4 +1,4 @@
-//! The packages that `cargo package` makes of this repository.
+//! Tests of the crates that `cargo package` builds from this repository.
 
 use std::path::Path;
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! `user` and `role`: what they change, print and refuse.
+//! Tests of the `user` and `role` commands: their effects, output and errors.
 
 use crate::support::{FakeCluster, NodeBehavior};
 

@@ -1,4 +1,4 @@
-//! `recover`, with directories that the real storage has written.
+//! Tests of `recover`, on data directories written by the real storage layer.
 
 use std::fs;
 use std::path::Path;
@@ -14,7 +14,7 @@ fn run_recover(args: &[&str]) -> ProcessOutput {
     raft_ctl(&[&["recover"], args].concat(), b"")
 }
 
-/// The text value of a JSON key.
+/// Extracts the string value of `key` from a JSON document.
 fn json_string_field<'a>(json: &'a str, key: &str) -> &'a str {
     let (_, rest) = json.split_once(&format!("\"{key}\":\"")).expect("the key is there");
     rest.split('"').next().expect("it ends")
@@ -96,7 +96,7 @@ fn apply_rejects_directory_changed_since_plan() {
     let plan_output =
         run_recover(&["plan", "--no-probe", "--json", "--save", &plan_file, &path_string(&path)]);
     let hash = json_string_field(&plan_output.stdout, "hash").to_owned();
-    // A start of the node changes the plan, but not the log that it is for.
+    // Starting the node changes the plan, but not the log that the plan applies to.
     drop(open_data_dir(&path));
     let rejected =
         run_recover(&["apply", "--no-probe", "--plan", &hash, "--json", &path_string(&path)]);

@@ -1,4 +1,4 @@
-//! `repair`, with directories that the real storage has written.
+//! Tests of `repair`, on data directories written by the real storage layer.
 
 use std::fs;
 
@@ -11,7 +11,7 @@ use crate::support::raft_ctl;
 #[test]
 fn unrepairable_corruption_is_reported() {
     let (parent, path) = create_data_dir();
-    // The node no longer knows its term, and perhaps not its vote.
+    // With an older hard state, the node has lost its term, and perhaps its vote.
     let older_dir = parent.path().join("older");
     let OpenOutcome::Empty(empty_dir) = open_data_dir(&older_dir) else {
         panic!("the directory is new")

@@ -1,4 +1,4 @@
-//! The key-value commands: what they print as text and as JSON, and their exit codes.
+//! Tests of the key-value commands: their text and JSON output, and their exit codes.
 
 use crate::support::{FakeCluster, NodeBehavior, raft_ctl, split_args};
 
@@ -157,7 +157,7 @@ fn scan_resumed_on_lagging_node_reports_lower_read_index() {
         cluster
     };
     let behind = start_with_data(NodeBehavior::Healthy);
-    // The first node to ask is chosen at random.
+    // The client picks its first node at random, so repeat until it has picked `ahead`.
     loop {
         let ahead = start_with_data(NodeBehavior::DisconnectAfter(5));
         ahead.run_ok("put later v");

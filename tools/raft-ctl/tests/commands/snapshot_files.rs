@@ -1,4 +1,5 @@
-//! The commands that read a snapshot file, with files that the real storage has written.
+//! Tests of the commands that read a snapshot file. The files are written by the real storage
+//! layer.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,7 +13,7 @@ use raft_wire::RetainedSnapshot;
 use crate::offline::{create_data_dir, open_data_dir, sample_bootstrap};
 use crate::support::run_with_path;
 
-/// A snapshot in a node's directory.
+/// A snapshot file in a temporary data directory.
 pub(crate) struct SnapshotFixture {
     _parent: tempfile::TempDir,
     pub(crate) path: PathBuf,
@@ -38,7 +39,7 @@ impl SnapshotSource for ImageSource {
     }
 }
 
-/// Content that no state machine writes.
+/// Produces content that no state machine would write.
 #[derive(Debug)]
 struct GarbageSource;
 
@@ -53,7 +54,7 @@ impl SnapshotSource for GarbageSource {
     }
 }
 
-/// A state machine after this many entries, each of which has put a key with such a value.
+/// Returns a state machine that has applied `entries` puts, each of a new key with `value`.
 fn populated_machine(entries: u64, value: &[u8]) -> Machine {
     let mut machine = Machine::new();
     for index in 1..=entries {
@@ -74,7 +75,7 @@ fn log_time_at(index: u64) -> LogTime {
     LogTime((1_795_431_917 + index) * 1_000_000_000)
 }
 
-/// A snapshot after this many entries, each of which has put a key with such a value.
+/// Writes a snapshot of the state after `entries` puts, each of a new key with `value`.
 pub(crate) fn create_snapshot(entries: u64, value: &[u8]) -> SnapshotFixture {
     let image = populated_machine(entries, value).image();
     write_snapshot(entries, Box::new(ImageSource(image)))
@@ -170,7 +171,7 @@ fn verify_detects_bit_flips_and_truncation() {
     let snapshot = create_snapshot(200, &[b'v'; 1000]);
     let original = snapshot.read_bytes();
     let last = original.len() - 1;
-    // Offsets in the head, in the first and the last chunk, and in the foot.
+    // Offsets in the header, in the first and the last chunk, and in the footer.
     for (offset, chunk_offset) in [(20, 0), (5000, 4096), (last - 100, 0x2e000), (last, 0)] {
         let mut bytes = original.to_vec();
         bytes[offset] ^= 0x10;
@@ -219,7 +220,7 @@ fn verify_reports_offset_of_each_corruption() {
         fs::write(&snapshot.path, &bytes).unwrap();
         run_with_path(&["snapshot", "verify"], &snapshot.path)
     };
-    // The first chunk, the last one, and the foot.
+    // The first chunk, the last chunk, and the footer.
     let output = corrupt_and_verify(&[5000, last - 100, last]);
     assert_eq!(output.code, 7, "{output:?}");
     let reported_offsets: Vec<&str> = output
@@ -232,7 +233,7 @@ fn verify_reports_offset_of_each_corruption() {
     assert_eq!(output.stdout.matches("\ndamaged: ").count(), 1, "{}", output.stdout);
     let output = run_with_path(&["snapshot", "verify", "--json"], &snapshot.path);
     assert_eq!(output.stdout.matches("\"kind\":\"corrupt\"").count(), 3, "{}", output.stdout);
-    // If the head is bad, nothing says where the rest is.
+    // If the header is corrupt, the other parts can't be located.
     let output = corrupt_and_verify(&[20, 5000]);
     assert_eq!((output.code, output.stdout.matches("BAD  ").count()), (7, 1), "{output:?}");
 }
@@ -249,7 +250,7 @@ fn verify_rejects_invalid_content_with_valid_checksums() {
         "{}",
         output.stdout
     );
-    // The content is of another entry than the head says.
+    // The content is for a different entry than the header claims.
     let image = populated_machine(3, b"v").image();
     let snapshot = write_snapshot(200, Box::new(ImageSource(image)));
     let output = run_with_path(&["snapshot", "verify"], &snapshot.path);

@@ -1,4 +1,5 @@
-//! `snapshot save`: a saved file is complete or doesn't exist, whatever happens meanwhile.
+//! Tests that `snapshot save` leaves either a complete file or none, whatever fails during the
+//! download.
 
 use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
@@ -19,7 +20,7 @@ use crate::support::{
 
 const CHUNK_BYTES: u64 = MAX_CHUNK_BYTES as u64;
 
-/// A directory for saved files.
+/// A temporary directory, and the path in it to which a snapshot is saved.
 struct SaveTarget {
     directory: tempfile::TempDir,
     path: PathBuf,
@@ -32,7 +33,7 @@ impl SaveTarget {
         SaveTarget { directory, path }
     }
 
-    /// Runs `snapshot save` of the file against the nodes.
+    /// Runs `snapshot save` against `nodes`.
     fn save(&self, nodes: &[&FakeCluster], extra_args: &[&str]) -> ProcessOutput {
         let endpoints = endpoints(nodes);
         let path = self.path.display().to_string();
@@ -40,7 +41,6 @@ impl SaveTarget {
         raft_ctl(&[&command[..], extra_args].concat(), b"")
     }
 
-    /// The names of all files in the directory.
     fn file_names(&self) -> Vec<String> {
         let entries = fs::read_dir(self.directory.path()).unwrap();
         entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect()
@@ -183,7 +183,7 @@ fn download_fails_over_to_node_that_gets_snapshot_late() {
 fn snapshot_deleted_during_download_leaves_no_file() {
     let (snapshot, target) = (sample_snapshot(), SaveTarget::new());
     let leader = start_leader(&snapshot, TransferFault::DeletedFrom(CHUNK_BYTES * 3 / 2));
-    // The other node keeps only another snapshot.
+    // The follower has only an older snapshot.
     let older = create_snapshot(100, b"v");
     let snapshots = [(older.metadata, older.read_bytes())];
     let follower = FakeCluster::with_snapshot_files(
@@ -289,7 +289,7 @@ fn corrupt_download_is_rejected() {
         7,
         "corrupt",
     );
-    // The file is valid, but it isn't the one that the node has named.
+    // The file is valid, but it isn't the snapshot that the node listed.
     let different = create_snapshot(200, &[b'w'; 1000]);
     let mismatched_node = start_leader(&(snapshot.0, different.read_bytes()), TransferFault::None);
     target.assert_save_fails(&[&mismatched_node], &[], 7, "corrupt");

@@ -1,4 +1,4 @@
-//! Taking and listing snapshots.
+//! Tests of `snapshot trigger` and `snapshot ls`.
 
 use raft_wire::RejectionCode;
 
@@ -15,7 +15,7 @@ fn run_against(nodes: &[&FakeCluster], args: &[&str]) -> ProcessOutput {
     raft_ctl(&[&["-e", &endpoints][..], args].concat(), b"")
 }
 
-/// Removes the number after this key, which differs from run to run.
+/// Removes the numeric field `key`, whose value differs from run to run.
 fn remove_json_field(key: &str, json: &str) -> String {
     let (before, rest) = json.split_once(&format!(",\"{key}\":")).unwrap();
     let end = rest.find([',', '}']).unwrap();

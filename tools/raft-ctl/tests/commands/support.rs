@@ -1,5 +1,5 @@
-//! A cluster of one node in this process, with the real store, and functions that run the program
-//! against it.
+//! An in-process fake of a single-node cluster, backed by the real key-value store, and helpers
+//! that run `raft-ctl` against it.
 
 use std::sync::{Arc, OnceLock};
 use std::thread;
@@ -28,39 +28,39 @@ pub(crate) use process::*;
 use raft_test_support::wait;
 pub(crate) use wait::wait_until;
 
-/// How a node misbehaves.
+/// How the fake node responds to connections and requests.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum NodeBehavior {
     Healthy,
-    /// Refuses every connection.
+    /// Rejects every handshake.
     RejectHello(HelloRejection),
-    /// Refuses every request except for its status.
+    /// Rejects every request except status requests.
     RejectRequests(RejectionCode),
-    /// Closes the connection at every change.
+    /// Closes the connection on every write.
     DisconnectOnWrite,
-    /// Answers this many requests, then closes every connection.
+    /// Serves this many requests, then closes every connection.
     DisconnectAfter(u64),
-    /// Answers this many requests, then has no space for changes.
+    /// Serves this many requests, then rejects writes because its disk is full.
     DiskFullAfter(u64),
-    /// Waits for others to form a cluster.
+    /// Waits for its peers to bootstrap a cluster.
     Bootstrapping,
-    /// Has no memory for more data.
+    /// Rejects writes because it is out of memory.
     MemoryFull,
-    /// Refuses every request except for its status, because the user isn't an admin.
+    /// Rejects every request except status requests, because the user isn't an admin.
     PermissionDenied,
-    /// Refuses every request except for its status, because it isn't a key-value store.
+    /// Rejects every request except status requests, because it isn't a key-value store.
     CustomMachine,
     /// Knows no leader.
     Leaderless,
-    /// Knows no leader, and takes 100 ms for each answer, as over a slow network.
+    /// Knows no leader, and delays each response by 100 ms, like a slow network.
     SlowLeaderless,
     /// Follows node 9.
     Follower,
-    /// Answers requests for its status and nothing else.
+    /// Responds only to status requests.
     Unresponsive,
 }
 
-/// How a node sends the bytes of its snapshots.
+/// The fault that the fake node injects when it serves a snapshot. The numbers are byte offsets.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum TransferFault {
     None,
@@ -68,13 +68,13 @@ pub(crate) enum TransferFault {
     DisconnectOnceAt(u64),
     /// Closes the connection whenever this byte or a later one is requested.
     DisconnectFrom(u64),
-    /// Doesn't answer when this byte or a later one is requested.
+    /// Doesn't respond when this byte or a later one is requested.
     StallFrom(u64),
-    /// Has deleted the snapshot when this byte is requested.
+    /// Reports the snapshot as deleted when this byte or a later one is requested.
     DeletedFrom(u64),
     /// Lists the snapshot only from the second request on.
     ListedLate,
-    /// Sends a different byte in place of this one.
+    /// Flips a bit in this byte.
     CorruptAt(u64),
     /// Sends more bytes than the snapshot has.
     ExtraBytes,
@@ -92,18 +92,18 @@ struct NodeState {
     id: u16,
     behavior: NodeBehavior,
     peers: Vec<MemberInfo>,
-    /// The snapshots of the node, the newest first.
+    /// The retained snapshots, newest first.
     snapshots: Vec<RetainedSnapshot>,
-    /// The bytes of each snapshot.
+    /// The contents of each snapshot.
     snapshot_files: Vec<Bytes>,
     transfer_fault: TransferFault,
-    /// The address, known once the node listens.
+    /// Set once the node is listening.
     port: Arc<OnceLock<u16>>,
     machine: Machine,
     index: u64,
-    /// The changes by the entries. Those of the first entry are no longer remembered.
+    /// The encoded watch events. Those of the first entry count as compacted.
     events: Vec<u8>,
-    /// What the node was told to log.
+    /// The log filter, as set by `log-level`.
     log_levels: String,
 }
 
@@ -112,7 +112,7 @@ impl FakeCluster {
         FakeCluster::with_snapshots(1, behavior, Vec::new())
     }
 
-    /// A node that sends the snapshots that it keeps.
+    /// Starts a node that serves the contents of these snapshots.
     pub(crate) fn with_snapshot_files(
         id: u16,
         behavior: NodeBehavior,
@@ -126,12 +126,12 @@ impl FakeCluster {
         )
     }
 
-    /// A new node on this port, which waits until a cluster adds it.
+    /// Starts a new node on `port`, which waits to be added to a cluster.
     pub(crate) fn joining(port: u16, id: u16) -> FakeCluster {
         FakeCluster::start_on_port(port, NodeState::new(id, NodeBehavior::Bootstrapping))
     }
 
-    /// The node with this number, which keeps these snapshots, the newest first.
+    /// Starts a node that lists these snapshots, given newest first.
     pub(crate) fn with_snapshots(
         id: u16,
         behavior: NodeBehavior,
@@ -140,7 +140,7 @@ impl FakeCluster {
         FakeCluster::start_on_port(0, NodeState { snapshots, ..NodeState::new(id, behavior) })
     }
 
-    /// Node 1 of a cluster that has other members, too.
+    /// Starts node 1 of a cluster whose other members are `peers`.
     pub(crate) fn with_peers(behavior: NodeBehavior, peers: &[MemberInfo]) -> FakeCluster {
         FakeCluster::start_on_port(
             0,
@@ -148,7 +148,7 @@ impl FakeCluster {
         )
     }
 
-    /// A node that accepts only connections with TLS.
+    /// Starts a node that accepts only TLS connections.
     pub(crate) fn with_tls(credentials: Credentials) -> FakeCluster {
         let accept = move |socket| -> Box<dyn fake::AcceptedStream> {
             Box::new(TlsStream::new(credentials.accept(), socket))
@@ -176,7 +176,6 @@ impl FakeCluster {
         format!("127.0.0.1:{}", self.port)
     }
 
-    /// How many requests have arrived.
     pub(crate) fn request_count(&self) -> usize {
         self.node.request_count()
     }
@@ -186,7 +185,7 @@ impl FakeCluster {
         self.node.hellos().len()
     }
 
-    /// The offsets at which bytes of snapshots were requested, in this order.
+    /// Returns the offsets of all snapshot chunk requests, in order of arrival.
     pub(crate) fn requested_offsets(&self) -> Vec<u64> {
         let offset = |request: &Request| match request.body {
             RequestBody::SnapshotPiece { offset, .. } => Some(offset),
@@ -195,17 +194,17 @@ impl FakeCluster {
         self.node.requests().iter().filter_map(offset).collect()
     }
 
-    /// Runs the program against this cluster.
+    /// Runs `raft-ctl` against this cluster.
     pub(crate) fn run(&self, args: &[&str]) -> ProcessOutput {
         self.run_with_input(args, b"")
     }
 
-    /// The same for arguments that are separated by spaces.
+    /// Like `run`, with the arguments in one space-separated string.
     pub(crate) fn run_line(&self, line: &str) -> ProcessOutput {
         self.run(&split_args(line))
     }
 
-    /// The output of a command that must succeed.
+    /// Like `run_line`, but asserts success and returns standard output.
     #[track_caller]
     pub(crate) fn run_ok(&self, line: &str) -> String {
         self.run_line(line).expect_code(0).stdout
@@ -213,7 +212,7 @@ impl FakeCluster {
 
     pub(crate) fn run_with_input(&self, args: &[&str], input: &[u8]) -> ProcessOutput {
         let mut output = raft_ctl(&[&["-e", &self.endpoint()], args].concat(), input);
-        // Removes what differs from run to run.
+        // Mask the port, which differs from run to run.
         let port = self.port.to_string();
         output.stdout = output.stdout.replace(&port, "PORT");
         output.stderr = output.stderr.replace(&port, "PORT");
@@ -225,7 +224,7 @@ pub(crate) fn member(id: u16) -> Member {
     Member { id: NodeId::new(id).unwrap(), incarnation: Incarnation(u128::from(id)) }
 }
 
-/// A voter. [`member`] says which incarnation a node has.
+/// Describes a voter. A fake node's actual incarnation equals its id; see [`member`].
 pub(crate) fn voter(id: u16, incarnation: u128, port: u16) -> MemberInfo {
     MemberInfo {
         id: NodeId::new(id).unwrap(),
@@ -235,7 +234,7 @@ pub(crate) fn voter(id: u16, incarnation: u128, port: u16) -> MemberInfo {
     }
 }
 
-/// A snapshot after an entry of term 4, two hours before the first entry of the node.
+/// Describes a snapshot at `index` in term 4, taken two hours before the node's first entry.
 pub(crate) fn retained_snapshot(index: u64, bytes: u64, hash: u128) -> RetainedSnapshot {
     let id = SnapshotId { last: LogId::new(Term(4), Index(index)), bytes, hash };
     RetainedSnapshot { id, log_time: LogTime(log_time_at(0).0 - 7_200_000_000_000) }
@@ -247,7 +246,7 @@ pub(crate) fn endpoints(nodes: &[&FakeCluster]) -> String {
     endpoints.join(",")
 }
 
-/// The log time of an entry: they are a second apart, beginning on a Monday.
+/// Returns the log time of an entry. Entries are one second apart, starting on a Monday.
 pub(crate) fn log_time_at(index: u64) -> LogTime {
     LogTime((1_795_439_117 + index) * 1_000_000_000)
 }
@@ -269,7 +268,7 @@ impl NodeState {
         }
     }
 
-    /// Counts a request, if the node answers only so many.
+    /// Counts a request, if the node serves only a limited number of them.
     fn count_down(&mut self, request: &Request) {
         if let NodeBehavior::DisconnectAfter(remaining @ 1..)
         | NodeBehavior::DiskFullAfter(remaining @ 1..) = &mut self.behavior
@@ -317,7 +316,8 @@ impl NodeState {
                 let is_stale = *consistency == Consistency::Stale;
                 let mut out = BytesMut::new();
                 if TypedScan::matches_tag(query) {
-                    // Like a node before version 0.6. The tests with real nodes have collections.
+                    // Act like a node before version 0.6. The tests with real nodes cover
+                    // collections.
                     return Reaction::Reply(rejection(RejectionCode::BadRequest));
                 } else if AdminRequest::matches_tag(query) {
                     out.extend(
@@ -368,7 +368,6 @@ impl NodeState {
         })
     }
 
-    /// What the node tells about itself.
     fn handle_admin_request(&mut self, request: &AdminRequest) -> String {
         match request {
             AdminRequest::LogLevels { set } => {
@@ -383,7 +382,7 @@ impl NodeState {
                                       bytes_in=5000\nbytes_out=6000\n"
                     .to_owned()
             }
-            // It knows of no archive. The tests with real nodes have one.
+            // The fake has no archive. The tests with real nodes cover that.
             AdminRequest::Archive { .. } => String::new(),
             other => panic!("nothing asks {other:?}"),
         }
@@ -453,7 +452,7 @@ impl NodeState {
         ReplyBody::Done { at: id, answer: response.freeze() }
     }
 
-    /// The refusal of a follower. It names the last of the other members as the leader.
+    /// Builds a follower's rejection, with the last peer as the leader hint.
     fn not_leader_reply(&self) -> ReplyBody {
         let hint = |leader: &MemberInfo| raft_wire::LeaderHint {
             id: leader.id,

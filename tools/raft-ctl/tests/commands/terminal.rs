@@ -1,4 +1,4 @@
-//! Output on a terminal, and commands that end when nobody reads their output.
+//! Tests of terminal output, and of how streaming commands exit.
 
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
@@ -11,7 +11,7 @@ use crate::support::{
     raft_ctl_command, run_on_terminal, terminal_output, wait_until,
 };
 
-/// Bytes that aren't text and would control a terminal.
+/// Invalid UTF-8 that contains terminal control sequences.
 const CONTROL_BYTES: &[u8] = b"\x1b[2J\x07\xff\x80\x00";
 
 fn cluster_with_long_values() -> FakeCluster {
@@ -21,7 +21,7 @@ fn cluster_with_long_values() -> FakeCluster {
     cluster
 }
 
-/// Checks that no line is wider than the terminal, and that nothing controls it.
+/// Asserts that no line is wider than the terminal or contains control characters.
 #[track_caller]
 fn assert_fits_terminal(screen: &str, columns: usize) {
     for line in screen.lines() {

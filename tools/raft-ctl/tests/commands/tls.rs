@@ -1,4 +1,4 @@
-//! `tls`, and connections with what it has made.
+//! Tests of the `tls` commands, and of connections that use the certificates they issue.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -12,7 +12,7 @@ use x509_parser::pem::parse_x509_pem;
 
 use crate::support::{FakeCluster, NodeBehavior, ProcessOutput, raft_ctl, split_args};
 
-/// A directory with a raft.ini, and the directory `tls` in it.
+/// A temporary directory that holds a raft.ini and the `tls` directory.
 struct TestHost(TempDir);
 
 impl TestHost {
@@ -46,7 +46,7 @@ impl TestHost {
         raft_ctl(&[&["-c", &file][..], args].concat(), b"")
     }
 
-    /// Runs a command of `tls` that must succeed.
+    /// Runs a `tls` subcommand, asserts success, and returns standard output.
     #[track_caller]
     fn run_tls(&self, args: &[&str]) -> String {
         self.run(&[&["tls"][..], args].concat()).expect_code(0).stdout
@@ -73,7 +73,7 @@ impl TestHost {
         }
     }
 
-    /// A node that identifies itself with these files.
+    /// Starts a node that authenticates with the certificate `name`.
     fn start_node(&self, name: &str) -> FakeCluster {
         FakeCluster::with_tls(Credentials::load(&self.tls_files(name)).unwrap())
     }
@@ -106,7 +106,7 @@ fn init_creates_only_missing_certificates() {
     let before =
         ["tls/ca.pem", "tls/node-1.pem", "tls/node-1.key"].map(|file| read_file(&host.path(file)));
     fs::remove_file(host.path("tls/node-2.pem")).unwrap();
-    // The key may have been stolen, so it gets no other certificate.
+    // The leftover key may have been stolen, so no new certificate is issued for it.
     host.run(&["tls", "init"]).expect_code(6);
     fs::remove_file(host.path("tls/node-2.key")).unwrap();
     let json = host.run_tls(&["init", "--json"]);
@@ -118,11 +118,11 @@ fn init_creates_only_missing_certificates() {
     assert!(before == after);
     assert_eq!(host.problems(), (0, vec![]));
 
-    // The key of the CA is better kept elsewhere.
+    // The CA key should be kept elsewhere, so its absence isn't a problem.
     fs::rename(host.path("tls/ca.key"), host.path("ca.key")).unwrap();
     assert!(host.run_tls(&["init"]).contains("all certificates exist already"));
     assert_eq!(host.problems(), (0, vec![]));
-    // Another CA would make all certificates useless.
+    // A new CA would make all existing certificates useless.
     fs::remove_file(host.path("tls/ca.pem")).unwrap();
     fs::remove_file(host.path("tls/node-2.pem")).unwrap();
     for args in [&["tls", "init"][..], &["tls", "issue", "node-4"]] {
@@ -160,7 +160,7 @@ fn certificates_are_issued_renewed_and_revoked() {
     save_copy("second");
     assert_eq!(host.problems(), (0, vec![]), "most of its lifetime is left");
 
-    // A revocation also counts for the certificate that was replaced.
+    // A revocation also applies to the certificate that was replaced.
     assert_eq!(["first", "second"].map(is_revoked), [false, false]);
     host.run_tls(&["revoke", "user-alice"]);
     assert_eq!(["first", "second"].map(is_revoked), [true, true]);
@@ -244,7 +244,7 @@ fn ca_rotation_keeps_certificates_valid_at_each_step() {
     assert!(problems[0].1.contains("comes from none of the CAs"), "{problems:?}");
 }
 
-/// docs/security.md has these steps.
+/// Follows the procedure in docs/security.md.
 #[test]
 fn ca_with_lost_key_can_be_replaced() {
     let host = TestHost::with_certificates();
@@ -285,7 +285,7 @@ fn earlier_revocations_are_never_lost() {
         host.run(&args).expect_code(2).expect_stderr("revoked.pem is missing");
         assert!(!Path::new(&host.path("tls/revoked.pem")).exists());
     }
-    // Half of it, and another file.
+    // A truncated list, and a file of the wrong kind.
     for corrupt in [&crl[..crl.len() / 2], &read_file(&host.path("tls/ca.pem"))] {
         fs::write(host.path("tls/revoked.pem"), corrupt).unwrap();
         host.run(&["tls", "revoke", "node-1"]).expect_code(7);
@@ -297,7 +297,7 @@ fn earlier_revocations_are_never_lost() {
     let stdout = host.run_tls(&["revoke", "node-1", "--json"]);
     assert!(stdout.contains("\"revoked\":2}"), "{stdout}");
 
-    // What the message says about a cluster without any revocation.
+    // An empty file works, as the hint suggests for a cluster without revocations.
     fs::write(host.path("tls/revoked.pem"), "").unwrap();
     host.run_tls(&["renew", "client"]);
     Credentials::load(&host.tls_files("client")).unwrap();
@@ -374,7 +374,8 @@ fn commands_connect_with_configured_tls() {
     host.write_config("Mode = require", [node.port, 1, 2]);
     fs::write(host.path("lines"), "{\"key\":\"b\",\"value\":\"1\"}\n").unwrap();
     let import_file = host.path("lines");
-    // The measurement includes the handshakes, which take long on a busy machine if there are many.
+    // Use one client: the measurement includes the handshakes, which are slow on a busy host if
+    // there are many.
     let bench = "-n 1 bench put --clients 1 --seconds 2 --warm-up 0 --no-limits";
     for args in [
         &["put", "a", "1"][..],

@@ -1,4 +1,5 @@
-//! The command line of `raft-gate`, in a crate of its own so that it is compiled without optimization.
+//! The command-line arguments of `raft-gate`. They are in a separate crate so that they are
+//! compiled without optimization.
 
 #![allow(missing_docs, reason = "the doc comments are help texts")]
 
@@ -31,7 +32,8 @@ pub struct GateArgs {
     #[arg(short, long, value_name = "FILE", env = "RAFT_CONFIG")]
     pub config: Option<PathBuf>,
 
-    /// Connect to these nodes, instead of the file's; one that is up is enough to find the others
+    /// Connect to these nodes instead of the configured ones; one running node is enough to
+    /// discover the others
     #[arg(
         short,
         long,
@@ -42,26 +44,26 @@ pub struct GateArgs {
     )]
     pub endpoints: Vec<Endpoint>,
 
-    /// Connect to the nodes with TLS, and only to those with a certificate of the CAs in this file
-    /// [default: as raft.ini says]
+    /// Connect to the nodes with TLS, and verify their certificates against the CAs in this file
+    /// [default: as set in raft.ini]
     #[arg(long, value_name = "FILE", env = "RAFT_CA")]
     ca: Option<PathBuf>,
 
-    /// Say which name in a certificate is which node, for example DNS:raft-{node}.example.com
-    /// [default: NodeNames in raft.ini]
+    /// Map certificate names to nodes, for example DNS:raft-{node}.example.com [default: NodeNames
+    /// in raft.ini]
     #[arg(long, value_name = "NAMES", env = "RAFT_NODE_NAMES")]
     pub node_names: Option<String>,
 
-    /// Prove with this certificate which user of the cluster the gate is [default: client.pem, if
-    /// raft.ini turns TLS on]
+    /// Authenticate to the cluster with this client certificate [default: client.pem, if raft.ini
+    /// turns TLS on]
     #[arg(long, value_name = "FILE", env = "RAFT_CERT")]
     cert: Option<PathBuf>,
 
-    /// The private key of that certificate [default: the same name with the ending .key]
+    /// The private key for --cert [default: the same name with the extension .key]
     #[arg(long, value_name = "FILE", env = "RAFT_CERT_KEY")]
     cert_key: Option<PathBuf>,
 
-    /// Prove with the token in this file which user of the cluster the gate is
+    /// Authenticate to the cluster with the token in this file
     #[arg(long, value_name = "FILE", env = "RAFT_TOKEN_FILE")]
     token_file: Option<PathBuf>,
 
@@ -74,11 +76,11 @@ pub struct GateArgs {
     )]
     redis: Option<String>,
 
-    /// Also listen for Redis clients at a Unix socket with this path
+    /// Also listen for Redis clients on a Unix socket at this path
     #[arg(long, value_name = "FILE", value_parser = setting_parser("RedisSocket"), env = "RAFT_GATE_REDISSOCKET")]
     redis_socket: Option<String>,
 
-    /// Listen for clients of Redis Sentinel at this address [default: off]
+    /// Listen for Redis Sentinel clients at this address [default: off]
     #[arg(
         long,
         value_name = "ADDRESS:PORT",
@@ -87,7 +89,7 @@ pub struct GateArgs {
     )]
     sentinel: Option<String>,
 
-    /// List masters of these names for clients of Redis Sentinel [default: mymaster]
+    /// Report these master names to Redis Sentinel clients [default: mymaster]
     #[arg(
         long,
         value_name = "NAME,...",
@@ -96,7 +98,7 @@ pub struct GateArgs {
     )]
     sentinel_names: Option<String>,
 
-    /// Send clients of Redis Sentinel to this address [default: the gate's own]
+    /// Direct Redis Sentinel clients to this address [default: the gate's own]
     #[arg(
         long,
         value_name = "HOST:PORT",
@@ -105,7 +107,7 @@ pub struct GateArgs {
     )]
     sentinel_address: Option<String>,
 
-    /// Let other gates list the Sentinel port with this address
+    /// Advertise the Sentinel port to other gates under this address
     #[arg(
         long,
         value_name = "HOST:PORT",
@@ -123,7 +125,7 @@ pub struct GateArgs {
     )]
     sentinel_password_file: Option<String>,
 
-    /// Answer SENTINEL on the Redis port too [default: True]
+    /// Accept the SENTINEL command on the Redis port too [default: True]
     #[arg(
         long,
         value_name = "SWITCH",
@@ -142,7 +144,7 @@ pub struct GateArgs {
     )]
     pub etcd: Option<String>,
 
-    /// Tell etcd clients that the gates are at these URLs [default: the URL that a client uses]
+    /// Advertise these gate URLs to etcd clients [default: the URL that a client uses]
     #[arg(
         long,
         value_name = "URL,...",
@@ -151,7 +153,7 @@ pub struct GateArgs {
     )]
     etcd_urls: Option<String>,
 
-    /// Serve only clients that use TLS, and show them the certificate in this file
+    /// Require TLS from clients, and present the certificate in this file
     #[arg(
         long,
         value_name = "FILE",
@@ -160,15 +162,15 @@ pub struct GateArgs {
     )]
     server_cert: Option<String>,
 
-    /// The private key of that certificate [default: the same name with the ending .key]
+    /// The private key for --server-cert [default: the same name with the extension .key]
     #[arg(long, value_name = "FILE", value_parser = setting_parser("Key"), env = "RAFT_GATE_KEY")]
     server_cert_key: Option<String>,
 
-    /// Let etcd clients log in with certificates of these CAs, whose Common Name is the user
+    /// Let etcd clients log in with certificates issued by these CAs; the Common Name is the user
     #[arg(long, value_name = "FILE", value_parser = setting_parser("ClientCa"), env = "RAFT_GATE_CLIENTCA")]
     client_ca: Option<String>,
 
-    /// Say which name in these certificates is which user, and refuse all others
+    /// Map client certificate names to users, and reject all other certificates
     #[arg(
         long,
         value_name = "NAMES",
@@ -177,7 +179,7 @@ pub struct GateArgs {
     )]
     client_names: Option<String>,
 
-    /// Answer each command within this time [default: 2800ms]
+    /// Respond to each command within this time [default: 2800ms]
     #[arg(long, value_name = "TIME", value_parser = setting_parser("Timeout"), env = "RAFT_GATE_TIMEOUT")]
     timeout: Option<String>,
 
@@ -190,7 +192,7 @@ pub struct GateArgs {
     )]
     max_clients: Option<String>,
 
-    /// Allow this many operations in a transaction of an etcd client [default: 128]
+    /// Allow at most this many operations in an etcd transaction [default: 128]
     #[arg(long, value_name = "N", value_parser = setting_parser("MaxTxnOps"), env = "RAFT_GATE_MAXTXNOPS")]
     max_txn_ops: Option<String>,
 
@@ -198,11 +200,11 @@ pub struct GateArgs {
     #[arg(long, value_parser = BoolishValueParser::new(), env = "RAFT_GATE_ALLOWFLUSH")]
     allow_flush: bool,
 
-    /// Serve only clients that log in as users of the cluster, with one of its tokens
+    /// Require clients to log in with the token of a cluster user
     #[arg(long, value_parser = BoolishValueParser::new(), env = "RAFT_GATE_REQUIRELOGIN")]
     require_login: bool,
 
-    /// Log events from this level on (off, error, warn, info, debug, trace) [default: info]
+    /// Log events at this level and above (off, error, warn, info, debug, trace) [default: info]
     #[arg(long, value_name = "LEVEL", env = "RAFT_LOG")]
     pub log: Option<LogFilter>,
 
@@ -229,7 +231,7 @@ overrides the file.
 
 SIGUSR2 restarts or upgrades the gate without refusing a connection.";
 
-/// Checks the value of an option that is also a key of `[Gate]`.
+/// Returns a clap value parser that validates an option like the `[Gate]` setting `key`.
 fn setting_parser(
     key: &'static str,
 ) -> impl Fn(&str) -> Result<String, String> + Clone + Send + Sync + 'static {
@@ -237,7 +239,7 @@ fn setting_parser(
 }
 
 impl GateArgs {
-    /// The files that say who the gate is.
+    /// The files with which the gate authenticates to the cluster.
     pub fn auth_files(&self) -> ClientAuthFiles {
         ClientAuthFiles {
             ca: self.ca.clone(),
@@ -247,7 +249,7 @@ impl GateArgs {
         }
     }
 
-    /// Changes the settings of the file to those of the command line.
+    /// Overrides the settings from the configuration file with those from the command line.
     pub fn apply_overrides(&self, gate_config: &mut GateConfig) {
         let options = [
             ("Redis", &self.redis),
@@ -268,7 +270,8 @@ impl GateArgs {
             ("MaxClients", &self.max_clients),
             ("MaxTxnOps", &self.max_txn_ops),
         ];
-        // The key of the file belongs to its own certificate.
+        // The private key in the configuration file doesn't belong to a certificate from the
+        // command line.
         if self.server_cert.is_some() {
             gate_config.key = None;
         }

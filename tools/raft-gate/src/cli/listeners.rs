@@ -1,4 +1,4 @@
-//! Opens the sockets at which the gate listens, or takes them over after a [restart](crate::restart).
+//! Opens the gate's listening sockets, or inherits them after a [restart](crate::restart).
 
 use std::net::{SocketAddr, TcpListener};
 use std::os::fd::{AsFd, BorrowedFd};
@@ -13,7 +13,7 @@ use socket2::SockRef;
 use crate::exit::ExitReason;
 use crate::server::{BACKLOG, Listener};
 
-/// The sockets that the previous program of this process has left open.
+/// The listening sockets that the process left open when it re-executed itself.
 #[derive(Default)]
 pub(super) struct InheritedSockets {
     tcp: Vec<TcpListener>,
@@ -26,14 +26,14 @@ impl InheritedSockets {
         let mut listen_fds = ListenFd::from_env();
         let mut inherited = InheritedSockets::default();
         for index in 0..listen_fds.len() {
-            // The call for the wrong kind of socket fails, and takes nothing.
+            // The call for the wrong kind of socket fails and leaves the descriptor in place.
             inherited.tcp.extend(listen_fds.take_tcp_listener(index).unwrap_or_default());
             inherited.unix.extend(listen_fds.take_unix_listener(index).unwrap_or_default());
         }
         inherited
     }
 
-    /// Takes the first socket with this address. Port 0 stands for any port.
+    /// Takes the first socket that is bound to `address`. Port 0 matches any port.
     fn take_tcp(&mut self, address: SocketAddr) -> Option<TcpListener> {
         let is_match =
             |bound: SocketAddr| bound == address || SocketAddr::new(bound.ip(), 0) == address;
@@ -56,7 +56,8 @@ pub(super) struct Listeners {
 }
 
 impl Listeners {
-    /// `is_etcd_requested` says whether the operator has chosen the address for etcd clients.
+    /// Opens the configured sockets, reusing inherited ones. `is_etcd_requested` is whether the
+    /// operator has set the etcd address explicitly.
     pub(super) fn open(
         config: &GateConfig,
         is_etcd_requested: bool,
@@ -67,7 +68,7 @@ impl Listeners {
         let mut etcd = config.etcd.and_then(|address| inherited.take_tcp(address));
         let mut sentinel = config.sentinel.and_then(|address| inherited.take_tcp(address));
         let mut unix = path.and_then(|path| inherited.take_unix(path));
-        // A changed address may need the port of a socket that is left over.
+        // Close the unused sockets first: a changed address may need one of their ports.
         drop(inherited);
         if redis.is_none() {
             redis = config.redis.map(|address| listen_tcp(address, "--redis")).transpose()?;
@@ -92,7 +93,8 @@ impl Listeners {
     }
 }
 
-/// Listens for clients. `option` is the one that changes the address.
+/// Listens for clients. `option` is the command-line flag that sets the address, for the error
+/// message.
 fn listen_tcp(address: SocketAddr, option: &'static str) -> Result<TcpListener, ExitReason> {
     let bind = || {
         let listener = TcpListener::bind(address)?;
@@ -106,8 +108,8 @@ fn listen_unix(path: &Path) -> Result<Listener, ExitReason> {
     Listener::unix(path).map_err(|error| ExitReason::ListenUnix { path: path.to_owned(), error })
 }
 
-/// Listens for etcd clients. Somebody who wants to serve only Redis clients, and hasn't thought of
-/// etcd, may have an etcd server on the same machine.
+/// Listens for etcd clients. Failing to bind the default address isn't fatal: an operator who wants
+/// to serve only Redis clients may run an etcd server on the same host.
 fn listen_for_etcd(
     config: &GateConfig,
     is_requested: bool,
@@ -132,7 +134,7 @@ fn listen_for_etcd(
 mod tests {
     use super::*;
 
-    /// Whoever starts the gate for Redis clients may have an etcd server, too.
+    /// An operator who starts the gate for Redis clients may also run an etcd server.
     #[test]
     fn etcd_port_in_use_is_an_error_only_if_etcd_is_needed() {
         let occupied = TcpListener::bind("127.0.0.1:0").unwrap();

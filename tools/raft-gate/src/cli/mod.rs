@@ -1,4 +1,4 @@
-//! Runs what the command line asks for.
+//! The gate's entry point: parses the command line, loads the configuration and starts the servers.
 
 mod listeners;
 mod sentinel;
@@ -30,11 +30,11 @@ use crate::redis::gate::GateSettings;
 use crate::restart::RestartHandle;
 use crate::server::{Listener, Server};
 
-/// The descriptors that the gate needs besides those of its clients: for its connections to the
-/// cluster, for polling and for name look-ups. A generous number.
+/// A generous estimate of the file descriptors that the gate needs in addition to its client
+/// sockets: for cluster connections, polling and DNS lookups.
 const RESERVED_FDS: u64 = 64;
 
-/// The most memory that the requests and replies of all clients take together.
+/// The memory limit for the requests and replies of all clients together.
 const MAX_CLIENT_MEMORY_BYTES: usize = 512 << 20;
 
 pub fn run() -> ExitCode {
@@ -48,7 +48,7 @@ pub fn run() -> ExitCode {
         }
         Err(code) => code,
     });
-    // Only now is the whole log written.
+    // The restart must wait until here, when the log has been flushed.
     match restart.map(RestartHandle::exec) {
         Some(Err(error)) => {
             daemon::run(args.log_format, |output| report_error(&ExitReason::Restart(error), output))
@@ -57,13 +57,13 @@ pub fn run() -> ExitCode {
     }
 }
 
-/// Prints an error while the log isn't running, and returns its exit code.
+/// Prints an error while the logger isn't running, and returns its exit code.
 fn report_error(reason: &ExitReason, output: &LineQueue) -> u8 {
     output.print_with_level(Level::Error, &format!("error: {reason}\n"));
     reason.code()
 }
 
-/// Returns the restart that is due, or else the exit code.
+/// Runs the gate. Returns the restart handle if a restart was requested, or else the exit code.
 fn run_gate(
     args: &GateArgs,
     inherited: InheritedSockets,
@@ -73,7 +73,7 @@ fn run_gate(
         return Err(daemon::write_man_and_completions(GateArgs::command(), directory, output));
     }
     let fail = |reason: ExitReason| report_error(&reason, output);
-    // This comes first, since a signal would end a process without a handler.
+    // This comes first, since a signal without a handler would terminate the process.
     let signals = Signals::new([SIGTERM, SIGINT]).and_then(|stop_signals| {
         Ok((stop_signals, SighupReceiver::install()?, RestartHandle::install()?))
     });
@@ -90,7 +90,7 @@ fn run_gate(
     if args.check_config {
         return Err(check_files(args, loaded.as_ref()).map_or_else(fail, |()| CLEAN));
     }
-    // SIGHUP reads the configuration again, but only from a regular file: a pipe can't be read twice.
+    // SIGHUP reloads the configuration, but only from a regular file: a pipe can't be read twice.
     let file = path.filter(|path| path.is_file()).zip(loaded.clone());
     let node_names = args.node_names.clone();
     let file = file.map(|(path, loaded)| ConfigFile { path, loaded, node_names });
@@ -121,7 +121,7 @@ fn missing_config_error() -> ExitReason {
     ))
 }
 
-/// Reads the configuration, and prints its mistakes.
+/// Loads the configuration, and prints its errors and warnings.
 fn load_config(path: &Path, output: &LineQueue) -> Result<LoadedConfig, u8> {
     let loaded = config::load(path, &Overrides::default(), env::vars_os());
     let loaded = loaded.map_err(|errors| {
@@ -136,7 +136,8 @@ fn load_config(path: &Path, output: &LineQueue) -> Result<LoadedConfig, u8> {
     Ok(loaded)
 }
 
-/// How to reach the cluster: by the endpoints of the command line, or else by those of the file.
+/// Returns the options for connecting to the cluster. Endpoints on the command line override those
+/// in the file.
 fn client_options(
     args: &GateArgs,
     loaded: Option<&LoadedConfig>,
@@ -155,7 +156,7 @@ fn client_options(
     Options { timeout: gate_config.timeout, ..options }
 }
 
-/// `[Gate]`, with the options that override it.
+/// Returns the `[Gate]` section with the command-line overrides applied.
 fn effective_gate_config(args: &GateArgs, loaded: Option<&LoadedConfig>) -> GateConfig {
     let mut gate_config = loaded.map(LoadedConfig::gate).cloned().unwrap_or_default();
     args.apply_overrides(&mut gate_config);
@@ -172,7 +173,7 @@ fn load_auth(args: &GateArgs, loaded: Option<&LoadedConfig>) -> Result<ClientAut
     Ok(auth.cluster_id(cluster).history(daemon::supervisor_history_id()))
 }
 
-/// Loads the files that the configuration names.
+/// Checks that the files to which the configuration refers can be loaded.
 fn check_files(args: &GateArgs, loaded: Option<&LoadedConfig>) -> Result<(), ExitReason> {
     let gate_config = effective_gate_config(args, loaded);
     load_server_certificate(&gate_config)?;
@@ -180,7 +181,7 @@ fn check_files(args: &GateArgs, loaded: Option<&LoadedConfig>) -> Result<(), Exi
     load_auth(args, loaded).map(drop)
 }
 
-/// Serves clients until a signal says to stop or to restart.
+/// Serves clients until a signal requests a shutdown or a restart.
 fn serve(
     args: &GateArgs,
     (loaded, file): (Option<&LoadedConfig>, Option<ConfigFile>),
@@ -216,7 +217,7 @@ fn serve(
     let level = if etcd.is_some() { cluster::ETCD_LEVEL } else { cluster::REDIS_LEVEL };
     let cluster = Arc::new(ClusterInfo::new(level));
     let client_setup = (&options, &auth);
-    // Clients of etcd get the descriptors that neither the gate nor its Redis clients need.
+    // etcd clients get the file descriptors that neither the gate nor its Redis clients need.
     let used_fds = reserved_fds + if listeners.is_empty() { 0 } else { gate_config.max_clients };
     let spare_fds =
         getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX).saturating_sub(used_fds);
@@ -267,7 +268,7 @@ fn bound_address(listener: Option<&TcpListener>) -> Option<SocketAddr> {
     listener?.local_addr().ok()
 }
 
-/// The certificate that clients are shown, if they must use TLS.
+/// Loads the certificate that the gate presents to clients, if TLS is configured.
 fn load_server_certificate(
     gate_config: &GateConfig,
 ) -> Result<Option<ServerCertificate>, ExitReason> {
@@ -291,7 +292,8 @@ fn load_server_certificate(
     loaded.map(Some).map_err(|error| ExitReason::InvalidConfig(error.to_string()))
 }
 
-/// Logs where the gate serves whom, and warns if others can reach it.
+/// Logs the listen addresses, and warns if other hosts can reach one that lacks authentication or
+/// encryption.
 fn log_start(
     options: &Options,
     [redis, etcd, sentinel]: [Option<SocketAddr>; 3],
@@ -332,7 +334,7 @@ fn log_start(
     }
 }
 
-/// Whether other machines may be able to reach this address.
+/// Whether other hosts may be able to reach this address.
 fn is_externally_reachable(address: IpAddr) -> bool {
     !address.to_canonical().is_loopback()
 }

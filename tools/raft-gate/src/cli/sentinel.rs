@@ -1,4 +1,4 @@
-//! Turns the keys of `[Gate]` about Sentinel into the gate's settings.
+//! Builds the gate's Redis Sentinel settings from the `[Gate]` section of the configuration.
 
 use std::fs::{self, File};
 use std::io::Read;
@@ -15,7 +15,7 @@ use crate::redis::gate::SentinelSettings;
 
 const MAX_PASSWORD_FILE_BYTES: usize = 1024;
 
-/// `redis` and `sentinel` are the addresses at which the gate listens.
+/// Validates and builds the settings. `redis` and `sentinel` are the gate's listen addresses.
 pub(super) fn build_settings(
     config: &GateConfig,
     redis: Option<SocketAddr>,
@@ -60,7 +60,8 @@ fn build_announcement(
     };
     let mut name = config.sentinel_names[0].clone();
     if is_loopback_only(config, redis) {
-        // As the master of other hosts' gates, it would send their clients to whatever listens there.
+        // Form a separate group per host. If this gate became the master for gates on other hosts,
+        // their clients would be sent to whatever listens on their own loopback address.
         name += "@";
         name += &fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     }

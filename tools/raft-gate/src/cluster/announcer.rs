@@ -1,4 +1,5 @@
-//! The thread that announces a gate with a Sentinel port to the leader, and learns of the other gates.
+//! The thread that announces a gate with a Sentinel port to the leader. The leader responds with
+//! the *roster*: the list of live gates, the first of which is the Sentinel master.
 
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::{Duration, Instant};
@@ -7,20 +8,19 @@ use std::{io, thread};
 use raft_client::{Client, ClientAuth, ClientError, Options, RejectionReason};
 use raft_wire::{AdminRequest, Consistency, GateAnnouncement, GateInfo, GateRoster};
 
-/// The pause between two announcements.
 pub(crate) const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(200);
 
 const OLD_LEADER_REASON: &str = "the leader is too old to list gates: upgrade the nodes";
 const UNAUTHENTICATED_REASON: &str =
     "permissions are on, and the gate has neither a certificate nor a valid token";
 
-/// The gates that are present, the master first. `None` if no leader has answered within the timeout.
+/// The live gates, with the master first. `None` if no leader has responded within the timeout.
 pub(crate) type RosterUpdate = Option<Vec<GateInfo>>;
 
-/// Starts the thread.
+/// Spawns the announcer thread.
 ///
-/// It announces the gate only while its results are received. So a gate whose event loop hangs, or has
-/// dropped the receiver, ceases to be the master.
+/// The thread announces the gate only while its updates are being received. So a gate whose event
+/// loop hangs, or has dropped the receiver, stops being the master.
 pub(crate) fn spawn_announcer(
     announcement: GateAnnouncement,
     options: &Options,
@@ -38,7 +38,7 @@ pub(crate) fn spawn_announcer(
 
 struct Announcer {
     announcement: GateAnnouncement,
-    /// Empty until a leader has answered.
+    /// Empty until a leader has responded.
     known_gates: Vec<GateInfo>,
     /// Whether the leader doesn't list this gate.
     is_standalone: bool,
@@ -65,7 +65,7 @@ impl Announcer {
     }
 
     fn fetch_roster(&self, client: &mut Client) -> Result<GateRoster, ClientError> {
-        // Any node takes a question, but this read brings the client to the leader.
+        // Any node accepts an admin request, so this read first redirects the client to the leader.
         client.known_users(&[])?;
         let response =
             client.admin_request(&AdminRequest::AnnounceGate(self.announcement.clone()))?;
@@ -77,7 +77,8 @@ impl Announcer {
             return self.become_standalone(UNAUTHENTICATED_REASON);
         }
         let position = |target: &GateInfo| gates.iter().position(|gate| gate.id == target.id);
-        // A gate that a new leader lacks may still be on its way there.
+        // A gate that is missing from a new leader's roster may just not have announced itself
+        // there yet.
         if !is_complete && self.known_gates.iter().any(|gate| position(gate).is_none()) {
             return;
         }

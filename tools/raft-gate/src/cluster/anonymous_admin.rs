@@ -1,4 +1,5 @@
-//! Warns the operator if clients that don't log in are admins. Such clients act as the gate's own user.
+//! Warns the operator if anonymous clients have admin permissions. Clients that don't log in act as
+//! the gate's own user.
 
 use std::time::{Duration, Instant};
 
@@ -6,7 +7,7 @@ use log::warn;
 use raft_client::{Client, ClientError};
 use raft_wire::{AdminRequest, IntendedAction};
 
-/// How often the gate asks whether its own user is an admin. Roles change while it runs.
+/// How often the gate checks whether its own user is an admin. Roles can change at run time.
 const ADMIN_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
@@ -34,12 +35,13 @@ impl AdminCheck {
     }
 }
 
-/// The client's user, if permissions are on and it is an admin.
+/// Returns the client's user name if permissions are enabled and that user is an admin.
 fn fetch_user_if_admin(client: &mut Client) -> Result<Option<String>, ClientError> {
     let users = client.known_users(&[])?.answer;
     let Some(user) = users.client.filter(|_| users.is_enabled) else { return Ok(None) };
-    // A user who may not change members is no admin. Asking that first avoids the audit event that a denied
-    // `permissions()` would cause. Nodes before version 0.8 don't know the question.
+    // A user who may not change the membership is not an admin. Checking that first avoids the
+    // audit event that a denied `permissions()` call would cause. Nodes before version 0.8 don't
+    // support this request.
     let denial =
         client.admin_request(&AdminRequest::CheckPermission(IntendedAction::ChangeMembers));
     if denial.is_ok_and(|reason| !reason.is_empty()) {
@@ -47,7 +49,8 @@ fn fetch_user_if_admin(client: &mut Client) -> Result<Option<String>, ClientErro
     }
     let roles = match client.permissions() {
         Err(error) if error.is_permission_denied() => return Ok(None),
-        // A node with --ignore-permissions answers everybody.
+        // A node with --ignore-permissions responds to any user, so the roles must still be
+        // checked.
         permissions => permissions?.answer.user_roles(&user).unwrap_or_default(),
     };
     Ok(roles.iter().any(|role| role.is_admin()).then_some(user))

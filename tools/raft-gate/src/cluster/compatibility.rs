@@ -1,4 +1,5 @@
-//! The feature levels that the gate needs, and what its clients are told if the cluster lacks them.
+//! The feature levels that the gate requires, and the error that clients get if the cluster is
+//! below them.
 
 use raft_client::{ClientError, RejectionReason};
 use raft_wire::{RejectionCause, RejectionCode};
@@ -22,13 +23,13 @@ impl ClusterInfo {
         self.is_level_known() && !self.has_level(self.required_level)
     }
 
-    /// What to do if the cluster is too old.
+    /// Returns upgrade instructions if the cluster is too old.
     pub(crate) fn upgrade_hint(&self) -> Option<&'static str> {
         self.is_outdated().then_some(UPGRADE_HINT)
     }
 
-    /// If an outdated cluster has refused a request that it doesn't know, replaces the refusal's text by
-    /// the advice to upgrade. Other failures are returned as they are.
+    /// If an outdated cluster has rejected a request that it doesn't support, replaces the
+    /// rejection text with the upgrade hint. Other errors are returned unchanged.
     pub(crate) fn add_upgrade_hint(&self, mut error: ClientError) -> ClientError {
         if let ClientError::Refused(rejection) = &mut error
             && let RejectionReason::Node { code, text } = &mut rejection.reason
@@ -38,7 +39,7 @@ impl ClusterInfo {
                 .is_some_and(RejectionCause::is_permission_denied)
             && let Some(hint) = self.upgrade_hint()
         {
-            // Trying again doesn't help.
+            // Use a code that isn't retried, since a retry wouldn't help.
             *code = RejectionCode::Unsupported;
             *text = hint.to_owned();
         }

@@ -1,7 +1,8 @@
-//! Tells the operator if the nodes no longer have the data that the gate has served.
+//! Alerts the operator if the nodes no longer have the data that the gate has served.
 //!
-//! The thread that probes the leader with linearizable reads passes each result to [`DataLossDetector`]. That logs
-//! `cluster_emptied` if the log has become shorter, and `cluster_replaced` if only another cluster answers.
+//! The prober thread passes the result of each linearizable read to [`DataLossDetector`]. The
+//! detector logs `cluster_emptied` if the Raft log has become shorter, and `cluster_replaced` if
+//! only a different cluster responds.
 
 use log::error;
 use raft_client::{ClientError, RejectionReason};
@@ -19,17 +20,17 @@ const CLUSTER_EMPTIED_DETAIL: &str = "the cluster has a shorter log than before:
                                       use that state. Check that their volumes are mounted, or \
                                       restore a backup";
 
-/// What the gate's regular linearizable reads have shown.
+/// Tracks the results of the gate's periodic linearizable reads.
 #[derive(Default)]
 pub(super) struct DataLossDetector {
-    /// The index of the latest read. It never falls unless the cluster has lost data.
+    /// The index of the latest read. It never decreases unless the cluster has lost data.
     read_index: Index,
-    /// Whether `cluster_replaced` was logged since the cluster last answered.
+    /// Whether `cluster_replaced` was logged since the cluster last responded.
     is_replaced: bool,
 }
 
 impl DataLossDetector {
-    /// Notes that a probe was answered at this read index.
+    /// Records that a probe succeeded at this read index.
     pub(super) fn on_probe_success(&mut self, read_index: Index) {
         if read_index < self.read_index {
             let before = self.read_index.0;
@@ -38,7 +39,7 @@ impl DataLossDetector {
         *self = DataLossDetector { read_index, is_replaced: false };
     }
 
-    /// Notes that a probe has failed. `RejectionReason::Door` is the refusal of a handshake.
+    /// Records a failed probe. `RejectionReason::Door` means that a node rejected the handshake.
     pub(super) fn on_probe_error(&mut self, error: &ClientError) {
         // A request fails with this reason only if no node at all has accepted the gate's handshake.
         if let ClientError::Refused(rejection) = error

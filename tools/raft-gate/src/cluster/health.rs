@@ -1,13 +1,14 @@
-//! Whether a client can write through this gate now, and whether it should look for another.
+//! Tracks whether clients can currently write through this gate, and whether they should switch to
+//! another one.
 //!
-//! A thread probes the leader regularly, and notes each success or [`HealthError`] in [`ClusterHealth`]. The threads that
-//! serve clients read one of three verdicts:
+//! A thread probes the leader periodically, and records each success or [`HealthError`] in
+//! [`ClusterHealth`]. The threads that serve clients call one of three checks:
 //!
-//! | Verdict | For | Ignores |
+//! | Check | Used by | Ignores |
 //! |---|---|---|
 //! | [`ClusterHealth::check_writable`] | monitoring | |
-//! | [`ClusterHealth::check_ready`] | load balancers | a passing stall of the leader |
-//! | [`ClusterHealth::check_leader_contact`] | Sentinel | all that the leader itself reports |
+//! | [`ClusterHealth::check_ready`] | load balancers | a transient leader stall |
+//! | [`ClusterHealth::check_leader_contact`] | Sentinel | errors that the leader reports |
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -17,10 +18,10 @@ use raft_wire::{HealthReason, StatusReply};
 
 use crate::metrics::Metric;
 
-/// How long a node may take to name its leader, after a request to the leader has failed.
+/// How long a node may take to report its leader after a request to the leader has failed.
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// How long a stall of the leader counts as passing. A script gets as much time beyond the timeout.
+/// How long a leader stall counts as transient. A script may exceed the timeout by the same amount.
 const STALL_GRACE_PERIOD: Duration = Duration::from_secs(60);
 
 /// Why writes through this gate fail.
@@ -36,13 +37,13 @@ pub(crate) enum HealthError {
     DiskFull,
     #[error("on the leader, {0}")]
     LeaderStalled(String),
-    /// In the words of a node, or of the client library.
+    /// An error message from a node or from the client library.
     #[error("{0}")]
     Other(String),
 }
 
 impl HealthError {
-    /// Whether the leader itself has reported it, so that no other gate can write either.
+    /// Whether the leader itself reported the error, in which case no other gate can write either.
     const fn affects_all_gates(&self) -> bool {
         matches!(self, HealthError::DiskFull | HealthError::LeaderStalled(_))
     }
@@ -55,7 +56,8 @@ impl HealthError {
         match rejection.reason {
             RejectionReason::CannotConnect => HealthError::NodesUnreachable,
             RejectionReason::NoLeader => {
-                // If a node still names a leader, the fault lies between the gate and that leader.
+                // If a node still reports a leader, the fault lies between the gate and that
+                // leader.
                 let status = client.with_time_limit(DIAGNOSIS_TIMEOUT, Client::status).ok();
                 let leader = status.and_then(|status| leader_address(&status));
                 leader.map_or(HealthError::NoLeader, HealthError::LeaderUnreachable)
@@ -64,9 +66,10 @@ impl HealthError {
         }
     }
 
-    /// Why a leader that answers reads can't commit writes, if it can't.
+    /// Returns the reason why a leader that serves reads can't commit writes, if any.
     ///
-    /// Full memory is no obstacle: clients must still reach the gate, to delete keys and to drain queues.
+    /// Full memory doesn't count: clients must still reach the gate to delete keys and drain
+    /// queues.
     pub(super) fn from_leader_status(leader: &StatusReply) -> Option<HealthError> {
         let to_error = |reason: &HealthReason| match reason.code.as_str() {
             "disk_full" => Some(HealthError::DiskFull),
@@ -86,7 +89,7 @@ fn leader_address(status: &StatusReply) -> Option<String> {
     Some(member.address.clone())
 }
 
-/// The result of the gate's regular probes of the leader.
+/// The result of the gate's periodic probes of the leader.
 #[derive(Debug, Default)]
 pub(crate) struct ClusterHealth(Mutex<ProbeState>);
 
@@ -100,11 +103,11 @@ struct ProbeState {
 /// A series of failed probes.
 #[derive(Debug)]
 struct Outage {
-    /// Why the last one has failed.
+    /// Why the latest probe failed.
     error: HealthError,
     /// Health checks fail from this time on. The first failed probe sets it.
     unhealthy_at: Instant,
-    /// The same, but set by the first probe since the leader last answered.
+    /// Like `unhealthy_at`, but set by the first failed probe since the leader last responded.
     contact_lost_at: Option<Instant>,
 }
 
@@ -114,8 +117,9 @@ impl ClusterHealth {
         self.evaluate(|outage| Some(outage.unhealthy_at))
     }
 
-    /// Succeeds if a load balancer should keep this gate. One that drops all gates during a long script closes
-    /// every connection, and the script's client sends it again.
+    /// Succeeds if a load balancer should keep using this gate. A load balancer that dropped all
+    /// gates during a long script would close every connection, and the client would then resend
+    /// the script.
     pub(crate) fn check_ready(&self) -> Result<(), HealthError> {
         self.check_leader_contact()?;
         self.evaluate(|outage| match outage.error {
@@ -151,7 +155,8 @@ impl ClusterHealth {
         *self.lock_state() = ProbeState { has_succeeded: true, outage: None };
     }
 
-    /// Notes a failed probe. `deadline` is when a command that began together with the probe times out.
+    /// Records a failed probe. `deadline` is when a command that started together with the probe
+    /// times out.
     ///
     /// Commands wait for a leader until they time out. So health checks fail only after the deadline of the
     /// first failed probe, and an ordinary election never makes the gate look unhealthy.

@@ -20,14 +20,13 @@ use super::{ClusterInfo, HealthError, UPGRADE_HINT, is_unsupported};
 use crate::audit;
 use crate::exit::ExitReason;
 
-/// The pause between two probes of the cluster.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The shorter pause after a failed probe, while the feature level can still rise, and while a member is
-/// away. So the gate soon notices a new leader, level or address.
+/// The interval after a failed probe, while the feature level can still rise, and while a member is
+/// disconnected. It lets the gate notice a new leader, level or address quickly.
 const FAST_PROBE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Starts the thread, which runs until the process ends.
+/// Spawns the prober thread, which runs until the process exits.
 pub(crate) fn spawn_prober(
     cluster: Arc<ClusterInfo>,
     options: Options,
@@ -45,7 +44,7 @@ struct Prober {
     timeout: Duration,
     /// The cluster's name in raft.ini.
     expected_name: Option<String>,
-    /// What was logged last. Only changes are logged.
+    /// The availability that was logged last. Only changes are logged.
     last_logged: Option<Availability>,
     data_loss_detector: DataLossDetector,
     /// `None` if all clients must log in.
@@ -105,22 +104,22 @@ impl Prober {
         self.cluster.update_quorum_size(&status.configuration);
         self.cluster.update_level(&status);
         if has_host_names(&status.configuration) {
-            // Older nodes refuse this, and are then reached only by their names.
+            // Older nodes reject this request, and are then reached only by their host names.
             drop(self.client.update_routes());
         }
         let Some(error) = HealthError::from_leader_status(&status) else { return Ok(status) };
-        // Reads still work. So the gate still has denials to report.
+        // Reads still work, so the gate may still have denials to report.
         audit::report_to_node(&mut self.client);
         Err(error)
     }
 
     /// Succeeds if the client reaches a leader that a majority follows.
     fn confirm_leader(&mut self) -> Result<(), ClientError> {
-        // Nodes may still name a leader that has just died. Only one that a majority follows answers a
-        // linearizable read. This one needs no permission.
+        // Nodes may still report a leader that has just died. Only a leader that a majority follows
+        // serves a linearizable read. This particular read needs no permission.
         match self.client.known_users(&[]) {
             Ok(response) => self.data_loss_detector.on_probe_success(response.read_index),
-            // Nodes before version 0.3 know no users.
+            // Nodes before version 0.3 don't support users.
             Err(error) if is_unsupported(&error) => {}
             Err(error) => {
                 self.data_loss_detector.on_probe_error(&error);
@@ -151,7 +150,8 @@ impl Prober {
         }
     }
 
-    /// Logs whether the cluster that has answered under this name is recent enough to serve the gate.
+    /// Logs whether the cluster is recent enough for the gate, if that has changed. `name` is the
+    /// cluster name that the leader reported.
     fn log_if_changed(&mut self, name: &str) {
         let level = self.cluster.level();
         let needed = self.cluster.required_level;

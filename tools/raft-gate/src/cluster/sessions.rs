@@ -10,14 +10,15 @@ use raft_client::{Client, ClientAuth, Options};
 /// The credentials of a session's user, and the session's name.
 type UserSession = (ClientAuth, Vec<u8>);
 
-/// Closes these sessions on another thread. The receiver disconnects when that has ended.
+/// Closes these sessions on a background thread. The returned channel disconnects when the thread
+/// has finished.
 pub(crate) fn close_sessions(options: Options, sessions: Vec<UserSession>) -> Receiver<()> {
     let (done_tx, done_rx) = channel();
     let close = move || {
         close_within_timeout(&options, &sessions);
         drop(done_tx);
     };
-    // Without a thread, the sessions expire by themselves.
+    // If the thread can't be spawned, the sessions expire by themselves.
     let _ = thread::Builder::new().name("sessions".to_owned()).spawn(close);
     done_rx
 }

@@ -1,4 +1,4 @@
-//! What the calls of both protocols share.
+//! The state and per-call context that the gRPC and JSON forms of the etcd API share.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -18,11 +18,11 @@ use super::upstream::UserUpstreams;
 use super::watch::WatchRegistry;
 use crate::cluster::ClusterInfo;
 
-/// The version of etcd whose API this is. From 3.5.13 on, Kubernetes sends progress requests, and kubeadm
-/// 1.34 refuses versions before this one.
+/// The etcd version that the gate reports. Kubernetes sends progress requests from 3.5.13 on, and
+/// kubeadm 1.34 rejects versions older than this one.
 pub(super) const ETCD_VERSION: &str = "3.5.24";
 
-/// The messages of one direction of a streaming call. An error is the last one.
+/// The messages in one direction of a streaming call. An error ends the stream.
 pub(super) type MessageStream<T> = BoxStream<'static, Result<T, EtcdError>>;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -34,10 +34,10 @@ pub(super) enum Protocol {
 /// The user for whom a call acts.
 #[derive(Clone, PartialEq, Eq, Hash, Default)]
 pub(super) enum UserIdentity {
-    /// The gate's own user.
+    /// The gate's own user, for clients with neither a token nor a certificate.
     #[default]
     Gate,
-    /// It must appear in no log.
+    /// The owner of this token. The token must never be logged.
     Token(Arc<str>),
     /// The name in a client certificate that the gate has verified.
     Certificate(Arc<str>),
@@ -50,16 +50,18 @@ pub(super) struct ApiState {
     pub(super) upstreams: UserUpstreams,
     pub(super) terms: TermTracker,
     pub(super) members: MemberDirectory,
-    /// The calls that wait for a lock or an election, or still give up their key.
+    /// Counts the calls that are waiting for a lock or an election, or are still deleting their
+    /// key.
     pub(super) candidates: Arc<Quota>,
-    /// The snapshots that are being sent.
+    /// Counts the snapshots that are being sent.
     pub(super) downloads: Arc<Quota>,
-    /// Whether only clients are served that have logged in.
+    /// Whether clients must log in.
     pub(super) requires_login: bool,
     pub(super) txn_limit: TxnLimit,
 }
 
-/// A call, with what the protocol has told about its client.
+/// The context of one etcd API call: the shared state, and the client's identity and request
+/// metadata.
 #[derive(Clone)]
 pub(super) struct CallContext {
     pub(super) api: Arc<ApiState>,
@@ -68,12 +70,12 @@ pub(super) struct CallContext {
     pub(super) gate_addrs: GateAddresses,
     /// Whether the client has sent `hasleader`: it prefers an error to waiting for a leader.
     pub(super) requires_leader: bool,
-    /// Until when it waits for the answer, if it has said so.
+    /// The deadline for the response, if the client has set one.
     pub(super) deadline: Option<Instant>,
 }
 
 impl ApiState {
-    /// It must be called within tokio's runtime.
+    /// Must be called from within a tokio runtime.
     pub(super) fn new(
         (options, auth): (&Options, &ClientAuth),
         settings: &config::GateConfig,
@@ -93,7 +95,7 @@ impl ApiState {
         })
     }
 
-    /// The sessions that the gate has opened for the changes of clients.
+    /// The sessions that the gate has opened for client writes.
     pub(super) fn sessions(&self) -> Vec<(ClientAuth, Vec<u8>)> {
         self.upstreams.sessions()
     }

@@ -1,8 +1,8 @@
-//! Logs etcd's clients in, and finds the clients of the cluster that act for them.
+//! Authenticates etcd clients, and finds the cluster connections that act on their behalf.
 //!
-//! A call's user is named by a token or by a client certificate; with neither, the call acts as the gate's
-//! own user. The gate checks no permissions itself. Each user gets an *upstream*, connections to the
-//! cluster with that user's identity, and the nodes authorize each request on them.
+//! A call's user is identified by a token or a client certificate; with neither, the call acts as
+//! the gate's own user. The gate checks no permissions itself. Each user gets an *upstream*, a set
+//! of cluster connections with that user's identity, and the nodes authorize each request on them.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -20,18 +20,18 @@ use super::messages::{AuthenticateRequest, AuthenticateResponse};
 use super::upstream::Upstream;
 use crate::audit;
 
-/// What the cluster says about a token.
+/// The result of looking up a token in the cluster.
 struct TokenOwner {
     /// `None` if no user has the token.
     name: Option<String>,
-    /// Whether permissions are on.
+    /// Whether the cluster enforces permissions.
     is_auth_enabled: bool,
 }
 
 impl ApiState {
-    /// Records an incident if a client gets this error for lack of a login or a permission.
+    /// Writes an audit record if `error` is an authentication or permission error.
     pub(super) fn audit_denial(&self, user: &UserIdentity, address: SocketAddr, error: &EtcdError) {
-        // `UserIdentity::Gate` means that the client has shown neither a token nor a certificate.
+        // `UserIdentity::Gate` means that the client presented neither a token nor a certificate.
         let is_anonymous =
             *error == USER_EMPTY || (*error == BAD_TOKEN && *user == UserIdentity::Gate);
         let (kind, reason) = if *error == DENIED {
@@ -52,27 +52,27 @@ impl ApiState {
 }
 
 impl CallContext {
-    /// A new client of the cluster for this user, with a connection of its own and no session.
+    /// Creates a cluster client for the call's user, with a dedicated connection and no session.
     pub(super) async fn dedicated_client(&self) -> Result<AsyncClient, EtcdError> {
         Ok(self.api.upstreams.connect(&self.upstream().await?.access))
     }
 
-    /// The shared clients of this user.
+    /// Returns the upstream that all calls of this user share, creating it if necessary.
     pub(super) async fn upstream(&self) -> Result<Arc<Upstream>, EtcdError> {
         if self.api.requires_login && self.user == UserIdentity::Gate {
             return Err(USER_EMPTY);
         }
         match self.api.upstreams.find(&self.user)? {
             Some(upstream) => Ok(upstream),
-            // Boxed, so that the usual call doesn't carry this large future.
+            // Boxed, so that the common path doesn't carry this large future.
             None => Box::pin(self.create_upstream()).await,
         }
     }
 
     /// Creates the upstream of a user that has none.
     ///
-    /// A token is verified first. The nodes would refuse an unknown one only while permissions are on, and
-    /// the number of upstreams is limited, so made-up tokens could evict real users.
+    /// A token is verified first. The nodes reject an unknown token only while permissions are
+    /// enabled, and the number of upstreams is limited, so made-up tokens could evict real users.
     async fn create_upstream(&self) -> Result<Arc<Upstream>, EtcdError> {
         let gate_upstream = &self.api.upstreams.gate_user;
         let (name, auth) = match &self.user {
@@ -81,7 +81,7 @@ impl CallContext {
                 let auth =
                     gate_upstream.access.clone().token(token.as_bytes()).map_err(|_| BAD_TOKEN)?;
                 let name = self.look_up_token(token).await?.name.ok_or(BAD_TOKEN)?;
-                // The process now has a valid token in its memory, so it must leave no core file.
+                // The process now holds a valid token in memory, so core dumps must be disabled.
                 daemon::disable_core_dumps();
                 (name, auth)
             }
@@ -100,8 +100,8 @@ impl CallContext {
         Ok(TokenOwner { name, is_auth_enabled: users.is_enabled })
     }
 
-    /// Asks as the gate's own user who owns these tokens, and also returns the read index. That is a
-    /// linearizable read, and needs no permission.
+    /// Looks up the owners of these tokens as the gate's own user, and also returns the read index.
+    /// This is a linearizable read that needs no permission.
     pub(super) async fn known_users(
         &self,
         tokens: Vec<TokenHash>,
@@ -118,8 +118,8 @@ impl CallContext {
         ))
     }
 
-    /// etcd's call Authenticate. A user's password is its token, so the gate only verifies that it belongs to
-    /// the name, and returns it as the token for later calls.
+    /// Handles etcd's `Authenticate` call. A user's password is its token, so the gate only
+    /// verifies that the token belongs to the named user, and returns it for use in later calls.
     pub(super) async fn authenticate(
         &self,
         request: AuthenticateRequest,

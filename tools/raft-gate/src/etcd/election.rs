@@ -1,20 +1,21 @@
-//! etcd's services Lock and Election. A lock is an election without a value, and "leader" here means the
-//! winner of such an election, not the leader of the cluster.
+//! etcd's Lock and Election services. A lock is an election without a value. In this file, "leader"
+//! means the winner of such an election, not the Raft leader.
 //!
-//! Both use keys as the Go package `concurrency` does, so its users can share a name with those of the
-//! services. Each *candidate* puts `NAME/LEASE` with its lease, and the key that was created first wins. A
-//! [`LeaderKey`] describes any candidate, winner or not; its `rev` is the revision that created the key.
+//! Both services use the same keys as the Go package `concurrency`, so users of the package and of
+//! the services can share a name. Each *candidate* puts the key `NAME/LEASE` with its lease, and
+//! the key that was created first wins. A [`LeaderKey`] describes any candidate, winner or not; its
+//! `rev` is the revision that created the key.
 //!
-//! A call of Lock or Campaign takes these steps, in [`CallContext::run_candidate`]:
+//! A Lock or Campaign call takes these steps, in [`CallContext::run_candidate`]:
 //!
-//! 1. `prepare` grants a lease if the client has none, and names the key.
-//! 2. `enqueue` puts the key, and reads which candidate is the first.
-//! 3. `await_turn` waits until the keys of all earlier candidates are deleted.
-//! 4. If the call fails or its client leaves, `withdraw` deletes the key, which would otherwise block all
-//!    later candidates until its lease expires.
+//! 1. `prepare_put` grants a lease if the client has none, and builds the key.
+//! 2. `enqueue` puts the key, and reads which candidate is first.
+//! 3. `wait_for_predecessors` waits until the keys of all earlier candidates are deleted.
+//! 4. If the call fails or its client disconnects, `withdraw` deletes the key, which would
+//!    otherwise block all later candidates until its lease expires.
 //!
-//! A client may repeat a failed call with the same lease, also at another gate. Both calls then share one
-//! key. So step 4 must never delete a key on which the other call relies.
+//! A client may retry a failed call with the same lease, possibly at another gate. Both calls then
+//! share one key, so step 4 must never delete a key on which the other call relies.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -39,14 +40,14 @@ use super::messages::{
 use super::retries::RequestSize;
 use super::upstream::Upstream;
 
-/// The lease of a candidate that names none, as in etcd.
+/// The TTL of the lease that is granted to a candidate without one, as in etcd.
 const DEFAULT_LEASE_TTL_SECS: i64 = 60;
 
 /// How often the gate tries each step of deleting the key of a candidate that has left. If all attempts
 /// fail, the key stays until its lease expires.
 const MAX_CLEANUP_ATTEMPTS: usize = 10;
 
-// The texts of etcd's errors.
+// etcd's error messages.
 const NOT_LEADER: &str = "election: not leader";
 const NO_LEADER: &str = "election: no leader";
 const NO_LEADER_KEY: &str = "\"leader\" field must be provided";
@@ -54,10 +55,10 @@ const SESSION_EXPIRED: &str = "mutex: session is expired";
 
 type Header = Option<ResponseHeader>;
 
-/// What a transaction has answered.
+/// The parts of a transaction response that elections need.
 struct TxnResult {
     header: Header,
-    /// Whether its comparisons were true.
+    /// Whether the transaction's comparisons were true.
     succeeded: bool,
     /// For each operation, the key that it has read, if any. No read in this file returns more than one.
     kvs: Vec<Option<KeyValue>>,
@@ -77,25 +78,27 @@ struct CandidatePut {
     candidate: LeaderKey,
     value: Bytes,
     upstream: Arc<Upstream>,
-    /// Its sequence number in the upstream's session, set once it may have been sent. The cluster remembers
-    /// the put's answer until this is dropped.
+    /// The put's sequence number in the upstream's session, set once the put may have been sent.
+    /// The cluster caches the response until this is dropped.
     seq: Option<SequenceGuard>,
 }
 
-/// A candidate whose key a call has put.
+/// A candidate whose key has been put.
 struct QueuedCandidate {
     candidate: LeaderKey,
     header: Header,
-    /// The revision of that put.
+    /// The revision of the put.
     put_revision: i64,
-    /// Whether the key was the oldest of its name right after the put, so the candidate has won.
+    /// Whether the key was the oldest in its election right after the put, in which case the
+    /// candidate has won.
     is_first: bool,
 }
 
 impl QueuedCandidate {
     fn new(mut candidate: LeaderKey, response: EtcdResponse) -> QueuedCandidate {
         let TxnResult { header, mut kvs, .. } = response.into();
-        // The transaction of `enqueue` ends with two reads: of the candidate's own key, and of the oldest.
+        // The transaction in `enqueue` ends with two reads: the candidate's own key, and the oldest
+        // key.
         let oldest_kv = kvs.pop().flatten().unwrap_or_default();
         let candidate_kv = kvs.pop().flatten().unwrap_or_default();
         candidate.rev = candidate_kv.create_revision;
@@ -157,8 +160,8 @@ impl CallContext {
         for_each_leader.then(|(call, name)| call.observe_one_leader(name)).try_flatten().boxed()
     }
 
-    /// Waits for a leader. The returned stream has its key and its later values, and ends when the key is
-    /// deleted.
+    /// Waits for a leader. The returned stream yields the leader's key and each later value, and
+    /// ends when the key is deleted.
     async fn observe_one_leader(
         self,
         name: Bytes,
@@ -173,19 +176,19 @@ impl CallContext {
         Ok(stream::iter([Ok(first)]).chain(proclamations).boxed())
     }
 
-    /// Puts a candidate's key, and waits until it is the first. `lost_message` is the error if the key is
-    /// deleted meanwhile.
+    /// Puts a candidate's key, and waits until it is the oldest. `lost_message` is the error
+    /// message if the key is deleted in the meantime.
     async fn acquire(
         &self,
         request: CampaignRequest,
         lost_message: &'static str,
     ) -> Result<CampaignResponse, EtcdError> {
-        // This future is dropped when the client cancels, and the key must still be deleted then. So the
-        // work runs in a task of its own. With the client's deadline, that task would go on retrying the
-        // put for a client that has left.
+        // This future is dropped when the client cancels, but the key must still be deleted then,
+        // so the work runs in a separate task. If that task had the client's deadline, it would
+        // keep retrying the put for a client that has disconnected.
         let call = CallContext { deadline: None, ..self.clone() };
         let (response_tx, response_rx) = oneshot::channel();
-        // A gate that stops waits for these permits.
+        // Shutdown waits until these permits are released.
         let permit = self.api.candidates.try_acquire();
         tokio::spawn(async move {
             call.run_candidate(request, lost_message, response_tx).await;
@@ -194,8 +197,8 @@ impl CallContext {
         response_rx.await.unwrap_or(Err(TIMED_OUT))
     }
 
-    /// Runs a call of Lock or Campaign, and sends its answer to `response_tx`. Afterwards it deletes the key,
-    /// unless the candidate has won and the client was still there to learn that.
+    /// Runs a Lock or Campaign call, and sends the result to `response_tx`. Afterwards deletes the
+    /// key, unless the candidate has won and the client was still waiting for the result.
     async fn run_candidate(
         &self,
         request: CampaignRequest,
@@ -220,8 +223,8 @@ impl CallContext {
                 return;
             }
         };
-        // A session has only a window of sequence numbers. Kept during the wait, the put's number would stop
-        // that window, and so the user's later changes.
+        // A session has a limited window of sequence numbers. Holding the put's number during the
+        // wait would stall that window, and with it the user's later writes.
         drop(candidate_put);
 
         let QueuedCandidate { candidate, header, put_revision, is_first } = enqueued;
@@ -244,14 +247,14 @@ impl CallContext {
         }
     }
 
-    /// Names the candidate's key. If the request has no lease, it grants one first.
+    /// Builds the candidate's key. If the request has no lease, grants one first.
     async fn prepare_put(&self, request: CampaignRequest) -> Result<CandidatePut, EtcdError> {
         let CampaignRequest { name, mut lease, value } = request;
         if lease == 0 {
             let grant = LeaseGrantRequest { ttl: DEFAULT_LEASE_TTL_SECS, id: 0 };
             lease = self.lease_grant(grant).await?.id;
         }
-        // Go writes a negative number in hexadecimal with a sign, not as its complement.
+        // Go formats a negative hexadecimal number with a sign, not as its two's complement.
         let sign = if lease < 0 { "-" } else { "" };
         let key = [&name, format!("/{sign}{:x}", lease.unsigned_abs()).as_bytes()].concat().into();
         // `rev` is known only after the put.
@@ -266,7 +269,7 @@ impl CallContext {
         candidate_put: &mut CandidatePut,
     ) -> Result<QueuedCandidate, EtcdError> {
         let CandidatePut { candidate, value, upstream, seq } = candidate_put;
-        // Without the values, the answer is short enough for the session to remember it.
+        // Without the values, the response is small enough for the session to cache.
         let get_key = |range| get_op(RangeRequest { keys_only: true, ..range });
         let get_candidate = get_key(single_key_range(&candidate.key));
         let get_oldest = get_key(candidate_range(&candidate.name, SortOrder::Ascend));
@@ -279,18 +282,19 @@ impl CallContext {
 
     /// Finds out whether a put that has timed out has created its key, and if so deletes the key.
     ///
-    /// Reading the key wouldn't tell: the client may have created it by repeating the call at another gate.
-    /// So this asks the session for the put's own answer.
+    /// Reading the key would be inconclusive: the client may have created it by retrying the call
+    /// at another gate. So this fetches the put's cached response from the session.
     async fn roll_back_timed_out_put(
         &self,
         CandidatePut { candidate, upstream, seq, .. }: CandidatePut,
     ) {
-        // Without a number, it was never sent.
+        // Without a sequence number, the put was never sent.
         let Some(seq) = seq else { return };
-        // `settle` returns the answer of the put, or else makes sure that the put never takes effect.
+        // `resolve_write` returns the put's response, or else ensures that the put never takes
+        // effect.
         let response = retry_cleanup(|| self.resolve_write(&upstream, &seq)).await;
         drop(seq);
-        // An empty answer says that the put has had no effect.
+        // An empty response means that the put had no effect.
         let Some(response) = response.filter(|response| response.txn.is_some()) else { return };
         let QueuedCandidate { candidate, put_revision, .. } =
             QueuedCandidate::new(candidate, response);
@@ -332,7 +336,7 @@ impl CallContext {
         if !has_created_key {
             let RangeRequest { key, range_end, .. } =
                 candidate_range(&candidate.name, SortOrder::Ascend);
-            // This is true if no key of the name was created before the candidate's.
+            // This is true if no key in the election was created before the candidate's.
             let is_first = Compare {
                 target: CompareTarget::Create.into(),
                 result: CompareResult::Greater.into(),
@@ -362,15 +366,15 @@ impl CallContext {
         retry_cleanup(|| self.execute_txn(txn.clone())).await;
     }
 
-    /// Reads the candidate that leads. The response has no key if there is no candidate.
+    /// Reads the current leader. The response has no key if there is no candidate.
     async fn current_leader(&self, name: &[u8]) -> Result<LeaderResponse, EtcdError> {
         let success = vec![get_op(candidate_range(name, SortOrder::Ascend))];
         let mut outcome = self.execute_txn(TxnRequest { success, ..TxnRequest::default() }).await?;
         Ok(LeaderResponse { header: outcome.header, kv: outcome.kvs.pop().flatten() })
     }
 
-    /// Reads the candidate that leads, or waits for the first one to come. The response has no key only if
-    /// the watch for it was compacted.
+    /// Reads the current leader, or waits for the first candidate. The response lacks a key only if
+    /// the watch was compacted.
     async fn wait_for_leader(&self, name: &[u8]) -> Result<LeaderResponse, EtcdError> {
         let current = self.current_leader(name).await?;
         if current.kv.is_some() {
@@ -381,8 +385,8 @@ impl CallContext {
         Ok(next.map_or(current, |(header, event)| LeaderResponse { header, kv: event.kv }))
     }
 
-    /// Repeats an attempt while it fails transiently, unless the client has asked with `hasleader` for an
-    /// error instead.
+    /// Retries `attempt` while it fails with a transient error, unless the client has set
+    /// `hasleader` to get the error instead.
     async fn retry_during_outage<T, F>(&self, attempt: impl Fn() -> F) -> Result<T, EtcdError>
     where
         F: Future<Output = Result<T, EtcdError>>,
@@ -396,7 +400,7 @@ impl CallContext {
         }
     }
 
-    /// Carries out an operation if the candidate's key still is the one that it has created.
+    /// Executes an operation if the candidate's key still has its original creation revision.
     async fn execute_if_candidate(
         &self,
         candidate: &LeaderKey,
@@ -416,8 +420,8 @@ impl CallContext {
         Ok(self.execute(Request { txn: Some(txn), ..Request::default() }).await?.into())
     }
 
-    /// Waits for a change of this kind after the revision of `after`. Returns `None` if the watch is
-    /// compacted.
+    /// Waits for an event of this kind after the revision in `after`. Returns `None` if the watch
+    /// is compacted.
     async fn next_event(
         &self,
         keys: RangeRequest,
@@ -444,7 +448,7 @@ impl CallContext {
                 WatchResponse { compact_revision: 0, cancel_reason, .. } => {
                     Err(EtcdError::new(Code::Unavailable, cancel_reason.clone()))
                 }
-                // It is compacted. The caller reads the keys again.
+                // The watch was compacted. The caller reads the keys again.
                 _ => Ok(false),
             })
         };
@@ -459,7 +463,8 @@ impl CallContext {
     }
 }
 
-/// Repeats a step of a withdrawal while the cluster is unavailable. `None` if it doesn't succeed.
+/// Retries a step of a withdrawal while the cluster is unavailable. Returns `None` if the step
+/// doesn't succeed.
 async fn retry_cleanup<T, F>(attempt: impl Fn() -> F) -> Option<T>
 where
     F: Future<Output = Result<T, EtcdError>>,
@@ -477,12 +482,12 @@ fn election_error(text: &'static str) -> EtcdError {
     EtcdError::new(Code::Unknown, text)
 }
 
-/// Reads one key.
 fn single_key_range(key: &Bytes) -> RangeRequest {
     RangeRequest { key: key.clone(), ..RangeRequest::default() }
 }
 
-/// Reads one candidate of a name: the oldest with `Ascend`, the newest with `Descend`.
+/// Builds a request for one candidate of an election: the oldest with `Ascend`, the newest with
+/// `Descend`.
 fn candidate_range(name: &[u8], order: SortOrder) -> RangeRequest {
     RangeRequest {
         key: [name, b"/"].concat().into(),

@@ -1,4 +1,4 @@
-//! The errors of etcd for requests to the cluster that have failed.
+//! Maps the errors of cluster requests to etcd errors.
 
 use std::time::Duration;
 
@@ -12,15 +12,16 @@ use raft_wire::{HelloRejection, RejectionCode};
 use super::api::{CallContext, UserIdentity};
 use super::log_rate_limit::LogRateLimit;
 
-/// The pause before a request is repeated. Most have already waited for their timeout by then.
+/// The delay before a request is retried. Most requests have already waited for their timeout by
+/// then.
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Whether a request may succeed if it is repeated.
+/// Whether a retry of the request may succeed.
 pub(super) fn is_transient(error: &EtcdError) -> bool {
     error.code == Code::Unavailable || *error == BUSY
 }
 
-/// The error of etcd for a request to the cluster that has failed.
+/// Converts the error of a cluster request to an etcd error.
 pub(super) fn to_etcd_error(error: ClientError) -> EtcdError {
     if error.is_unknown_user() {
         return BAD_TOKEN;
@@ -28,11 +29,12 @@ pub(super) fn to_etcd_error(error: ClientError) -> EtcdError {
     if error.is_permission_denied() {
         return DENIED;
     }
-    // The read is valid, but clients mustn't repeat it by themselves, as they do after `Unavailable`.
+    // The read is valid, but may have crashed a node. Clients must not retry it automatically, as
+    // they do after `Unavailable`.
     if error.may_have_crashed_node() && matches!(error, ClientError::Refused(_)) {
         return EtcdError::new(Code::Aborted, error.to_string());
     }
-    // Unless it was refused, the request may have taken effect. In etcd, `TIMED_OUT` says that.
+    // Unless it was rejected, the request may have taken effect. etcd reports that as `TIMED_OUT`.
     let ClientError::Refused(rejection) = error else { return TIMED_OUT };
     match rejection.reason {
         RejectionReason::NoLeader => NO_LEADER,
@@ -44,11 +46,11 @@ pub(super) fn to_etcd_error(error: ClientError) -> EtcdError {
             RejectionCode::Busy => BUSY,
             RejectionCode::NoLeader | RejectionCode::NotLeader => NO_LEADER,
             _ if code.retry_safe() => TIMED_OUT,
-            // The cluster is being upgraded, or has only just formed.
+            // The cluster is being upgraded, or has only just been bootstrapped.
             RejectionCode::Unsupported => EtcdError::new(Code::Unavailable, text),
             _ => EtcdError::new(Code::InvalidArgument, text),
         },
-        // `Door` means that a node has refused the handshake.
+        // `Door` means that a node rejected the handshake.
         RejectionReason::Door { code: HelloRejection::AUTHENTICATION, .. } => BAD_TOKEN,
         // `OpeningAhead`: the opening time of a session is later than log time, which will catch up.
         reason @ (RejectionReason::Door { .. }
@@ -60,14 +62,15 @@ pub(super) fn to_etcd_error(error: ClientError) -> EtcdError {
 }
 
 impl CallContext {
-    /// Like [`to_etcd_error`], with what is known of the cluster's version and of the client.
+    /// Like [`to_etcd_error`], but takes the cluster's version and the client's authentication
+    /// method into account.
     pub(super) fn map_error(&self, error: ClientError) -> EtcdError {
         let error = self.api.cluster.add_upgrade_hint(error);
         let UserIdentity::Certificate(user) = &self.user else { return to_etcd_error(error) };
         // A client with a certificate has no token that it could renew, so `BAD_TOKEN` would mislead it.
         let reason = error.to_string();
         if error.is_unknown_user() {
-            // The client learns no reason, and the operator needs one.
+            // The client gets no reason, but the operator needs one.
             static DENIAL_LOG_LIMIT: LogRateLimit = LogRateLimit::new();
             if DENIAL_LOG_LIMIT.try_acquire() {
                 log::warn!(user = &**user, reason; "certificate_denied");
@@ -75,13 +78,13 @@ impl CallContext {
             return DENIED;
         }
         let etcd_error = to_etcd_error(error);
-        // The gate acts for this user with its own credentials. So a refused token is the gate's, and the
-        // client can only try another gate.
+        // The gate acts for this user with its own credentials. So a rejected token is the gate's,
+        // and the client can only try another gate.
         if etcd_error == BAD_TOKEN { EtcdError::new(Code::Unavailable, reason) } else { etcd_error }
     }
 }
 
-/// A node has answered with something else than what was asked for.
+/// The error for a node's response that can't be decoded or doesn't match the request.
 pub(super) fn invalid_response_error() -> EtcdError {
     EtcdError::new(Code::Internal, "the answer of a node can't be read")
 }

@@ -1,7 +1,8 @@
-//! The header of each answer: cluster, member, revision and term.
+//! Builds the etcd response header: cluster id, member id, revision and term.
 //!
-//! Patroni refuses a gate that tells a lower term than any gate has told before. So a term is never
-//! taken from memory: it is that of a write or a linearizable read for this answer, or it is left out.
+//! Patroni rejects a gate that reports a lower term than any gate has reported before. So the term
+//! never comes from a cache: it is that of a write or a linearizable read made for this response,
+//! or it is omitted.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -12,27 +13,27 @@ use tokio::time::{Instant, timeout};
 use super::api::CallContext;
 use super::messages::ResponseHeader;
 
-/// How long the gate asks for the term. That is enough to pass over one silent node.
+/// The timeout for fetching the term. It is long enough to skip one unresponsive node.
 const TERM_CONFIRMATION_TIMEOUT: Duration = Duration::from_millis(1200);
 
-/// In place of a term: the header leaves it out.
+/// The value that omits the term from a header.
 pub(super) const NO_TERM: u64 = 0;
 
-/// What the gate knows of terms.
+/// Tracks the Raft terms that the gate reports to clients.
 #[derive(Default)]
 pub(super) struct TermTracker {
-    /// The highest term that was told, and of which cluster.
+    /// The highest term reported so far, and the cluster that it belongs to.
     max_term: AtomicU64,
     cluster_id: AtomicU64,
-    /// When the gate last began to ask for the term, and the result.
+    /// The start time and the result of the latest request for the term.
     last_confirmation: Mutex<Option<(Instant, Option<u64>)>>,
 }
 
 impl TermTracker {
-    /// The term to tell. A repeated change is answered with the entry that made it, perhaps in an earlier
-    /// term than other answers have had.
+    /// Returns the term to report, which never decreases. The response to a retried write refers to
+    /// the original entry, whose term may be lower than that of other responses.
     fn monotonic_term(&self, cluster_id: u64, term: u64) -> u64 {
-        // A cluster that was restored or begun anew counts its terms from the start.
+        // A cluster that was restored or recreated restarts its terms.
         if self.cluster_id.load(Ordering::Acquire) != cluster_id {
             self.max_term.store(NO_TERM, Ordering::Release);
             self.cluster_id.store(cluster_id, Ordering::Release);
@@ -48,8 +49,8 @@ impl TermTracker {
 }
 
 impl CallContext {
-    /// The header of an answer as of this revision, which a leader of this term has confirmed. With
-    /// [`NO_TERM`] it has none.
+    /// Builds the header of a response at `revision`, confirmed by a leader of `term`. [`NO_TERM`]
+    /// omits the term.
     #[allow(clippy::unnecessary_wraps, reason = "it is the type of the field")]
     pub(super) fn header(&self, revision: i64, term: u64) -> Option<ResponseHeader> {
         let api = &self.api;
@@ -60,13 +61,13 @@ impl CallContext {
         Some(ResponseHeader { cluster_id, member_id, revision, raft_term })
     }
 
-    /// The present term, for an answer that has neither written nor read; `None` if no leader confirms
-    /// one. All calls that wait meanwhile share the next request to the cluster.
+    /// Returns the current term, for a response that involved neither a write nor a read, or `None`
+    /// if no leader confirms it. All calls that are waiting share the next request to the cluster.
     pub(super) async fn confirmed_term(&self) -> Option<u64> {
         let requested_at = Instant::now();
         let confirm = async {
             let mut last_confirmation = self.api.terms.last_confirmation.lock().await;
-            // An answer serves this call only if its request began after the call.
+            // A result is valid for this call only if its request started after the call did.
             if last_confirmation.is_none_or(|(started_at, _)| started_at <= requested_at) {
                 let started_at = Instant::now();
                 let term = self.fetch_term().await;
@@ -78,10 +79,11 @@ impl CallContext {
     }
 
     async fn fetch_term(&self) -> Option<u64> {
-        // This is a linearizable read that needs no permission, unlike one of keys.
+        // Unlike a read of keys, this linearizable read needs no permission.
         let (read_index, _) = self.known_users(Vec::new()).await.ok()?;
         let status = self.node_status(&self.api.upstreams.gate_user).await.ok()?;
-        // Another node may have answered, which lags. And the term of a candidate may never get a leader.
+        // The status may come from a different node that is lagging. Also, a candidate's term may
+        // never get a leader.
         (status.applied >= read_index && status.leader.is_some()).then_some(status.term.0)
     }
 }

@@ -1,5 +1,5 @@
-//! How etcd writes its messages in JSON: bytes in base64, numbers of 64 bits as strings, and no empty
-//! fields.
+//! etcd's JSON encoding of protobuf messages: bytes are base64, 64-bit integers are strings, and
+//! empty fields are omitted.
 
 use std::borrow::Cow;
 use std::fmt::{self, Debug};
@@ -18,18 +18,19 @@ use super::messages::{
     AlarmAction, AlarmType, CompareResult, CompareTarget, EventType, Filter, SortOrder, SortTarget,
 };
 
-/// The base64 of Go, which ignores unused bits.
+/// Base64 as in Go, which ignores unused trailing bits.
 const BASE64: GeneralPurpose =
     GeneralPurpose::new(&STANDARD, PAD.with_decode_allow_trailing_bits(true));
 
 const VEC_WRITE_CANNOT_FAIL: &str = "a vector takes everything";
 
-/// A message, or the value of a field.
+/// A message or field value that can be converted to and from JSON.
 ///
-/// prost gives all enumerations the type `i32`. So `kind` names the field's enumeration; it is empty for
-/// other fields. Each type overrides the one `of_` method for its form in JSON.
+/// prost represents all enumerations as `i32`, so `enum_name` identifies the field's enumeration;
+/// it is empty for other fields. Each type overrides the one `from_*` method that matches its JSON
+/// form.
 pub(super) trait JsonCodec: Default + PartialEq {
-    /// What an error says that a client must send.
+    /// A description of the expected JSON value, for error messages.
     const EXPECTED: &str;
 
     fn write(&self, enum_name: &str, out: &mut Vec<u8>);
@@ -47,10 +48,10 @@ pub(super) trait JsonCodec: Default + PartialEq {
     }
 }
 
-/// Implements [`JsonCodec`] for messages, from their declarations. Unknown fields are ignored, and null
-/// stands for a missing one.
+/// Implements [`JsonCodec`] for messages, given their declarations. Unknown fields are ignored, and
+/// null is treated as a missing field.
 macro_rules! json_fields {
-    // `@kind` finds the name of the enumeration in a field's encoding for prost.
+    // `@kind` extracts the enumeration name from a field's prost attributes.
     (@kind enumeration = $name:literal $($how:tt)*) => { $name };
     (@kind $($how:tt)*) => { "" };
     ($($(#[$doc:meta])* $name:ident {
@@ -71,7 +72,8 @@ macro_rules! json_fields {
             }
 
             fn from_object<'de, A: serde::de::MapAccess<'de>>(mut object: A) -> Result<Self, A::Error> {
-                // Each field of the message has a variable, which its member of the object fills.
+                // Each message field gets a variable, which is filled from the matching object
+                // member.
                 $(let mut $field = None;)*
                 while let Some(given) = object.next_key::<String>()? {
                     $(
@@ -92,7 +94,7 @@ macro_rules! json_fields {
 
 pub(super) use json_fields;
 
-/// The name that etcd gives a field of a message.
+/// The JSON name that etcd uses for a message field.
 pub(super) fn json_field_name(message: &str, field: &'static str) -> &'static str {
     match (message, field) {
         (_, "r#type") => "type",
@@ -111,7 +113,7 @@ pub(super) fn json_field_name(message: &str, field: &'static str) -> &'static st
     }
 }
 
-/// Whether a client has given this name, as it is or in camel case.
+/// Whether `key` equals `name`, either verbatim or in camel case.
 pub(super) fn matches_field_name(key: &str, name: &str) -> bool {
     let mut chars = name.chars();
     let camel_case = std::iter::from_fn(|| match chars.next()? {
@@ -121,7 +123,8 @@ pub(super) fn matches_field_name(key: &str, name: &str) -> bool {
     key == name || key.chars().eq(camel_case)
 }
 
-/// Adds a field to the object that `out` ends in, unless it is empty.
+/// Appends a field to the unfinished object at the end of `out`, unless the field has its default
+/// value.
 pub(super) fn write_field<T: JsonCodec>(name: &str, value: &T, enum_name: &str, out: &mut Vec<u8>) {
     if *value == T::default() {
         return;
@@ -160,7 +163,7 @@ impl<'de, T: JsonCodec> Deserialize<'de> for Nullable<T> {
     }
 }
 
-/// Reads a value of this kind. Null gives `None`.
+/// Deserializes a `T`. Null yields `None`.
 struct ValueVisitor<'a, T> {
     enum_name: &'a str,
     marker: PhantomData<T>,
@@ -173,7 +176,7 @@ impl<'a, T: JsonCodec> ValueVisitor<'a, T> {
 
     /// serde's `Unexpected` serves as the type for any number, string or boolean.
     fn visit_scalar<E: Error>(self, scalar: Unexpected<'_>) -> Result<Option<T>, E> {
-        // An error doesn't quote a string, which may be long, or a password.
+        // Errors don't quote strings, which may be long or contain a password.
         let redacted = match scalar {
             Unexpected::Str(_) => Unexpected::Other("string"),
             other => other,
@@ -240,7 +243,7 @@ impl JsonCodec for bool {
     }
 }
 
-/// Reads a number, which may be in a string.
+/// Parses an integer, given as a JSON number or string.
 fn parse_integer<T: TryFrom<i128>>(scalar: Unexpected<'_>) -> Option<T> {
     let number = match scalar {
         Unexpected::Signed(number) => number.into(),
@@ -269,11 +272,11 @@ macro_rules! integers {
 
 integers!(i64, u64);
 
-/// The name of a value of an enumeration, such as `NOT_EQUAL`. Their numbers begin at 0, without gaps.
+/// The name of an enumeration value, such as `NOT_EQUAL`. Values are numbered from 0, without gaps.
 fn enum_value_name(enum_name: &str, number: i32) -> Option<String> {
     fn variant_name<T: TryFrom<i32> + Debug>(number: i32) -> Option<String> {
         let name = format!("{:?}", T::try_from(number).ok()?);
-        // It is the only name of two words.
+        // This is the only name that consists of two words.
         Some(name.replace("NotEqual", "Not_Equal").to_uppercase())
     }
     match enum_name {
@@ -333,7 +336,7 @@ impl JsonCodec for Bytes {
 
     fn from_scalar(scalar: Unexpected<'_>, _: &str) -> Option<Bytes> {
         let Unexpected::Str(text) = scalar else { return None };
-        // Some programs break it into lines.
+        // Some programs wrap base64 into lines.
         let has_line_breaks = text.contains(['\r', '\n']);
         let text =
             if has_line_breaks { text.replace(['\r', '\n'], "").into() } else { Cow::from(text) };

@@ -1,4 +1,4 @@
-//! The service KV, whose calls the nodes execute.
+//! etcd's KV service. The gate forwards its calls to the nodes, which execute them.
 
 use bytes::Bytes;
 use raft_client::{ClientError, ClientRequest, SequenceGuard};
@@ -17,19 +17,20 @@ use super::retries::RequestSize;
 use super::upstream::Upstream;
 
 impl CallContext {
-    /// Has a node execute a request, as a read if it is one, and else exactly once. The header of the
-    /// answer is complete.
+    /// Executes a request on a node: as a read if it is read-only, and otherwise as an exactly-once
+    /// write. The response has a complete header.
     pub(super) async fn execute(&self, request: Request) -> Result<EtcdResponse, EtcdError> {
         let upstream = self.upstream().await?;
         if request.is_read_only() {
             let response = EtcdResponse::parse(self.execute_read(&upstream, &request).await?);
             return self.finalize_response(response.ok_or_else(invalid_response_error)?).await;
         }
-        // Nobody will settle this change, so its number needn't be kept.
+        // `resolve_write` won't be called for this write, so its sequence number needn't be kept.
         self.execute_write(&upstream, &request, &mut None, RequestSize::from_write(&request)).await
     }
 
-    /// The same for a change at this upstream. It leaves its `seq`, for [`CallContext::resolve_write`].
+    /// Executes a write through `upstream`. Stores its sequence number in `seq`, for
+    /// [`CallContext::resolve_write`].
     pub(super) async fn execute_write(
         &self,
         upstream: &Upstream,
@@ -43,8 +44,9 @@ impl CallContext {
         self.decode_write_reply(reply).await
     }
 
-    /// Ends the doubt about a change that has timed out, by an empty one with the same number. The answer
-    /// is that of the first change if that has taken effect. Otherwise it is empty, and the first never will.
+    /// Resolves the outcome of a timed-out write by sending a no-op with the same sequence number.
+    /// If the original write has taken effect, this returns its response. Otherwise the response is
+    /// empty, and the original write never takes effect.
     pub(super) async fn resolve_write(
         &self,
         upstream: &Upstream,
@@ -55,7 +57,7 @@ impl CallContext {
         self.decode_write_reply(upstream.client.execute(noop).await).await
     }
 
-    /// The encoded answer to a request that changes nothing.
+    /// Executes a read-only request, and returns the encoded response.
     async fn execute_read(
         &self,
         upstream: &Upstream,
@@ -64,10 +66,11 @@ impl CallContext {
         let returns_list =
             request.lists_leases || request.lease.as_ref().is_some_and(|query| query.keys);
         let is_long = returns_list || request.txn.as_ref().is_some_and(has_ranges);
-        // A long answer would hold up all others on its connection.
+        // A long response would delay all other responses on its connection.
         let client = if is_long { &upstream.bulk_client } else { &upstream.client };
         let build_request = || ClientRequest::etcd_read(request, Consistency::Linearizable);
-        // A node answers pings while it works on a long read, and the client then waits for it.
+        // A node responds to pings while it works on a long read, so the client keeps waiting for
+        // it.
         let reply = self.send_with_retry(client, build_request, RequestSize::Small).await;
         match reply.map_err(|error| self.map_error(error))? {
             ReplyBody::Answer { answer: response, .. } => Ok(response),
@@ -84,12 +87,12 @@ impl CallContext {
         else {
             return Err(invalid_response_error());
         };
-        // The change was made. Any other error than `TIMED_OUT` would say that it wasn't.
+        // The write has taken effect. Any error other than `TIMED_OUT` would imply that it hasn't.
         let response = EtcdResponse::parse(response).ok_or(TIMED_OUT)?;
         self.finalize_response(response).await
     }
 
-    /// The answer with a complete header, unless it tells a problem.
+    /// Completes the header of a response, or returns the error that the response carries.
     pub(super) async fn finalize_response(
         &self,
         response: EtcdResponse,
@@ -109,7 +112,7 @@ impl CallContext {
         self.header(revision, term)
     }
 
-    /// The header of a linearizable read.
+    /// Performs an empty linearizable read, and returns its header.
     pub(super) async fn current_header(&self) -> Result<Option<ResponseHeader>, EtcdError> {
         Ok(self.txn(TxnRequest::default()).await?.header)
     }
@@ -117,9 +120,10 @@ impl CallContext {
     pub(super) async fn put(&self, request: PutRequest) -> Result<PutResponse, EtcdError> {
         let PutRequest { ref key, ref value, lease, prev_kv, ignore_value, ignore_lease } = request;
         let needs_state = lease != 0 || prev_kv || ignore_value || ignore_lease;
-        // A cluster below etcd's feature level would carry out a plain put, but refuse all other calls.
+        // A cluster below the feature level for etcd would execute a plain put, but reject all
+        // other calls.
         let is_plain = !needs_state && self.api.cluster.has_level(etcd::MIN_FEATURE_LEVEL);
-        // Only the executor has etcd's errors for a bad key.
+        // Only the node's executor produces etcd's errors for an invalid key.
         let is_valid_key = (1..=MAX_KEY_BYTES as usize).contains(&key.len());
         if is_plain && is_valid_key {
             return self.plain_put(key, value).await;
@@ -132,7 +136,8 @@ impl CallContext {
         Ok(PutResponse { header, ..response })
     }
 
-    /// A put as a command of the store. It bypasses the executor, which spares the leader half of its work.
+    /// Sends a put as a native store command. This bypasses the executor, which saves the leader
+    /// half of its work.
     async fn plain_put(&self, key: &[u8], value: &[u8]) -> Result<PutResponse, EtcdError> {
         let operation = Operation::Put { key, value };
         let build_request = |session: Option<SessionHeader<'_>>| {
@@ -148,8 +153,8 @@ impl CallContext {
         Ok(PutResponse { header, prev_kv: None })
     }
 
-    /// A deletion that is too large for one entry takes several, and others may see some of the keys
-    /// meanwhile.
+    /// Deletes a range. A deletion that is too large for one log entry is split into several, and
+    /// other clients may see some of the keys in between.
     pub(super) async fn delete_range(
         &self,
         request: DeleteRangeRequest,
@@ -160,7 +165,8 @@ impl CallContext {
         let size = RequestSize::from_write(&request);
         let mut total = DeleteRangeResponse::default();
         loop {
-            // Once keys are deleted, any other error than `TIMED_OUT` would say that nothing was done.
+            // Once keys are deleted, any error other than `TIMED_OUT` would imply that the call had
+            // no effect.
             let map_partial_error = |error| if total.deleted > 0 { TIMED_OUT } else { error };
             let mut response = self
                 .execute_write(&upstream, &request, &mut None, size)
@@ -203,7 +209,7 @@ fn into_single_response(response: EtcdResponse) -> Result<ResponseOp, EtcdError>
     response.txn.and_then(|mut txn| txn.responses.pop()).ok_or_else(invalid_response_error)
 }
 
-/// Whether a transaction may look at any number of keys.
+/// Whether a transaction may access an unbounded number of keys.
 pub(super) fn has_ranges(txn: &TxnRequest) -> bool {
     let is_range = |operation: &RequestOp| {
         let RequestOp { request_range, request_delete_range, request_txn, .. } = operation;

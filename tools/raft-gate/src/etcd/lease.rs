@@ -1,5 +1,6 @@
-//! Leases, which are sessions of the store. Each change first reads when the session was opened. With that
-//! time its command takes effect once, however often it is sent, and never revives a lease that has ended.
+//! etcd leases, implemented as store sessions. Each write first reads the time at which the session
+//! was opened. With that timestamp, its command takes effect once however often it is sent, and
+//! never revives an expired lease.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -25,20 +26,20 @@ use super::messages::{
 };
 use super::retries::RequestSize;
 
-/// The shortest lease of etcd.
+/// etcd's minimum lease TTL.
 const MIN_LEASE_TTL_SECS: i64 = 2;
 
-/// The most keepalives of one stream that are in flight.
+/// The maximum number of in-flight keepalives per stream.
 const MAX_RENEWALS_IN_FLIGHT: usize = 512;
 
 /// How long a keepalive is retried without a leader, as in etcd. Then its client tries another gate.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(7);
 
-/// Grants of the same id may read the same log time. They open their sessions up to this many nanoseconds
-/// before it, so that one doesn't count as a repetition of the other.
+/// Grants of the same id may read the same log time. Each backdates its session by up to this many
+/// nanoseconds, so that one isn't mistaken for a retry of the other.
 const OPEN_TIME_JITTER_NANOS: u64 = 1 << 14;
 
-/// What etcd tells as the time to live of a lease that doesn't exist.
+/// The TTL that etcd reports for a lease that doesn't exist.
 const EXPIRED_TTL: i64 = -1;
 
 type Header = Option<ResponseHeader>;
@@ -67,10 +68,11 @@ impl CallContext {
             Err(error) => error,
         };
         Err(match store_rejection(&error) {
-            // The store has as many leases as it keeps. This is etcd's answer when it is full.
+            // The store has reached its lease limit. This is the error that etcd returns when it is
+            // full.
             Some(CommandRejection::TooManyKeys) => NO_SPACE,
             Some(CommandRejection::SessionInUse { .. }) => LEASE_EXISTS,
-            // That is also the refusal if a grant with a later time has come first.
+            // The session also counts as ended if a grant with a later timestamp was applied first.
             _ if error.is_session_ended() && self.has_lease(id).await => LEASE_EXISTS,
             _ => self.map_error(error),
         })
@@ -83,7 +85,7 @@ impl CallContext {
         let (_, lease) = self.read_lease(request.id).await?;
         let opened_at = lease.opened_at.ok_or(LEASE_NOT_FOUND)?;
         let close_request = lease_session(request.id, opened_at).close();
-        // The change is large, because it deletes all keys of the lease.
+        // The write counts as large because it deletes all keys of the lease.
         let result = self.send_lease_command(close_request, RequestSize::Large).await?;
         Ok(HeaderOnlyResponse { header: result.map_err(|error| self.map_error(error))? })
     }
@@ -109,14 +111,14 @@ impl CallContext {
         Ok(LeaseLeasesResponse { header: response.header, leases: leases.collect() })
     }
 
-    /// Renews many leases at a time, and answers in the order of the requests.
+    /// Renews leases concurrently, and responds in request order.
     pub(super) fn lease_keep_alive(
         self,
         requests: MessageStream<LeaseRequest>,
     ) -> MessageStream<LeaseResponse> {
         let may_retry = Arc::new(AtomicBool::new(!self.requires_leader));
-        // This empty stream runs after the last request. A client that has sent that, as each one does
-        // with JSON, gets an error as soon as from other calls.
+        // This empty stream is polled after the last request. A client that has finished sending,
+        // as every JSON client does, gets an error as quickly as from other calls.
         let disable_retries = {
             let may_retry = Arc::clone(&may_retry);
             stream::poll_fn(move |_| {
@@ -132,7 +134,7 @@ impl CallContext {
         requests.chain(disable_retries).map(renew).buffered(MAX_RENEWALS_IN_FLIGHT).boxed()
     }
 
-    /// Repeats a renewal while the cluster has no leader and the client is patient.
+    /// Retries a renewal while the cluster has no leader and `may_retry` is set.
     async fn renew_with_retry(
         &self,
         id: i64,
@@ -149,13 +151,13 @@ impl CallContext {
         }
     }
 
-    /// An answer with a `ttl` of 0 tells the client that the lease has ended.
+    /// Renews a lease. A response with a `ttl` of 0 tells the client that the lease has expired.
     async fn renew(&self, id: i64) -> Result<LeaseResponse, EtcdError> {
         let (header, lease) = self.read_lease(id).await?;
         let expired = LeaseResponse { header, id, ttl: 0 };
         let Some(opened_at) = lease.opened_at else { return Ok(expired) };
         let timeout = Some(Duration::from_nanos(lease.timeout_nanos));
-        // Opening a session again, with its old time, renews it.
+        // Reopening a session with its original timestamp renews it.
         let open_request = lease_session(id, opened_at).with_timeout(timeout).open();
         match self.send_lease_command(open_request, RequestSize::Small).await? {
             Ok(header) => Ok(LeaseResponse { header, id, ttl: nanos_to_secs(lease.timeout_nanos) }),

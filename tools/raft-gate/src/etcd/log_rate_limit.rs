@@ -1,12 +1,12 @@
-//! Keeps an event that clients can cause at will from flooding the log.
+//! Rate limiting for log events that clients can trigger at will.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// The event is logged at most once in this time.
+/// An event is logged at most once per interval.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// A rate limit for one kind of log event. It holds when the event was last logged.
+/// A rate limit for one kind of log event. It stores when the event was last logged.
 pub(super) struct LogRateLimit(Mutex<Option<Instant>>);
 
 impl LogRateLimit {
@@ -14,7 +14,7 @@ impl LogRateLimit {
         LogRateLimit(Mutex::new(None))
     }
 
-    /// Returns whether the event may be logged now. If so, the next one has to wait.
+    /// Returns whether the event may be logged now. If so, starts a new interval.
     pub(super) fn try_acquire(&self) -> bool {
         let mut last_logged = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let is_allowed =

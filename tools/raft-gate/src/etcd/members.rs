@@ -1,16 +1,17 @@
-//! etcd's calls about members and their state, and the health checks.
+//! etcd's membership and status calls, and the health checks.
 //!
-//! etcd's clients connect to the members that `MemberList` names, so the gate presents the *gates* as the
-//! members, not the Raft nodes. The operator may list all gates in `EtcdUrls`. Otherwise a gate names only
-//! itself, at the address that the client has used. A gate *stands for* the node on its host: it is named as
-//! the leader when that node leads, and is unhealthy when that node is.
+//! etcd clients connect to the members that `MemberList` returns, so the gate presents the *gates*
+//! as the members, not the Raft nodes. The operator may list all gates in `EtcdUrls`. Otherwise a
+//! gate lists only itself, at the address that the client used. A gate represents its *local node*,
+//! the node on its host: the gate is reported as the leader when that node leads, and is unhealthy
+//! when that node is.
 //!
-//! | Check | Used by | Asks the cluster |
+//! | Check | Used by | Queries the cluster |
 //! |---|---|---|
-//! | `check_ready` | `/readyz`, `grpc.health.v1` | no: it uses the gate's last probe of the leader |
+//! | `check_ready` | `/readyz`, `grpc.health.v1` | no: uses the last probe of the leader |
 //! | `check_health` | `/health` | through `check_member` |
 //! | `check_endpoint` | `etcdctl endpoint health` | through `check_member` |
-//! | `check_member` | `/health?exclude=NOSPACE` | the leader, and the node that this gate stands for |
+//! | `check_member` | `/health?exclude=NOSPACE` | the leader and the local node |
 
 mod local_node;
 
@@ -33,18 +34,18 @@ use super::messages::{
 use super::upstream::Upstream;
 use crate::cluster::HealthError;
 
-/// The health problems of a node with which the cluster refuses more data.
+/// The health reason codes that mean that the cluster rejects further data.
 const NO_SPACE_REASONS: [&str; 3] = ["disk_full", "memory_full", "volume_full"];
 
-/// Knows the gates by their URLs.
+/// The gates that are presented as etcd members, identified by their URLs.
 pub(super) struct MemberDirectory {
     /// This gate, at the address where it listens.
     local: GateMember,
-    /// All gates; empty if they aren't configured.
+    /// All gates, from `EtcdUrls`. Empty if that isn't set.
     configured: Vec<GateMember>,
-    /// The connection on which health checks ask the node that this gate stands for.
+    /// The connection over which health checks query the local node.
     node_client: LocalNodeClient,
-    /// The node that was last found on this machine, in case its name stops resolving.
+    /// The node that was last found on this host, in case its name stops resolving.
     last_local_node: local_node::LastLocalNode,
 }
 
@@ -53,15 +54,17 @@ pub(super) struct MemberDirectory {
 pub(super) struct GateAddresses {
     /// An address that certainly belongs to this gate.
     primary: Arc<str>,
-    /// Another one that the client may need, for a name in a certificate or for a forwarded port.
+    /// A second address that the client may need, because of a certificate name or a forwarded
+    /// port.
     alternate: Option<Arc<str>>,
 }
 
 impl GateAddresses {
-    /// `local` is the address of the socket, and `authority` the one in the request's `Host` or `:authority`.
+    /// `local` is the socket address, and `authority` is the request's `Host` or `:authority`
+    /// header.
     ///
-    /// Over JSON, `authority` is this gate's. Over gRPC it may be another gate's: the Go client 3.4 sends the
-    /// address of its first endpoint to all endpoints.
+    /// Over JSON, `authority` refers to this gate. Over gRPC it may refer to another gate: the Go
+    /// client 3.4 sends the address of its first endpoint to all endpoints.
     pub(super) fn new(
         protocol: Protocol,
         local: &Arc<str>,
@@ -75,7 +78,7 @@ impl GateAddresses {
     }
 }
 
-/// A gate, as a member of etcd.
+/// A gate in its role as an etcd member.
 struct GateMember {
     scheme: String,
     /// `host:port`.
@@ -113,7 +116,8 @@ impl MemberDirectory {
         }
     }
 
-    /// The members for `MemberList`: the listed gates, or else this gate as the client has reached it.
+    /// The members for `MemberList`: the configured gates, or else this gate at the addresses that
+    /// the client used.
     fn list(&self, gate_addrs: &GateAddresses) -> Vec<Member> {
         if !self.configured.is_empty() {
             return self.configured.iter().map(GateMember::to_member).collect();
@@ -133,15 +137,16 @@ impl MemberDirectory {
             |address: &str| self.configured.iter().find(|gate| gate.authority == address);
         match addresses.find_map(find_configured) {
             Some(gate) => gate.id,
-            // This gate isn't listed, so its id follows from the address that the client has used. The first
-            // case only saves computing a hash for each answer.
+            // This gate isn't configured, so its id is derived from the address that the client
+            // used. The first case only avoids computing a hash for each response.
             None if **primary == local.authority => local.id,
             None => member_id_from_url(&local.scheme, primary),
         }
     }
 
-    /// The id of the gate that stands for the leader, or else of the first one on its host, or else of the
-    /// first of all. So all gates of a list name the same one.
+    /// The id of the gate that represents the leader. Falls back to the first gate on the leader's
+    /// host, and then to the first configured gate, so all gates with the same list report the same
+    /// leader.
     fn leader_id(&self, gate_addrs: &GateAddresses, leader: NodeId, nodes: &[MemberInfo]) -> u64 {
         let represents_leader = |gate: &&GateMember| {
             node_for_gate(gate, &self.configured, nodes).is_some_and(|node| node.id == leader)
@@ -164,7 +169,7 @@ fn member_id_from_url(scheme: &str, authority: &str) -> u64 {
     }
     let digest = hasher.digest().bytes();
     let first_bytes = *digest.first_chunk().expect("a digest has 20 bytes");
-    // With 63 bits, it is positive as a signed number, too.
+    // With 63 bits, the id is also positive as a signed integer.
     u64::from_be_bytes(first_bytes) >> 1
 }
 
@@ -173,14 +178,14 @@ fn host(authority: &str) -> &str {
 }
 
 impl CallContext {
-    /// Names the gates, also while the cluster has no leader: clients ask another one of them when this one
-    /// doesn't answer. Patroni asks for this before it logs in.
+    /// Lists the gates, even while the cluster has no leader: clients fail over to another gate
+    /// when this one doesn't respond. Patroni makes this call before it logs in.
     pub(super) async fn member_list(&self, _: Empty) -> Result<MemberListResponse, EtcdError> {
         let term = self.confirmed_term().await;
         if self.requires_leader && term.is_none() {
             return Err(NO_LEADER);
         }
-        // As that of etcd, this header has no revision.
+        // As in etcd, this header has no revision.
         let header = self.header(0, term.unwrap_or(NO_TERM));
         Ok(MemberListResponse { header, members: self.api.members.list(&self.gate_addrs) })
     }
@@ -218,13 +223,14 @@ impl CallContext {
         Ok(AlarmResponse { header, alarms: alarm.into_iter().collect() })
     }
 
-    /// There is nothing to defragment. It succeeds, since maintenance jobs stop at an error.
+    /// Does nothing, since there is nothing to defragment. The call succeeds because maintenance
+    /// jobs stop at an error.
     pub(super) async fn defragment(&self, _: Empty) -> Result<HeaderOnlyResponse, EtcdError> {
         Ok(HeaderOnlyResponse { header: self.current_header().await? })
     }
 
-    /// Succeeds if the gate's background probe has found that it should get clients. It ignores the
-    /// node that this gate stands for.
+    /// Succeeds if, according to the background probe, the gate should receive traffic. Ignores the
+    /// local node.
     pub(super) fn check_ready(&self) -> Result<(), EtcdError> {
         let health = &self.api.cluster.health;
         health.check_ready().map_err(unavailable)?;
@@ -240,15 +246,15 @@ impl CallContext {
         if is_out_of_space(&leader) { Err(unavailable("ALARM NOSPACE")) } else { Ok(()) }
     }
 
-    /// Succeeds if [`CallContext::check_member`] does, and clients can write now. It reports no alarm, because
-    /// `etcdctl endpoint health` asks for those in a call of its own.
+    /// Succeeds if [`CallContext::check_member`] does and clients can currently write. Ignores
+    /// alarms, because `etcdctl endpoint health` fetches them in a separate call.
     pub(super) async fn check_endpoint(&self) -> Result<(), EtcdError> {
         self.api.cluster.health.check_writable().map_err(unavailable)?;
         self.check_member().await.map(drop)
     }
 
-    /// Succeeds if nothing but a full disk keeps clients from writing here, and the node that this gate
-    /// stands for works. Returns the leader's status.
+    /// Succeeds if nothing except a full disk prevents writes through this gate, and the local node
+    /// is healthy. Returns the leader's status.
     pub(super) async fn check_member(&self) -> Result<StatusReply, EtcdError> {
         match self.api.cluster.health.check_writable() {
             Ok(()) | Err(HealthError::DiskFull) => {}
@@ -270,8 +276,8 @@ impl CallContext {
 
     async fn leader_status(&self) -> Result<StatusReply, EtcdError> {
         let upstream = &self.api.upstreams.gate_user;
-        // Any node would tell its own status. But only the leader answers this read, and the client then
-        // stays with it. The answer itself doesn't matter.
+        // Any node would report its own status. But only the leader serves this read, and the
+        // client then stays connected to it. The result of the read doesn't matter.
         let read =
             ClientRequest::known_users(&UserQuery { tokens: Vec::new() }, Consistency::Lease);
         upstream.client.execute(read).await.map_err(to_etcd_error)?;

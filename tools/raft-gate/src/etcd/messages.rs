@@ -1,11 +1,11 @@
-//! The messages of etcd's API that only the gate needs, with the fields that are used here.
+//! The etcd API messages that only the gate needs, limited to the fields that it uses.
 
 use bytes::Bytes;
 pub(super) use raft_commands::etcd::messages::*;
 
 use super::json_codec::json_fields;
 
-/// Declares messages with their forms in protobuf and in JSON.
+/// Declares messages with both their protobuf and their JSON encoding.
 macro_rules! declare {
     ($($messages:tt)*) => {
         raft_state::messages! { $($messages)* }
@@ -16,7 +16,7 @@ macro_rules! declare {
 raft_state::shared_messages!(json_fields);
 
 declare! {
-    /// An answer without further fields.
+    /// Any response that consists only of a header.
     HeaderOnlyResponse {
         1 header: Option<ResponseHeader> [message, optional],
     }
@@ -32,7 +32,7 @@ declare! {
         2 id: i64 [int64],
     }
 
-    /// The answer to a grant or a keepalive.
+    /// The response to a lease grant or keepalive.
     LeaseResponse {
         1 header: Option<ResponseHeader> [message, optional],
         2 id: i64 [int64],
@@ -113,7 +113,7 @@ declare! {
         2 leader: Option<LeaderKey> [message, optional],
     }
 
-    /// Also to resign, which has no value.
+    /// Also used for `Resign`, whose request has no value.
     ProclaimRequest {
         1 leader: Option<LeaderKey> [message, optional],
         2 value: Bytes [bytes = "bytes"],
@@ -128,7 +128,7 @@ declare! {
         2 kv: Option<KeyValue> [message, optional],
     }
 
-    /// Of `grpc.health.v1`, as its response.
+    /// This request and its response belong to `grpc.health.v1`.
     HealthCheckRequest {
         1 service: String [string],
     }

@@ -1,4 +1,4 @@
-//! The metrics of the gate's side for etcd.
+//! The metrics of the gate's etcd server.
 
 use std::fmt;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use super::api::ApiState;
 use super::quota::Quota;
 use crate::metrics::Metric;
 
-/// The counters since the start, and the sources of the gauges.
+/// The counters since startup, and the sources of the gauges.
 pub(crate) struct EtcdMetrics {
     pub(super) connections: Arc<Quota>,
     api: Arc<ApiState>,
@@ -30,7 +30,7 @@ impl EtcdMetrics {
         }
     }
 
-    /// The lines of `INFO`.
+    /// Formats the metrics for the Redis `INFO` command.
     pub(crate) fn format_info(&self) -> String {
         self.collect().iter().map(|(name, _, value)| format!("{name}:{value}\r\n")).collect()
     }

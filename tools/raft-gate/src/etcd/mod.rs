@@ -1,5 +1,5 @@
-//! Serves clients of etcd, over gRPC and JSON, on tokio. The nodes execute the calls: the gate has only
-//! protocols, connections and watches.
+//! Serves etcd clients over gRPC and JSON, on tokio. The nodes execute the calls; the gate only
+//! handles protocols, connections and watches.
 
 mod api;
 mod auth;

@@ -1,4 +1,4 @@
-//! Limits how much of something is in use at a time: connections, watches, or bytes.
+//! Limits the concurrent use of a resource, such as connections, watches or bytes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -10,7 +10,7 @@ pub struct Quota {
     available: AtomicUsize,
 }
 
-/// A part of a quota, which is free again when this is dropped.
+/// A share of a quota, which is released on drop.
 #[derive(Debug)]
 pub struct Permit {
     quota: Arc<Quota>,
@@ -18,22 +18,22 @@ pub struct Permit {
 }
 
 impl Quota {
-    /// A quota of which nothing is taken.
+    /// Creates a quota with `limit` available units.
     pub fn new(limit: usize) -> Arc<Quota> {
         Arc::new(Quota { limit, available: AtomicUsize::new(limit) })
     }
 
-    /// A quota that only counts.
+    /// Creates a quota that only counts usage.
     pub(super) fn unlimited() -> Arc<Quota> {
         Quota::new(usize::MAX)
     }
 
-    /// Takes one unit, if there is one.
+    /// Acquires one unit, if available.
     pub fn try_acquire(self: &Arc<Quota>) -> Option<Permit> {
         self.try_acquire_many(1)
     }
 
-    /// Takes the whole amount, or nothing.
+    /// Acquires `amount` units, or none if fewer are available.
     pub(super) fn try_acquire_many(self: &Arc<Quota>, amount: usize) -> Option<Permit> {
         let subtract = |available: usize| available.checked_sub(amount);
         self.available.fetch_update(Ordering::AcqRel, Ordering::Acquire, subtract).ok()?;

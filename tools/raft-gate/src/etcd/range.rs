@@ -1,7 +1,8 @@
-//! The call Range. Its keys stay as the node has encoded them, and those of a long range arrive part by part.
+//! etcd's `EncodedRange` call. The key-value pairs stay encoded as the node sent them, and a long
+//! range is streamed in parts.
 //!
-//! The ranges of a user share one connection to a node. One that turns out to be long keeps that connection for
-//! itself, so it can be read as slowly as its client takes it.
+//! All range requests of a user share one connection to a node. A range that turns out to be long
+//! takes that connection over, so it can be read as slowly as its client consumes it.
 
 use std::io;
 
@@ -16,18 +17,19 @@ use super::errors::invalid_response_error;
 use super::messages::{HeaderOnlyResponse, RangeRequest, RequestOp};
 use super::retries::RequestSize;
 
-/// A range of up to this length is collected whole. For a longer one, a new connection is little extra work.
+/// A range up to this size is buffered completely. For a longer range, a new connection adds little
+/// overhead.
 const MAX_BUFFERED_BYTES: usize = 4 << 20;
 
-/// The response to a range.
+/// A range response whose payload is still encoded, and may not have arrived completely.
 pub(super) struct EncodedRange {
     pub(super) head: HeaderOnlyResponse,
-    /// Its other fields in protobuf, as far as they have arrived.
+    /// The protobuf encoding of the fields after the header, as far as it has arrived.
     pub(super) received: Bytes,
     pub(super) remainder: RangeRemainder,
 }
 
-/// What the node still has to send of a response.
+/// The part of a range response that the node has yet to send.
 pub(super) struct RangeRemainder {
     remaining_bytes: usize,
     parts: RemainingParts,
@@ -37,7 +39,7 @@ impl CallContext {
     pub(super) async fn range(&self, request: RangeRequest) -> Result<EncodedRange, EtcdError> {
         let upstream = self.upstream().await?;
         let (client, max_buffered_bytes) = if request.range_end.is_empty() {
-            // A single key shares the connection of the writes, and must not take it away.
+            // A single-key read shares the connection used for writes, and must not take it over.
             (&upstream.client, usize::MAX)
         } else {
             (&upstream.bulk_client, MAX_BUFFERED_BYTES)
@@ -63,7 +65,7 @@ impl CallContext {
 }
 
 impl EncodedRange {
-    /// The length of all fields but the header.
+    /// The encoded length of all fields except the header.
     pub(super) fn payload_len(&self) -> usize {
         self.received.len() + self.remainder.remaining_bytes
     }
@@ -72,7 +74,7 @@ impl EncodedRange {
         self.remainder.remaining_bytes == 0
     }
 
-    /// Reads all that is missing. The caller has reserved the memory.
+    /// Reads the rest of the response. The caller must have reserved the memory.
     pub(super) async fn read_to_end(&mut self) -> io::Result<()> {
         let mut fields = Vec::with_capacity(self.payload_len());
         fields.extend_from_slice(&self.received);
@@ -85,13 +87,13 @@ impl EncodedRange {
 }
 
 impl RangeRemainder {
-    /// The next part. It is `None` only after exactly as many bytes as the node has announced.
+    /// Returns the next part, or `None` after exactly as many bytes as the node announced.
     pub(super) async fn next_part(&mut self) -> io::Result<Option<Bytes>> {
         if self.remaining_bytes == 0 {
             return Ok(None);
         }
         let mut part = self.parts.next().await?;
-        // A later version may add fields to its answer after the response.
+        // A later version of the node may append fields after the range response.
         part.truncate(self.remaining_bytes);
         self.remaining_bytes -= part.len();
         Ok(Some(part))

@@ -1,12 +1,13 @@
-//! Repeats a request to the cluster that has failed, if it deserves more than the usual time.
+//! Retries failed cluster requests that deserve more than the usual timeout.
 //!
-//! One *attempt* is one call of the client library, which itself follows the leader until its timeout. That
-//! timeout is short, so that etcd's clients soon turn to another gate. Usually there is no second attempt.
-//! There are two exceptions:
+//! An *attempt* is one call into the client library, which itself follows the leader until its
+//! timeout. That timeout is short, so that etcd clients fail over to another gate quickly. There is
+//! a second attempt in only two cases:
 //!
-//! - The client has set a later deadline. Then attempts go on until that, within [`MAX_RETRY_TIME`].
-//! - A large change can keep the leader so busy that it looks dead, and yet succeed. Then attempts go on
-//!   for [`LARGE_WRITE_RETRY_TIME`].
+//! - The client has set a later deadline. Attempts then continue until the deadline, for at most
+//!   [`MAX_RETRY_TIME`].
+//! - A large write can keep the leader so busy that it looks dead, and still succeed. Attempts then
+//!   continue for [`LARGE_WRITE_RETRY_TIME`].
 
 use std::time::Duration;
 
@@ -23,13 +24,13 @@ use super::errors::RETRY_DELAY;
 use super::kv::has_ranges;
 use super::upstream::{BuildWriteRequest, Upstream};
 
-/// How long a request is repeated for a client that has a later deadline. etcd waits as long.
+/// How long a request is retried for a client with a later deadline. etcd waits equally long.
 const MAX_RETRY_TIME: Duration = Duration::from_secs(7);
 
-/// How long a large change is repeated once a leader may be working on it.
+/// How long a large write is retried once a leader may be working on it.
 const LARGE_WRITE_RETRY_TIME: Duration = Duration::from_secs(60);
 
-/// A change of more bytes is large.
+/// A write above this size counts as large.
 const MAX_SMALL_WRITE_BYTES: usize = 64 << 10;
 
 /// Whether a request may take long although the cluster is healthy.
@@ -58,23 +59,25 @@ impl RequestSize {
     }
 }
 
-/// Decides after each failed attempt of one request whether another one follows.
+/// The retry state of one request. Decides after each failed attempt whether another one follows.
 struct RetryState {
     size: RequestSize,
     started_at: Instant,
-    /// No attempt begins after this. Without extra time, it has passed from the start.
+    /// No attempt starts after this time. It equals `started_at` if the request gets no extra time.
     retry_until: Instant,
-    /// The first failure after which the request may have taken effect. If the request is given up, this is
-    /// reported: a later refusal would wrongly tell the client that nothing was done.
+    /// The first error after which the request may have taken effect. It is reported if the request
+    /// is abandoned, because a later rejection would wrongly imply that the request had no effect.
     unknown_outcome: Option<ClientError>,
 }
 
 impl RetryState {
     fn new(call: &CallContext, client: &AsyncClient, size: RequestSize) -> RetryState {
         let started_at = Instant::now();
-        // With `hasleader`, a client asks to hear of an outage early, so its deadline gives no extra time.
+        // A client that sets `hasleader` wants to learn of an outage early, so its deadline gives
+        // no extra time.
         let deadline = call.deadline.filter(|_| !call.requires_leader);
-        // The last attempt must end in time, since its failure tells more than a missed deadline.
+        // The last attempt must finish in time, since its error is more informative than a missed
+        // deadline.
         let last_start =
             deadline.and_then(|deadline| deadline.checked_sub(client.options().timeout));
         let retry_until =
@@ -82,12 +85,12 @@ impl RetryState {
         RetryState { size, started_at, retry_until, unknown_outcome: None }
     }
 
-    /// Pauses before the next attempt, or returns the failure of the whole request.
+    /// Sleeps before the next attempt, or returns the request's final error.
     async fn back_off(&mut self, error: ClientError) -> Result<(), ClientError> {
         if self.size == RequestSize::Large && leader_may_be_working(&error) {
             self.retry_until = self.started_at + LARGE_WRITE_RETRY_TIME;
         }
-        // If nothing was done and no leader answers this gate, another gate may do better.
+        // If the request had no effect and this gate reaches no leader, another gate may do better.
         let is_cut_off = self.unknown_outcome.is_none() && is_leader_unreachable(&error);
         let is_too_late = Instant::now() + RETRY_DELAY >= self.retry_until;
         if is_cut_off || is_too_late || !is_retryable(&error) {
@@ -102,7 +105,8 @@ impl RetryState {
     }
 }
 
-/// Whether a leader has got the request, and hasn't finished it or those before it.
+/// Whether a leader may have received the request, and still be working on it or on earlier
+/// requests.
 fn leader_may_be_working(error: &ClientError) -> bool {
     match error {
         ClientError::Unknown(_) => true,
@@ -116,7 +120,7 @@ fn leader_may_be_working(error: &ClientError) -> bool {
 fn is_retryable(error: &ClientError) -> bool {
     match error {
         _ if error.may_have_crashed_node() => false,
-        // An answer that is unreadable or forgotten would be so again.
+        // If the response was undecodable or is no longer cached, a retry would fail the same way.
         ClientError::Unknown(unknown) => !matches!(
             unknown.doubt,
             UnknownOutcomeReason::Answer(_) | UnknownOutcomeReason::Forgotten(_)
@@ -139,8 +143,8 @@ fn is_leader_unreachable(error: &ClientError) -> bool {
 }
 
 impl CallContext {
-    /// Sends a request that is safe to repeat as it is: a read, or an idempotent change. `build_request` builds it for
-    /// each attempt.
+    /// Sends a request that is safe to resend unchanged: a read or an idempotent write.
+    /// `build_request` is called for each attempt.
     pub(super) async fn send_with_retry(
         &self,
         client: &AsyncClient,
@@ -156,7 +160,7 @@ impl CallContext {
         .await
     }
 
-    /// The same, where `attempt` gives the request to the client.
+    /// Like `send_with_retry`, but calls `attempt` to pass the request to the client.
     pub(super) async fn run_with_retry<T, F: Future<Output = Result<T, ClientError>>>(
         &self,
         client: &AsyncClient,
@@ -174,8 +178,8 @@ impl CallContext {
         }
     }
 
-    /// Sends a change in the session of the upstream, so that it takes effect at most once. `seq` is left
-    /// with the sequence number of the last attempt.
+    /// Sends a write in the upstream's session, so that it takes effect at most once. On return,
+    /// `seq` holds the sequence number of the last attempt.
     pub(super) async fn write_with_retry(
         &self,
         upstream: &Upstream,
@@ -186,12 +190,13 @@ impl CallContext {
         let mut retries = RetryState::new(self, &upstream.client, size);
         loop {
             let result = match seq.as_ref() {
-                // Under a new number, a change that may have taken effect could do so twice.
+                // With a new sequence number, a write that may have taken effect could be applied
+                // twice.
                 Some(seq) if retries.unknown_outcome.is_some() => {
                     let request = build_request(Some(seq.part()))?;
                     Box::pin(upstream.client.execute(request)).await
                 }
-                // No attempt has had an effect, so this one takes a new number.
+                // No attempt has had an effect, so this one uses a new sequence number.
                 _ => upstream.write(build_request, seq).await,
             };
             let error = match result {

@@ -1,4 +1,5 @@
-//! Accepts connections, and bounds what they take together.
+//! The server for etcd clients: accepts connections, and limits the resources that they use
+//! together.
 
 mod authority;
 mod body;
@@ -37,63 +38,66 @@ use super::quota::{Permit, Quota};
 use crate::cluster::ClusterInfo;
 use crate::exit::ExitReason;
 
-/// The file descriptors for [`MIN_CONNECTIONS`], for refusals and for the connections to the nodes.
+/// The file descriptors needed for [`MIN_CONNECTIONS`], for rejected connections and for the
+/// connections to the nodes.
 pub(crate) const REQUIRED_FDS: u64 = 1400;
 
-/// The limit of connections is between these two, as far as there are descriptors.
+/// The connection limit lies between these two values, depending on the available file descriptors.
 const MIN_CONNECTIONS: u64 = 1000;
 const MAX_CONNECTIONS: u64 = 10_000;
 
-/// How many more connections are told that there are too many.
+/// How many connections beyond the limit are kept open to receive an error.
 const MAX_PENDING_REJECTIONS: usize = 32;
 
-/// The memory that an open call counts as, beside its headers and messages.
+/// The memory charged for an open call, in addition to its headers and messages.
 const CALL_OVERHEAD_BYTES: usize = 4 << 10;
 
-/// The memory of all open calls, without their messages.
+/// The memory limit for all open calls, excluding their messages.
 const CALL_MEMORY_LIMIT: usize = 640 << 20;
 
-/// Short and long messages have separate memory, so that large lists can't displace other calls.
+/// Small and large messages have separate memory budgets, so that large lists can't crowd out other
+/// calls.
 const MAX_SMALL_MESSAGE_BYTES: usize = 64 << 10;
 const SMALL_MESSAGE_MEMORY_LIMIT: usize = 256 << 20;
 const LARGE_MESSAGE_MEMORY_LIMIT: usize = 1 << 30;
 
-/// The longest range that the gate holds whole.
+/// The maximum size of a range that the gate buffers completely.
 const MAX_BUFFERED_RANGE_BYTES: usize = 256 << 20;
 
-/// The most ranges that are passed on in parts at a time. Each takes a connection to a node, and a few parts.
+/// The maximum number of ranges that are streamed concurrently. Each holds a connection to a node
+/// and a few parts in memory.
 const MAX_STREAMED_RANGES: usize = 64;
 
-/// The requests of all streams that were [read ahead](body).
+/// The memory limit for the [read-ahead](body) of all streams.
 const READ_AHEAD_MEMORY_LIMIT: usize = 128 << 20;
 
-/// The time for a client to send a request or to read an answer, unless ten timeouts are shorter.
+/// How long a client may take to send a request or read a response. Capped at ten times the gate's
+/// timeout.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long the head of a watch in JSON waits for the cluster, unless the timeout is shorter.
+/// How long the response head of a JSON watch waits for the cluster. Capped at the gate's timeout.
 const WATCH_HEAD_TIMEOUT: Duration = Duration::from_millis(2400);
 
-/// The pause after a failure to accept a connection.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 const MAX_THREADS: usize = 8;
 
-/// The server for clients of etcd.
+/// A handle to the running server for etcd clients.
 pub(crate) struct EtcdServer {
     shared: Arc<ServerState>,
     /// The task that owns the listener.
     acceptor: JoinHandle<()>,
 }
 
-/// What all connections share.
+/// The state that all connections share.
 struct ServerState {
-    /// What clients are shown if they must use TLS.
+    /// The certificate presented to clients, if TLS is configured.
     certificate: Option<ServerCertificate>,
     api: Arc<ApiState>,
     metrics: Arc<EtcdMetrics>,
     client_timeout: Duration,
     watch_head_timeout: Duration,
-    /// The connections beyond the limit that are being told so.
+    /// Counts the connections beyond the limit that are being sent an error.
     pending_rejections: Arc<Quota>,
     call_memory: Arc<Quota>,
     small_message_memory: Arc<Quota>,
@@ -106,7 +110,8 @@ struct ServerState {
 }
 
 impl EtcdServer {
-    /// Starts to accept connections. It may take `spare_fds` beyond [`REQUIRED_FDS`].
+    /// Starts accepting connections. The server may use `spare_fds` file descriptors in addition to
+    /// [`REQUIRED_FDS`].
     pub(crate) fn start(
         (listener, certificate): (std::net::TcpListener, Option<ServerCertificate>),
         (options, auth): (&Options, &ClientAuth),
@@ -155,32 +160,34 @@ impl EtcdServer {
         self.acceptor.abort();
     }
 
-    /// Accepts no more connections and calls, and ends the streams.
+    /// Stops accepting connections and calls, and ends the open streams.
     pub(crate) fn start_shutdown(&self) {
         self.stop_accepting();
         self.shared.is_stopping.send_replace(true);
     }
 
-    /// Whether every call is answered, and those that waited for a lock have given up their keys.
+    /// Whether all calls have completed, and the calls that were waiting for a lock have deleted
+    /// their keys.
     pub(crate) fn has_stopped(&self) -> bool {
         self.shared.metrics.connections.in_use() == 0 && self.shared.api.candidates.in_use() == 0
     }
 
-    /// The sessions that the gate has opened for the changes of clients.
+    /// The sessions that the gate has opened for client writes.
     pub(crate) fn sessions(&self) -> Vec<(ClientAuth, Vec<u8>)> {
         self.shared.api.sessions()
     }
 }
 
-/// Starts a thread for every second processor, since a node often has the others.
+/// Spawns one thread per two CPUs, since a node often uses the other half.
 ///
-/// Each has a runtime of its own, which runs tasks in the order in which they were woken. So a connection
-/// writes once for all answers that are ready. A shared runtime would run it after each of them.
+/// Each thread has its own runtime, which runs tasks in the order in which they were woken. So a
+/// connection writes once for all responses that are ready. A shared runtime would run the
+/// connection's task after each response.
 fn spawn_runtimes() -> io::Result<Vec<Handle>> {
     let start = |_| -> io::Result<Handle> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let handle = runtime.handle().clone();
-        // It runs the tasks that are spawned on it, until the process ends.
+        // The runtime runs the tasks spawned on it until the process exits.
         let run = move || runtime.block_on(std::future::pending::<()>());
         thread::Builder::new().name("etcd".to_owned()).spawn(run)?;
         Ok(handle)
@@ -190,7 +197,7 @@ fn spawn_runtimes() -> io::Result<Vec<Handle>> {
 }
 
 impl ServerState {
-    /// Gives the connections to the threads in turn.
+    /// Accepts connections, and distributes them round-robin over the runtimes.
     async fn accept_loop(self: Arc<ServerState>, listener: TcpListener, runtimes: Vec<Handle>) {
         for runtime in runtimes.iter().cycle() {
             let accepted = listener.accept().await;
@@ -213,7 +220,7 @@ impl ServerState {
         address: SocketAddr,
         runtime: &Handle,
     ) -> io::Result<()> {
-        // The runtime of that thread polls the socket from now on.
+        // Move the socket to the chosen runtime, which polls it from now on.
         let _guard = runtime.enter();
         let stream = TcpStream::from_std(stream.into_std()?)?;
         let permit = self.metrics.connections.try_acquire();
@@ -224,7 +231,7 @@ impl ServerState {
             &self.metrics.accepted_connections
         };
         counter.fetch_add(1, Ordering::Relaxed);
-        // If there are too many even for a refusal, the connection just ends.
+        // If too many rejections are pending as well, the connection is simply closed.
         let Some(permit) = permit.or_else(|| self.pending_rejections.try_acquire()) else {
             return Ok(());
         };
@@ -236,20 +243,21 @@ impl ServerState {
         Ok(())
     }
 
-    /// Ends when the gate begins to stop.
+    /// Resolves when the gate starts to shut down.
     fn shutdown_signal(&self) -> impl Future<Output = ()> + use<> {
         let mut is_stopping = self.is_stopping.subscribe();
         async move { drop(is_stopping.wait_for(|is_stopping| *is_stopping).await) }
     }
 
-    /// Whether messages take so much memory that clients which read may soon be refused or slowed down.
+    /// Whether messages use so much memory that well-behaved clients may soon be rejected or slowed
+    /// down.
     fn is_memory_low(&self) -> bool {
         self.small_message_memory.in_use() > SMALL_MESSAGE_MEMORY_LIMIT / 2
             || self.large_message_memory.in_use() > LARGE_MESSAGE_MEMORY_LIMIT / 2
             || self.api.watches.is_memory_low()
     }
 
-    /// Reserves the memory of a message.
+    /// Reserves memory for a message.
     fn reserve_memory(&self, bytes: usize) -> Option<Permit> {
         let quota = if bytes <= MAX_SMALL_MESSAGE_BYTES {
             &self.small_message_memory

@@ -1,5 +1,5 @@
-//! `Maintenance/Snapshot`, the call of `etcdctl snapshot save`. It sends a new snapshot in the cluster's own
-//! format, with the [trailer](etcd_trailer) that etcd's clients demand.
+//! The `Maintenance/Snapshot` call, used by `etcdctl snapshot save`. It streams a new snapshot in
+//! the cluster's own format, followed by the [trailer](etcd_trailer) that etcd clients require.
 
 use std::mem;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use super::errors::invalid_response_error;
 use super::messages::SnapshotResponse;
 use super::quota::Permit;
 
-/// How many snapshots a gate sends at a time. Each has a connection to the cluster.
+/// The maximum number of concurrent downloads. Each has its own connection to the cluster.
 pub(super) const MAX_DOWNLOADS: usize = 4;
 
 /// How long the leader may take to write a snapshot, and to send one chunk of it.
@@ -32,7 +32,7 @@ struct SnapshotDownload {
     /// How many bytes were sent, and their hash.
     offset: u64,
     hasher: Sha256,
-    /// The length with the padding. The hash follows it as a message of its own, as in etcd.
+    /// The length including the padding. The hash follows in a separate message, as in etcd.
     padded_len: u64,
     _permit: Permit,
 }

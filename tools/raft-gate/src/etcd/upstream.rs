@@ -1,12 +1,12 @@
-//! The gate's clients of the cluster. Each user has one *upstream*: two connections and one session, which
-//! all calls of that user share.
+//! The etcd server's connections to the cluster. Each user has one *upstream*: two connections and
+//! one session, shared by all of that user's calls.
 //!
-//! The session makes changes take effect only once. Each change gets a sequence number in it, and the
-//! cluster answers a repeated number from memory. The gate opens the session on demand:
+//! The session deduplicates writes. Each write gets a sequence number, and the cluster responds to
+//! a repeated number from its cache. The gate opens the session on demand:
 //!
-//! - A session is *fresh* if it was opened or used recently, so that the cluster should still have it.
-//! - Before a change, a session that isn't fresh is opened (again), under the same name.
-//! - If the cluster answers that the session has ended, it stops being fresh at once.
+//! - A session is *fresh* if it was opened or used recently, so the cluster should still have it.
+//! - Before a write, a session that isn't fresh is opened or reopened under the same name.
+//! - If the cluster reports that the session has ended, it immediately stops being fresh.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -24,24 +24,24 @@ use tokio::time::{Instant, timeout};
 
 use super::api::UserIdentity;
 
-/// The longest time that a request may take. If there are two gates, Patroni asks the other one after
-/// 2.5 seconds.
+/// The upper bound on the request timeout. With two gates, Patroni fails over to the other one
+/// after 2.5 seconds.
 const MAX_REQUEST_TIMEOUT: Duration = Duration::from_millis(2400);
 
-/// The most users with connections, beside the gate's own.
+/// The maximum number of users with an upstream, not counting the gate's own user.
 const MAX_USERS: usize = 64;
 
-/// The most calls of one user that wait for the cluster.
+/// The maximum number of a user's calls that may wait for the cluster.
 const MAX_CALLS_PER_USER: usize = 16_384;
 
-/// A session that wasn't used for so long is opened again: the cluster evicts it when it was idle
-/// for its timeout, which is an hour unless the cluster was bootstrapped with another one.
+/// A session that has been unused for this long is reopened. The cluster evicts a session after its
+/// idle timeout, which is one hour unless the cluster was bootstrapped with another value.
 const SESSION_FRESHNESS: Duration = Duration::from_secs(600);
 
-/// As `fresh_until_s`, this means that the session must be opened before the next change.
+/// The value of `fresh_until_secs` for a session that must be opened before the next write.
 const CLOSED: u64 = 0;
 
-/// A closure that builds the request for a change, given the session and the change's sequence number.
+/// A closure that builds a write request, given the session and the write's sequence number.
 pub(super) trait BuildWriteRequest:
     Fn(Option<SessionHeader<'_>>) -> Result<ClientRequest, ClientError>
 {
@@ -57,32 +57,32 @@ pub(super) struct UserUpstreams {
     options: Options,
     /// The upstream of the gate's own user, for clients without a token or certificate. It is never evicted.
     pub(super) gate_user: Arc<Upstream>,
-    /// The upstreams of at most [`MAX_USERS`] other users. `add` evicts by itself, since it may take only
-    /// an idle one.
+    /// The upstreams of at most [`MAX_USERS`] other users. `add` evicts entries manually, since
+    /// only an idle upstream may be evicted.
     by_user: Mutex<LruCache<UserIdentity, Arc<Upstream>>>,
 }
 
-/// The clients with which one user reaches the cluster. Each call holds a clone of the `Arc` while it
-/// waits, so the reference count tells the number of calls.
+/// One user's cluster clients. Each call holds a clone of the `Arc` while it waits, so the
+/// reference count gives the number of active calls.
 pub(super) struct Upstream {
-    /// The name of its user. Empty for the gate's own.
+    /// Empty for the gate's own user.
     user_name: String,
-    /// The credentials with which its clients connect.
+    /// The credentials with which the clients connect.
     pub(super) access: ClientAuth,
-    /// For changes, in the session, and for short reads.
+    /// Used for writes, which go through the session, and for short reads.
     pub(super) client: AsyncClient,
-    /// For reads of ranges, whose answers would hold up all others.
+    /// Used for range reads, whose responses would delay all other responses.
     pub(super) bulk_client: AsyncClient,
     session: WriteSession,
 }
 
-/// The session in which a user's changes are numbered.
+/// The session that deduplicates a user's writes.
 struct WriteSession {
     name: Vec<u8>,
-    /// How often it was opened under this name, by this user or by evicted ones. A session with at least
-    /// one opening must be closed when the gate stops.
+    /// How often a session with this name was opened, by this user or by evicted users. A session
+    /// that was opened at least once must be closed at shutdown.
     open_count: AtomicU64,
-    /// Until when it is fresh, in seconds since `origin`, or [`CLOSED`].
+    /// When the session stops being fresh, in seconds since `created_at`, or [`CLOSED`].
     fresh_until_secs: AtomicU64,
     created_at: Instant,
     /// Held while a call opens the session or marks it as closed, so that concurrent calls open it once.
@@ -97,7 +97,8 @@ impl UserUpstreams {
         UserUpstreams { options, gate_user, by_user: Mutex::new(LruCache::unbounded()) }
     }
 
-    /// The upstream of a user, if it has one. Fails with `BUSY` if that has too many calls.
+    /// Returns a user's upstream, if there is one. Fails with `BUSY` if it has too many active
+    /// calls.
     pub(super) fn find(&self, user: &UserIdentity) -> Result<Option<Arc<Upstream>>, EtcdError> {
         let existing = match user {
             UserIdentity::Gate => Some(Arc::clone(&self.gate_user)),
@@ -117,7 +118,7 @@ impl UserUpstreams {
             .unwrap_or_default()
     }
 
-    /// Gives a user an upstream. At the limit, this evicts the least recently used upstream without calls,
+    /// Creates an upstream for a user. At the limit, evicts the least recently used idle upstream,
     /// or fails with `BUSY` if there is none.
     pub(super) fn add(
         &self,
@@ -135,8 +136,9 @@ impl UserUpstreams {
             // The cache lists the most recently used first.
             let oldest_idle = by_user.iter().rfind(|(_, upstream)| active_calls(upstream) == 0);
             let (idle_user, upstream) = oldest_idle.ok_or(BUSY)?;
-            // The new user takes over the name of the evicted session, so that its own replaces that one.
-            // Otherwise sessions would pile up: the cluster remembers even a closed one for an hour.
+            // The new user reuses the name of the evicted session, so that the new session replaces
+            // it. Otherwise sessions would pile up: the cluster retains even a closed session for
+            // an hour.
             session.name.clone_from(&upstream.session.name);
             session.open_count = upstream.session.open_count().into();
             let idle_user = idle_user.clone();
@@ -147,12 +149,12 @@ impl UserUpstreams {
         Ok(upstream)
     }
 
-    /// A new client with a connection of its own.
+    /// Creates a client with a dedicated connection.
     pub(super) fn connect(&self, auth: &ClientAuth) -> AsyncClient {
         AsyncClient::from_setup(self.options.clone().with_auth(auth))
     }
 
-    /// The sessions that were opened, each with the access that closes it.
+    /// The names of the sessions that were opened, each with the credentials needed to close it.
     pub(super) fn sessions(&self) -> Vec<(ClientAuth, Vec<u8>)> {
         let by_user = self.lock_by_user();
         let upstreams = by_user.iter().map(|(_, upstream)| upstream).chain([&self.gate_user]);
@@ -172,7 +174,7 @@ fn active_calls(upstream: &Arc<Upstream>) -> usize {
 }
 
 impl Upstream {
-    /// Its clients connect when they are first used.
+    /// Creates an upstream. Its clients connect on first use.
     fn new(
         options: &Options,
         user_name: String,
@@ -184,18 +186,19 @@ impl Upstream {
         Arc::new(Upstream { user_name, access: auth, client, bulk_client, session })
     }
 
-    /// Makes a change that takes effect once, even if its answer is lost and it is sent again.
+    /// Sends a write that takes effect once, even if its response is lost and it is resent.
     ///
-    /// The change's sequence number is stored in `seq`, also if the change fails. The cluster keeps the
-    /// answer until the caller drops that.
+    /// The write's sequence number is stored in `seq`, even if the write fails. The cluster caches
+    /// the response until the caller drops `seq`.
     pub(super) async fn write(
         &self,
         build_request: &impl BuildWriteRequest,
         seq: &mut Option<SequenceGuard>,
     ) -> Result<ReplyBody, ClientError> {
         match self.try_write(build_request, seq).await {
-            // The cluster has evicted the session, or was restored from an earlier backup. If no earlier
-            // attempt has failed (`tried` is empty), nothing was done, and a new session can take the change.
+            // The cluster has evicted the session, or was restored from an earlier backup. If no
+            // earlier attempt has failed (`tried` is empty), the write had no effect and can be
+            // resent in a new session.
             Err(error) if error.is_session_ended() && error.attempts().is_empty() => {
                 Box::pin(self.try_write(build_request, seq)).await
             }
@@ -203,8 +206,8 @@ impl Upstream {
         }
     }
 
-    /// Opens the session if it isn't fresh, sends the change under a new number, and notes what the result
-    /// says about the session.
+    /// Opens the session if it isn't fresh, sends the write with a new sequence number, and updates
+    /// the session's freshness from the result.
     async fn try_write(
         &self,
         build_request: &impl BuildWriteRequest,
@@ -237,7 +240,8 @@ impl Upstream {
             }
             Ok(())
         };
-        // The timeout includes the wait for the lock. The caller's change wasn't sent, so it is a refusal.
+        // The timeout includes the wait for the lock. The caller's write wasn't sent, so a timeout
+        // counts as a rejection.
         timeout(request_timeout, open).await.unwrap_or_else(|_| {
             let rejection = RejectedError {
                 reason: RejectionReason::TimedOut(request_timeout),
@@ -271,18 +275,18 @@ impl WriteSession {
         (self.created_at.elapsed() + SESSION_FRESHNESS).as_secs()
     }
 
-    /// Keeps the session fresh after a successful change. A closed session stays closed: a concurrent
-    /// change has found that it has ended since.
+    /// Keeps the session fresh after a successful write. A closed session stays closed, because a
+    /// concurrent write has since found that it has ended.
     fn mark_used(&self) {
         let new_until = self.next_fresh_until_secs();
         let extend = |until| (until != CLOSED && until < new_until).then_some(new_until);
         let _ = self.fresh_until_secs.fetch_update(Ordering::AcqRel, Ordering::Acquire, extend);
     }
 
-    /// Marks the session as closed, because a change has found that the cluster no longer has it.
+    /// Marks the session as closed, because a write has found that the cluster no longer has it.
     ///
-    /// All changes in flight find that, and some only after another call has opened the session again. These
-    /// must not close the new one, so each says how many openings there were when it was sent.
+    /// All in-flight writes fail this way, some only after another call has reopened the session.
+    /// They must not close the new session, so each passes the open count at the time it was sent.
     async fn mark_closed(&self, open_count_at_send: u64) {
         let _guard = self.open_lock.lock().await;
         if self.open_count() == open_count_at_send {

@@ -1,6 +1,12 @@
-//! The side for Redis clients. `resp` reads their requests, `command` has the commands that the gate knows, and
-//! `scripts` the texts of Lua. `gate` connects them, `socket` has a client's connection, and `upstream` those to
-//! the cluster. `simulated` runs all that for the simulator. What commands do is in `raft_commands::redis`.
+//! The gate's Redis front end.
+//!
+//! - `resp` parses requests, `command` describes the supported commands, and `scripts` caches Lua
+//!   scripts.
+//! - `gate` ties these together.
+//! - `socket` is a client connection, and `upstream` has the connections to the cluster.
+//! - `simulated` runs all of this in the simulator.
+//!
+//! The commands themselves are implemented in `raft_commands::redis`.
 
 mod command;
 pub(crate) mod gate;

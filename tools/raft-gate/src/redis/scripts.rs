@@ -1,4 +1,5 @@
-//! The scripts that `EVALSHA` finds. Nodes keep none: each batch brings the texts that it needs.
+//! The Lua script cache for `EVALSHA`. Nodes store no scripts: each batch carries the sources that
+//! it needs.
 
 use bytes::Bytes;
 use lru::LruCache;
@@ -10,22 +11,22 @@ const MAX_SCRIPT_BYTES: usize = 512 << 10;
 /// The length of a SHA-1 digest in hexadecimal.
 const HEX_DIGEST_LEN: usize = 40;
 
-/// The most scripts of `SCRIPT LOAD` that are kept, and the most bytes of their texts. As many of `EVAL`
-/// are kept besides.
+/// The limits on the number and the total size of cached scripts. They apply separately to scripts
+/// from `SCRIPT LOAD` and from `EVAL`.
 const MAX_SCRIPTS: usize = 10_000;
 const MAX_TOTAL_BYTES: usize = 32 << 20;
 
 /// The scripts that clients have sent.
 #[derive(Debug, Default)]
 pub(crate) struct ScriptCache {
-    /// Those of `SCRIPT LOAD`. As in Redis, `EVAL` doesn't evict them.
+    /// The scripts from `SCRIPT LOAD`. As in Redis, `EVAL` doesn't evict them.
     from_load: ScriptLru,
-    /// Those that only `EVAL` has sent.
+    /// The scripts that were only sent with `EVAL`.
     from_eval: ScriptLru,
 }
 
 impl ScriptCache {
-    /// Keeps a script of `EVAL`.
+    /// Caches a script sent with `EVAL`.
     pub(crate) fn insert_from_eval(&mut self, text: &[u8]) -> Result<Script, ArgError> {
         let script = self.find_or_create(text)?;
         if self.from_load.get(&script.digest).is_none() {
@@ -34,7 +35,7 @@ impl ScriptCache {
         Ok(script)
     }
 
-    /// Keeps a script of `SCRIPT LOAD`.
+    /// Caches a script sent with `SCRIPT LOAD`.
     pub(crate) fn insert_from_load(&mut self, text: &[u8]) -> Result<Script, ArgError> {
         let script = self.find_or_create(text)?;
         self.from_eval.remove(&script.digest);
@@ -42,7 +43,8 @@ impl ScriptCache {
         Ok(script)
     }
 
-    /// Checks the length of a text, and pairs it with its digest. A known script is shared instead of copied.
+    /// Checks the length of a script's source, and pairs it with its digest. A cached script is
+    /// shared instead of copied.
     fn find_or_create(&mut self, text: &[u8]) -> Result<Script, ArgError> {
         if text.len() > MAX_SCRIPT_BYTES {
             let text = format!("a script can have at most {MAX_SCRIPT_BYTES} bytes");
@@ -65,11 +67,11 @@ impl ScriptCache {
     }
 }
 
-/// Scripts by their digests. If they are too many, those that weren't used for longest are evicted.
+/// Scripts by digest. The least recently used scripts are evicted when a limit is exceeded.
 #[derive(Debug)]
 struct ScriptLru {
     scripts: LruCache<Bytes, Script>,
-    /// The bytes of their texts.
+    /// The total size of the script sources.
     bytes: usize,
 }
 

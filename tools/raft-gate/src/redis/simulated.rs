@@ -1,11 +1,12 @@
-//! The side for Redis clients as the simulator runs it: the real rules, upstream connections and links, with
-//! the simulator's sockets, time and randomness.
+//! The gate's Redis front end as the simulator runs it: the real logic, upstream connections and
+//! links, with simulated sockets, time and randomness.
 //!
-//! This file stands in for the event loop of `server.rs`, and a turn has the same steps in the same order.
-//! It leaves out TLS, the shutdown, and clients that read slowly or take too much memory.
+//! This file replaces the event loop in `server.rs`, and an iteration has the same steps in the
+//! same order. It omits TLS, shutdown, and clients that read slowly or use too much memory.
 //!
-//! An *upstream* connection carries batches of commands to the cluster. A *link* registers blocked and
-//! subscribed clients with the leader. Both are known by a number, and those of links begin at `FIRST_LINK_TOKEN`.
+//! An *upstream* connection carries batches of commands to the cluster. A *link* registers blocked
+//! and subscribed clients with the leader. Both are identified by an index; the indexes of links
+//! start at `FIRST_LINK_TOKEN`.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -34,51 +35,52 @@ use super::upstream::{
 };
 use crate::cluster::{ClusterInfo, REDIS_LEVEL};
 
-/// How much is read from a client in one turn.
+/// The maximum number of bytes read from one client per iteration.
 const MAX_READ_BYTES: usize = 4 << 10;
 
-/// The wall clock at the time zero, in milliseconds since 1970.
+/// The wall clock at time zero, in milliseconds since 1970.
 const START_UNIX_MILLIS: i64 = 1_700_000_000_000;
 
 /// A gate for Redis clients that reaches the nodes over sockets of type `S`.
 ///
-/// The simulator reports what has happened, and then calls [`run_iteration`](Self::run_iteration). It calls that also at the
-/// [`deadline`](Self::next_deadline). Clients are known by the numbers that [`connect`](Self::connect) returns.
+/// The simulator reports events and then calls [`run_iteration`](Self::run_iteration), which it
+/// also calls at the [`next_deadline`](Self::next_deadline). Clients are identified by the ids that
+/// [`connect`](Self::connect) returns.
 pub struct RedisGate<S: Read + Write + Debug> {
     gate: Gate,
     cluster: ClusterInfo,
     transport: SimulatedTransport<S>,
     upstreams: UpstreamPool<SimulatedTransport<S>>,
     links: LinkManager<SimulatedTransport<S>>,
-    /// What has happened to the sockets to the nodes since the last turn.
+    /// The events on node sockets since the last iteration.
     events: Vec<SocketEvent<S>>,
-    /// The connected clients, by their numbers.
+    /// The connected clients, by id.
     inboxes: BTreeMap<u64, ClientInbox>,
-    /// The clients that need a turn.
+    /// The clients to serve in the next iteration.
     ready_clients: BTreeSet<u64>,
-    /// What the present turn has produced so far.
+    /// The outputs of the current iteration.
     outputs: Vec<GateOutput>,
 }
 
-/// What the simulator has to do after a turn.
+/// An action that the simulator must perform after an iteration.
 #[derive(Debug)]
 pub enum GateOutput {
     /// Open a socket, and hand it to [`RedisGate::on_dial_result`].
     Dial(DialRequest),
-    /// Give these bytes to the client of this number.
+    /// Deliver these bytes to the client with this id.
     Send(u64, Bytes),
-    /// Tell the client of this number that the gate has closed its connection.
+    /// Notify the client with this id that the gate has closed its connection.
     Close(u64),
 }
 
-/// A socket that the gate asks for.
+/// A request to open a socket to a node.
 #[derive(Debug)]
 pub struct DialRequest {
-    /// The number of the upstream connection or link. Each has one socket at a time.
+    /// The index of the upstream connection or link. Each has one socket at a time.
     pub upstream: usize,
     /// The node's address.
     pub address: Address,
-    /// Which dial of that connection this is. The gate drops the socket of any but the latest.
+    /// The number of this dial attempt. The gate drops the socket of any attempt but the latest.
     attempt: u64,
 }
 
@@ -87,7 +89,7 @@ enum SocketEvent<S> {
     Ready { upstream: usize },
 }
 
-/// What a client has sent and the gate hasn't read.
+/// The bytes that a client has sent and the gate hasn't read yet.
 struct ClientInbox {
     /// The client's index in `Gate::clients`.
     slot: usize,
@@ -96,16 +98,17 @@ struct ClientInbox {
     has_hung_up: bool,
 }
 
-/// A transport that only collects the sockets that the gate asks for.
+/// A transport that only collects the gate's dial requests.
 #[derive(Debug)]
 struct SimulatedTransport<S> {
-    /// The dials of the present turn. `Transport::dial` has only `&self`.
+    /// The dial requests of the current iteration. This is a `RefCell` because `Transport::dial`
+    /// takes `&self`.
     pending_dials: RefCell<Vec<DialRequest>>,
     socket_type: PhantomData<S>,
 }
 
 impl<S: Read + Write + Debug> RedisGate<S> {
-    /// Starts a gate at the time zero. All its random numbers come from the seed.
+    /// Creates a gate at time zero. All its randomness derives from `seed`.
     pub fn new(
         options: &Options,
         auth: &ClientAuth,
@@ -149,7 +152,7 @@ impl<S: Read + Write + Debug> RedisGate<S> {
         }
     }
 
-    /// A client connects. Returns its number.
+    /// Registers a new client, and returns its id.
     pub fn connect(&mut self) -> u64 {
         let id = self.gate.connect("simulated".to_owned());
         let inbox = ClientInbox { slot: id.slot, bytes: VecDeque::new(), has_hung_up: false };
@@ -157,14 +160,14 @@ impl<S: Read + Write + Debug> RedisGate<S> {
         id.serial
     }
 
-    /// These bytes have arrived from a client.
+    /// Queues bytes that have arrived from a client.
     pub fn receive(&mut self, client: u64, bytes: &[u8]) {
         let Some(inbox) = self.inboxes.get_mut(&client) else { return };
         inbox.bytes.extend(bytes);
         self.ready_clients.insert(client);
     }
 
-    /// A client has closed its connection.
+    /// Reports that a client has closed its connection.
     pub fn on_hangup(&mut self, client: u64) {
         let Some(inbox) = self.inboxes.get_mut(&client) else { return };
         inbox.has_hung_up = true;
@@ -172,29 +175,29 @@ impl<S: Read + Write + Debug> RedisGate<S> {
         self.ready_clients.insert(client);
     }
 
-    /// A socket is open, or couldn't be opened.
+    /// Reports the result of a dial request.
     pub fn on_dial_result(&mut self, dial: &DialRequest, result: io::Result<S>) {
         let dial_result = DialResult { upstream: dial.upstream, attempt: dial.attempt, result };
         self.events.push(SocketEvent::Dialed(dial_result));
     }
 
-    /// Something has happened on the socket of this [upstream connection](DialRequest::upstream).
+    /// Reports readiness on the socket of this [upstream connection](DialRequest::upstream).
     pub fn on_ready(&mut self, upstream: usize) {
         self.events.push(SocketEvent::Ready { upstream });
     }
 
-    /// When the next turn is due.
+    /// When the next iteration is due.
     pub fn next_deadline(&self) -> Option<Time> {
         if !self.events.is_empty() || !self.ready_clients.is_empty() || !self.gate.woken.is_empty()
         {
-            // A time in the past asks for a turn at once.
+            // A time in the past requests an immediate iteration.
             return Some(Time::ZERO);
         }
         let upstreams = self.upstreams.iter().filter_map(Upstream::deadline);
         upstreams.chain(self.gate.next_deadline()).chain(self.links.deadline(&self.gate)).min()
     }
 
-    /// How many batches of changes it has sent.
+    /// The number of write batches that the gate has sent.
     pub const fn sent_batches(&self) -> u64 {
         self.gate.counters.write_batches
     }
@@ -204,22 +207,23 @@ impl<S: Read + Write + Debug> RedisGate<S> {
         !self.upstreams.iter().all(Upstream::is_idle) || self.gate.has_held_responses()
     }
 
-    /// Names something that the gate keeps for clients. After the last one has gone, that is a leak.
+    /// Returns the name of any resource that the gate holds for clients. After the last client has
+    /// disconnected, such a resource is a leak.
     pub fn find_client_resource(&self) -> Option<&'static str> {
         self.gate.find_client_resource()
     }
 
-    /// Runs one turn of the event loop.
+    /// Runs one iteration of the event loop.
     pub fn run_iteration(&mut self, time: Time) -> Vec<GateOutput> {
         let now = clocks_at(time);
-        // First take what the cluster has sent, and what has timed out.
+        // First handle input from the cluster, and timeouts.
         for event in take(&mut self.events) {
             self.handle_event(event, now);
         }
         self.links.read(&mut self.gate, time);
         self.handle_timeouts(now);
 
-        // Then begin the clients' requests, send their batches, and write the replies.
+        // Then start the clients' requests, send their batches, and write the replies.
         self.ready_clients.extend(self.gate.woken.drain(..).map(|client| client.serial));
         let served = take(&mut self.ready_clients);
         for client in &served {
@@ -232,7 +236,8 @@ impl<S: Read + Write + Debug> RedisGate<S> {
             self.write_client(*client);
         }
 
-        // Last, tell the leader which clients have blocked or subscribed in this turn.
+        // Finally, notify the leader of the clients that have blocked or subscribed in this
+        // iteration.
         let io =
             IoContext { registry: &(), dialer: &self.transport, cluster: &self.cluster, now: time };
         self.links.write(&mut self.gate, &io);
@@ -270,7 +275,8 @@ impl<S: Read + Write + Debug> RedisGate<S> {
         }
     }
 
-    /// Calls `action` on an upstream connection. If that ends its work, gives the gate the result.
+    /// Calls `action` on an upstream connection. If that completes the connection's work, passes
+    /// the result to the gate.
     fn with_upstream(
         &mut self,
         index: usize,
@@ -287,14 +293,15 @@ impl<S: Read + Write + Debug> RedisGate<S> {
             now: now.time,
         };
         let upstream = self.upstreams.get_mut(index);
-        // `action` may send the batch again, and nothing must be popped for a client that has left meanwhile.
+        // `action` may resend the batch, which must not pop an element for a blocked client that
+        // has disconnected in the meantime.
         upstream.revise_batch(|batch| self.gate.withdraw_abandoned_attempts(batch));
         let Some((work, result)) = action(upstream, &io) else { return };
         self.upstreams.on_work_finished(index, result.is_ok());
         self.gate.handle_response(work, result, now);
     }
 
-    /// Reads once from a client, and begins what it asks for.
+    /// Reads once from a client, and starts its requests.
     fn read_client(&mut self, client: u64, now: ClockReading) {
         let Some(inbox) = self.inboxes.get_mut(&client) else { return };
         let slot = inbox.slot;
@@ -311,7 +318,7 @@ impl<S: Read + Write + Debug> RedisGate<S> {
         self.gate.serve(slot, now);
     }
 
-    /// Sends the replies of a client, and closes its connection if that has ended.
+    /// Sends a client's replies, and closes its connection if it is finished.
     fn write_client(&mut self, client: u64) {
         let Some(inbox) = self.inboxes.get(&client) else { return };
         let slot = inbox.slot;
@@ -332,7 +339,7 @@ impl<S: Read + Write + Debug> RedisGate<S> {
         if can_read || self.gate.has_ready_requests(slot) {
             self.ready_clients.insert(client);
         }
-        // This updates the gate's count of memory. The simulated budget is never exceeded.
+        // This updates the gate's memory accounting. The simulated budget is never exceeded.
         self.gate.update_memory_usage(slot);
     }
 
@@ -354,7 +361,7 @@ impl Read for ClientInbox {
         if !self.is_readable() {
             return Err(ErrorKind::WouldBlock.into());
         }
-        // Like a socket, it returns all that has arrived.
+        // Like a socket, return everything that has arrived.
         self.bytes.make_contiguous();
         self.bytes.read(buf)
     }
@@ -370,11 +377,11 @@ impl<S: Read + Write + Debug> Transport for SimulatedTransport<S> {
     }
 
     fn register((): &(), socket: S, _: Token) -> io::Result<(S, IpAddr)> {
-        // Without TLS, a token is sent only to the own host.
+        // Without TLS, a token is only sent to the local host.
         Ok((socket, Ipv4Addr::LOCALHOST.into()))
     }
 
-    /// A simulated turn takes no time.
+    /// A simulated iteration takes no time.
     fn start_stopwatch() -> impl Fn() -> Duration {
         || Duration::ZERO
     }

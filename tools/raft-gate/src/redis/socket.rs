@@ -8,10 +8,10 @@ use raft_model::Time;
 
 use crate::redis::resp::ByteQueue;
 
-/// How much is written to a client in one turn.
+/// The maximum number of bytes written to one client per event loop iteration.
 const MAX_WRITE_BYTES: usize = 1 << 20;
 
-/// What a client without TLS is told.
+/// The reply to a client that connects without TLS when TLS is required.
 const TLS_REQUIRED_REPLY: &[u8] = b"-ERR this gate serves only clients that use TLS\r\n";
 
 pub(crate) struct RedisSocket {
@@ -19,14 +19,14 @@ pub(crate) struct RedisSocket {
     tls: Option<Box<TlsSession>>,
     /// Whether there may be something to read.
     pub(crate) is_readable: bool,
-    /// Whether the client has stopped sending. What it has sent before is still to be read.
+    /// Whether the client has stopped sending. Data that it sent earlier must still be read.
     pub(crate) is_read_closed: bool,
     /// Whether replies can no longer be written.
     is_write_closed: bool,
+    /// Whether the client is in the event loop's ready queue.
     pub(crate) is_scheduled: bool,
-    /// When it connected.
     pub(crate) connected_at: Time,
-    /// Since when the client has taken none of its replies, if some couldn't be written.
+    /// If some replies couldn't be written, the time since which the client has read none of them.
     pub(crate) blocked_since: Option<Time>,
 }
 
@@ -49,17 +49,18 @@ impl RedisSocket {
         self.tls.as_ref().is_some_and(|session| !session.is_established())
     }
 
-    /// The host name that the client has asked for in its TLS handshake.
+    /// The host name that the client requested in its TLS handshake (SNI).
     pub(crate) fn server_name(&self) -> Option<&str> {
         self.tls.as_ref()?.server_name()
     }
 
-    /// The most memory that it takes besides what the system has for it.
+    /// An upper bound on the socket's memory usage, excluding kernel buffers.
     pub(crate) fn memory_bytes(&self) -> usize {
         self.tls.as_ref().map_or(0, |session| session.max_buffered_bytes())
     }
 
-    /// Why the TLS handshake failed, if `error` says so. Health checks that only connect aren't reported.
+    /// Describes `error` if it is a TLS handshake failure. Health checks that only connect aren't
+    /// reported.
     pub(crate) fn handshake_error(&self, error: &io::Error) -> Option<String> {
         match TlsError::from_io(error).filter(|_| self.is_in_handshake())? {
             TlsError::Closed => None,
@@ -68,8 +69,8 @@ impl RedisSocket {
         }
     }
 
-    /// Writes replies, and returns how many bytes the client's side has taken. Those for a client that
-    /// has gone are dropped: its commands are still carried out. Fails only during the TLS handshake.
+    /// Writes replies, and returns the number of bytes written. Replies for a disconnected client
+    /// are discarded, but its commands are still executed. Fails only during the TLS handshake.
     pub(crate) fn write(&mut self, output: &mut ByteQueue, now: Time) -> io::Result<usize> {
         if !self.is_write_closed {
             match self.try_write(output, now) {
@@ -77,7 +78,7 @@ impl RedisSocket {
                 result => return result,
             }
         }
-        // The next reads return what has arrived before, and then the end.
+        // Subsequent reads return the data that has already arrived, and then EOF.
         let _ = self.stream.shutdown(Shutdown::Read);
         (self.is_readable, self.is_read_closed, self.blocked_since) = (true, true, None);
         output.consume(output.len());
@@ -98,7 +99,7 @@ impl RedisSocket {
             output.consume(count);
             total_written += count;
         }
-        // This also sends what the handshake and other messages of TLS need.
+        // This also sends pending handshake messages and other TLS records.
         session.flush(&mut self.stream)?;
         self.blocked_since = match session.wants_write() {
             true if total_written == 0 => self.blocked_since.or(Some(now)),
@@ -128,9 +129,9 @@ impl RedisSocket {
         }
     }
 
-    /// Ends the connection. `error` is why it can't go on, if it can't.
+    /// Closes the connection. `error` is the I/O error that caused this, if any.
     pub(crate) fn close(mut self, error: Option<&io::Error>) {
-        // If the client can't be told, it still sees that the connection ends.
+        // If this write fails, the client still sees the connection close.
         let _ = match (&mut self.tls, error.and_then(TlsError::from_io)) {
             (Some(_), Some(TlsError::NoTls)) => self.stream.write(TLS_REQUIRED_REPLY).map(drop),
             (Some(session), _) => session.close(&mut self.stream),
@@ -138,9 +139,9 @@ impl RedisSocket {
         };
     }
 
-    /// Says that nothing more comes from the gate. What the client still sends must then be read.
+    /// Shuts down the write half. The caller must then drain whatever the client still sends.
     pub(crate) fn shutdown_write(mut self) -> socket2::Socket {
-        // If this fails, the connection has ended.
+        // If this fails, the connection is already closed.
         if let Some(session) = &mut self.tls {
             let _ = session.close(&mut self.stream);
         }
@@ -150,7 +151,8 @@ impl RedisSocket {
 }
 
 impl Read for RedisSocket {
-    /// Reads until `buf` is full, or until nothing more is there: that is what a shorter read means.
+    /// Reads until `buf` is full or no more data is available, so a short read means that the
+    /// socket is drained.
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         let Some(session) = &mut self.tls else { return self.stream.read(buf) };
         let mut count = 0;
@@ -159,7 +161,7 @@ impl Read for RedisSocket {
                 Ok(len @ 1..) => count += len,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) if error.kind() == ErrorKind::WouldBlock && count > 0 => break,
-                // The session has ended or failed, which the next read says again.
+                // The session has closed or failed, which the next read reports again.
                 _ if count > 0 => {
                     self.is_read_closed = true;
                     break;

@@ -1,17 +1,18 @@
-//! The end of the connections when the gate stops.
+//! Drains client connections when the gate shuts down.
 //!
-//! If a socket is closed before everything is read from it, the system resets the connection. The client then
-//! loses the replies that it hasn't read yet, and sends commands again that were carried out.
+//! If a socket is closed with unread input, the kernel resets the connection. The client then loses
+//! the replies that it hasn't read yet, and resends commands that were already executed.
 
 use std::io::Read;
 use std::time::{Duration, Instant};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
-/// Who has sent nothing for so long has seen that the gate has said its last.
+/// A client that has sent nothing for this long is assumed to have seen the end of the gate's
+/// output.
 const QUIET_PERIOD: Duration = Duration::from_millis(200);
 
-/// How long clients that go on sending are waited for.
+/// How long to wait for clients that keep sending.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Drops what clients still send after their last reply, until they have closed their connections or are
@@ -26,7 +27,7 @@ pub(crate) fn discard_input(mut streams: Vec<socket2::Socket>) {
         if poll(&mut fds, Some(&timeout)) == Ok(0) {
             return;
         }
-        // One that would block is still there.
+        // A socket that would block is still open.
         streams.retain_mut(|stream| match stream.read(&mut scratch) {
             Ok(count) => count > 0,
             Err(error) => error.kind() == std::io::ErrorKind::WouldBlock,

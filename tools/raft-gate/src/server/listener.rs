@@ -1,4 +1,4 @@
-//! Where Redis clients connect: a TCP port, or a Unix socket.
+//! The listening sockets for Redis clients: a TCP port or a Unix socket.
 
 use std::fs::{self, Permissions};
 use std::io::{self, ErrorKind};
@@ -24,7 +24,7 @@ const SOCKET_MODE: u32 = 0o660;
 
 pub(crate) struct Listener {
     socket: Socket,
-    /// What clients are shown if they must use TLS.
+    /// The server certificate, if clients must use TLS.
     certificate: Option<ServerCertificate>,
     /// The file of a Unix socket. It is removed with the listener.
     path: Option<PathBuf>,
@@ -35,7 +35,7 @@ pub(crate) struct Listener {
 pub(super) struct AcceptedConnection {
     pub(super) stream: Socket,
     pub(super) tls: Option<TlsSession>,
-    /// Its two ends, as `CLIENT LIST` shows them.
+    /// The peer and local addresses, formatted for `CLIENT LIST`.
     pub(super) address: String,
     pub(super) local_address: String,
 }
@@ -52,7 +52,8 @@ impl Listener {
         Listener { socket: listener.into(), certificate, path: None, is_sentinel: true }
     }
 
-    /// Creates a Unix socket. It replaces one that a killed gate has left, but no other file.
+    /// Creates a Unix socket. Replaces a stale socket left behind by a killed gate, but no other
+    /// file.
     pub(crate) fn unix(path: &Path) -> io::Result<Listener> {
         let address = SockAddr::unix(path)?;
         if is_stale_socket(path, &address)? {
@@ -76,7 +77,7 @@ impl Listener {
         Listener { socket, certificate: None, path: Some(path.to_owned()), is_sentinel: false }
     }
 
-    /// Leaves the file of a Unix socket to the next program.
+    /// Keeps the Unix socket file when the listener is dropped, for the restarted gate.
     pub(super) fn keep_socket_file(&mut self) {
         self.path = None;
     }
@@ -88,7 +89,7 @@ impl Listener {
 
     pub(super) fn accept(&self) -> io::Result<AcceptedConnection> {
         let (stream, peer) = self.socket.accept()?;
-        // Even the refusal of a client must not block.
+        // Even rejecting a client must not block.
         stream.set_nonblocking(true)?;
         if self.path.is_none() {
             stream.set_tcp_nodelay(true)?;

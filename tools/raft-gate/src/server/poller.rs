@@ -1,6 +1,7 @@
-//! Waits until something happens on a socket.
+//! Waits for socket readiness events.
 //!
-//! The sockets of clients have a poll of their own, so that the gate can wait for the cluster alone.
+//! Client sockets are registered with a separate poll instance, so that the gate can wait for the
+//! cluster alone.
 
 use std::io;
 use std::time::Duration;
@@ -9,12 +10,13 @@ use mio::{Events, Poll};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 
-/// How often the gate looks at what clients have sent while the cluster is busy with many commands.
-/// Otherwise each further command would wake the gate, although it has to wait for the next batch anyway.
+/// How often the gate polls its clients while the cluster is busy with many commands. Otherwise
+/// each further command would wake the gate, although the command has to wait for the next batch
+/// anyway.
 const CLIENT_POLL_INTERVAL: Duration = Duration::from_micros(250);
 
 pub(crate) struct Poller {
-    /// For the cluster, signals, and connections that arrive.
+    /// For cluster connections, signals and listeners.
     pub(crate) main: Poll,
     pub(crate) clients: Poll,
 }
@@ -24,8 +26,8 @@ impl Poller {
         Ok(Poller { main: Poll::new()?, clients: Poll::new()? })
     }
 
-    /// Waits until something happens, but not longer than `timeout`, and returns it in `events`. While the
-    /// cluster is `is_cluster_busy`, what clients send may be noticed a little later.
+    /// Waits up to `timeout` for events, and stores them in `events`. If `is_cluster_busy`, client
+    /// input may be noticed slightly later.
     pub(crate) fn wait(
         &mut self,
         events: &mut [Events; 2],

@@ -1,4 +1,4 @@
-//! How the event loop ends, for a shutdown or a [restart](crate::restart).
+//! Stops the event loop gracefully, for a shutdown or a [restart](crate::restart).
 
 use std::sync::mpsc::RecvTimeoutError;
 use std::time::Duration;
@@ -14,14 +14,16 @@ use crate::redis::gate::ClockReading;
 use crate::redis::upstream::Upstream;
 use crate::restart::RestartHandle;
 
-/// How often the gate checks its clients during shutdown, and signals while it closes its sessions.
+/// How often the gate checks its clients during shutdown, and checks for signals while it closes
+/// its sessions.
 pub(super) const SHUTDOWN_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The time for the first commands of the connections that were accepted just before a restart.
+/// How long the connections that were accepted just before a restart have to send their first
+/// commands.
 const RESTART_GRACE: Duration = Duration::from_millis(250);
 
 impl Server {
-    /// The first signal begins an orderly shutdown. A later one ends the process at once.
+    /// The first signal starts a graceful shutdown. A later one makes the process exit immediately.
     pub(super) fn handle_signals(&mut self, now: ClockReading) -> Result<(), ExitReason> {
         let signals: Vec<i32> = self.signals.pending().collect();
         for signal in signals {
@@ -35,13 +37,14 @@ impl Server {
         Ok(())
     }
 
-    /// Closes the ports, and begins to stop. This cancels a restart.
+    /// Closes the listeners, and starts draining. This cancels a restart.
     fn start_shutdown(&mut self, now: ClockReading) {
         self.signalled_at = Some(now.time);
         self.restart = None;
         log::info!(clients = self.gate.clients.len(); "stopping");
         self.service_manager.notify_stopping();
-        // The system has accepted some connections already, and they may have sent something.
+        // The kernel has already accepted some connections, and their clients may have sent
+        // requests.
         self.has_pending_accepts = true;
         while self.has_pending_accepts {
             self.accept_connections();
@@ -52,7 +55,8 @@ impl Server {
         }
     }
 
-    /// Leaves new connections to the next program once a restart is due, and begins to stop a little later.
+    /// Once a restart is due, leaves new connections to the restarted gate, and starts draining
+    /// after a grace period.
     pub(super) fn advance_restart(&mut self, now: ClockReading) {
         if self.stopping_since.is_some()
             || !self.restart.as_ref().is_some_and(RestartHandle::is_requested)
@@ -72,7 +76,7 @@ impl Server {
         }
     }
 
-    /// Lets each connection end once nothing more arrives from it and everything is answered.
+    /// Lets each connection close once no more input arrives and all replies are sent.
     fn start_draining(&mut self, now: ClockReading) {
         for (_, client) in &mut self.gate.clients {
             client.must_reconnect |= self.restart.is_some();
@@ -91,13 +95,13 @@ impl Server {
         }
     }
 
-    /// When the gate stops even if something isn't answered. For half of this time it reads what
-    /// clients send, and a command that was read takes no longer than the other half.
+    /// When the gate stops even if some requests have no reply. It reads client input during the
+    /// first half of this period, and a command that was read takes no longer than the second half.
     pub(super) fn stop_deadline(&self) -> Option<Time> {
         self.stopping_since.map(|since| since + self.gate.timeout() * 2)
     }
 
-    /// Whether the gate was told to stop, and everything is answered or took too long.
+    /// Whether the gate is stopping, and all requests have completed or the deadline has passed.
     pub(super) fn has_stopped(&self) -> bool {
         let is_done = || {
             self.gate.clients.is_empty()
@@ -107,11 +111,11 @@ impl Server {
         self.stop_deadline().is_some_and(|deadline| is_done() || now().time >= deadline)
     }
 
-    /// Cleans up after the event loop. Returns the restart, if that has ended it.
+    /// Cleans up after the event loop. Returns the restart, if that is why the loop stopped.
     pub(super) fn finish(mut self) -> Result<Option<RestartHandle>, ExitReason> {
         drain::discard_input(std::mem::take(&mut self.draining_sockets));
         self.close_sessions()?;
-        // After a shutdown none is left.
+        // After a shutdown, no listeners remain.
         self.listeners.iter_mut().for_each(Listener::keep_socket_file);
         Ok(self.restart)
     }

@@ -1,4 +1,4 @@
-//! What the gate refuses to start with.
+//! Tests that the gate fails to start with invalid arguments or configuration.
 
 use std::net::TcpListener;
 

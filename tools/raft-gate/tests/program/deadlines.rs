@@ -1,4 +1,4 @@
-//! How long the calls of etcd clients may take.
+//! Tests of the deadlines and timeouts of etcd calls.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -14,11 +14,11 @@ use crate::support::{
 
 const DEADLINE_EXCEEDED: &str = "4 context deadline exceeded";
 
-/// A gate whose node can fall silent: it then gets requests, but its replies are lost.
+/// A gate behind a relay that can drop the node's replies while still forwarding requests.
 struct RelayedGate {
     gate: GateProcess,
     drop_replies: DropSwitch,
-    /// It reaches the node directly.
+    /// A client that connects directly to the node.
     cluster: raft_client::Client,
 }
 
@@ -38,7 +38,7 @@ impl RelayedGate {
         self.drop_replies.store(true, Ordering::Relaxed);
     }
 
-    /// Ends the silence once a later, small change has timed out.
+    /// Forwards replies again once a later, small write has timed out.
     fn resume_after_default_timeout(&mut self) {
         let (_, response) = post_json(&mut self.gate, "kv/put", PUT_BODY);
         assert!(response.contains("request timed out"), "{response}");
@@ -46,7 +46,7 @@ impl RelayedGate {
     }
 }
 
-/// Begins to put the key `b`, with this `grpc-timeout`.
+/// Starts a put of the key `b`, with this `grpc-timeout`.
 async fn start_put_with_timeout(client: &mut GrpcClient, timeout: &str) -> ResponseFuture {
     let (response, mut request) =
         client.open_stream_with_header(grpc::PUT, ("grpc-timeout", timeout)).await;

@@ -1,4 +1,5 @@
-//! Clients of gRPC, frame by frame. tests/suites/processes has etcd's own clients.
+//! Frame-level tests of the etcd gRPC API. The tests with etcd's own clients are in
+//! tests/suites/processes.
 
 use std::future::poll_fn;
 
@@ -82,12 +83,13 @@ pub(crate) fn put_request(key: &'static str, length: usize) -> Vec<u8> {
     })
 }
 
-/// The messages of an answer, and its code with its text.
+/// Reads a whole response. Returns its messages, and its status code followed by the status
+/// message.
 pub(crate) async fn read_response(response: ResponseFuture) -> (Vec<Bytes>, String) {
     read_to_end(response.await.unwrap()).await
 }
 
-/// The same for an answer whose head has arrived.
+/// Like `read_response`, for a response whose headers have arrived.
 pub(crate) async fn read_to_end(response: Response<RecvStream>) -> (Vec<Bytes>, String) {
     let (head, mut body) = response.into_parts();
     let (mut bytes, mut status) = (Vec::new(), head.headers);
@@ -146,7 +148,7 @@ async fn connection_survives_rejected_requests() {
     assert!(range_response.kvs[0].value == vec![7; 1_000_000]);
 }
 
-/// The gate passes the keys on as the node has encoded them, with a header of its own.
+/// The gate forwards the keys as the node encoded them, and adds its own header.
 #[tokio::test]
 async fn range_of_any_size_is_one_message_with_one_header() {
     let mut gate = GateProcess::start_for_etcd(&start_cluster().0).wait_until_serving();
@@ -193,8 +195,8 @@ async fn burst_of_tiny_frames_is_served() {
     assert_eq!((messages.len(), status.as_str()), (10_000, "0"));
 }
 
-/// Together they are more frames than the HTTP/2 library keeps unread, and they come faster than the cluster
-/// answers.
+/// Together, the bursts have more frames than the HTTP/2 library buffers, and they arrive faster
+/// than the cluster responds.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn bursts_on_several_watch_streams_are_served() {
     const REQUESTS: usize = 12_000;
@@ -226,7 +228,7 @@ async fn bursts_on_several_watch_streams_are_served() {
     assert_eq!(etcd_metric(&mut gate, "watches"), 4 * REQUESTS as u64);
 }
 
-/// The length of the first message with its prefix, if all of it is there.
+/// The length of the first message including its prefix, if the message is complete.
 fn first_message_len(bytes: &[u8]) -> Option<usize> {
     let [_, length @ ..] = *bytes.first_chunk::<5>()?;
     Some(5 + u32::from_be_bytes(length) as usize).filter(|length| *length <= bytes.len())
@@ -301,7 +303,7 @@ async fn streams_end_as_unavailable_when_the_gate_stops() {
     assert!(!gate.output().contains("_failed"), "{}", gate.output());
 }
 
-/// Its socket takes everything, but it allows no more bytes on the stream.
+/// The client keeps reading its socket, but never extends the stream's flow-control window.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn client_that_withholds_flow_control_is_disconnected() {
     let mut gate = GateProcess::start_for_etcd(&(start_cluster().0 + "[Gate]\nTimeout = 100ms\n"));

@@ -1,4 +1,4 @@
-//! Clients of etcd's JSON API: requests that are whole, in pieces, wrong, too long or too slow.
+//! Tests of etcd's JSON API with complete, chunked, invalid, oversized and slow requests.
 
 use std::io::Write;
 use std::net::TcpStream;
@@ -165,7 +165,7 @@ fn slow_clients_are_disconnected_but_idle_ones_are_not() {
     let mut gate = GateProcess::start_for_etcd(&(start_cluster().0 + "[Gate]\nTimeout = 100ms\n"));
     let [mut idle, mut slow, mut non_reader] = [(); 3].map(|()| gate.connect());
     slow.send(post_request("kv/put", "", PUT_BODY).trim_end_matches('}'));
-    // Each answer is longer than its request, and they fill the buffers of the sockets.
+    // Each response is larger than its request, so the responses fill the socket buffers.
     while non_reader.try_send(&"GET /metrics HTTP/1.1\r\n\r\n".repeat(1000)).is_ok() {}
     assert_eq!(slow.read_to_end(), b"");
     gate.wait_for_output(&format!("client_expelled client=127.0.0.1:{}", non_reader.local_port()));
@@ -176,7 +176,7 @@ fn slow_clients_are_disconnected_but_idle_ones_are_not() {
 #[test]
 fn file_descriptor_limit_bounds_connections() {
     raft_ops::daemon::raise_file_limit();
-    // Those that the gate always reserves are for 1,000 connections.
+    // The descriptors that the gate always reserves are enough for 1,000 connections.
     let mut gate = GateProcess::start_for_etcd_with_setup("ulimit -n 1466", &start_cluster().0);
     let mut clients: Vec<_> = (0..1003).map(|_| gate.connect()).collect();
     let mut rejected = clients.pop().unwrap();

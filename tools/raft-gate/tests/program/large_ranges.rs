@@ -1,4 +1,4 @@
-//! Ranges that the gate passes on in parts.
+//! Tests of large etcd range responses, which the gate streams in chunks.
 
 use std::fs;
 use std::io::{self, Read};
@@ -17,7 +17,7 @@ use crate::support::{GateProcess, WAIT_TIMEOUT, config_text, post_request, start
 
 const VALUE_BYTES: usize = 1_000_000;
 
-/// So many keys are a long range.
+/// A range with this many keys is large enough to be streamed.
 const LARGE_RANGE_KEYS: usize = 6;
 
 /// The range of all keys, in JSON.
@@ -36,12 +36,12 @@ fn start_node_with_keys(key_count: usize) -> SocketAddr {
 }
 
 fn start_gate(node: SocketAddr) -> GateProcess {
-    // Other tests take their share of the processors.
+    // The timeout is generous because other tests compete for the CPUs.
     GateProcess::start_for_etcd(&config_text(node.port(), "", "[Gate]\nTimeout = 20s\n"))
         .wait_until_serving()
 }
 
-/// Asks for the first keys.
+/// Requests the first `key_count` keys.
 async fn send_range(client: &mut GrpcClient, key_count: usize) -> ResponseFuture {
     let limit = key_count as i64;
     let range =
@@ -52,7 +52,7 @@ async fn send_range(client: &mut GrpcClient, key_count: usize) -> ResponseFuture
     response
 }
 
-/// The same, and waits until the answer begins.
+/// Like `send_range`, but waits for the response headers.
 async fn start_range(client: &mut GrpcClient, key_count: usize) -> Response<RecvStream> {
     send_range(client, key_count).await.await.unwrap()
 }
@@ -79,8 +79,8 @@ fn peak_rss_mib(gate: &GateProcess) -> usize {
     kibibytes >> 10
 }
 
-/// A relay to the node that falls silent on each connection within a long range. The receiver then gets the
-/// relay's socket to the gate.
+/// Starts a relay to the node that stalls each connection partway through a large range. The
+/// receiver then yields the relay's socket to the gate.
 fn spawn_stalling_relay(node: SocketAddr) -> (SocketAddr, Receiver<TcpStream>) {
     const FORWARDED_BYTES: u64 = ((LARGE_RANGE_KEYS + 1) * VALUE_BYTES) as u64;
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -102,7 +102,7 @@ fn spawn_stalling_relay(node: SocketAddr) -> (SocketAddr, Receiver<TcpStream>) {
     (address, stalled_sockets)
 }
 
-/// Reads an answer, which must end with the loss of its connection.
+/// Reads a response, and asserts that it ends with a lost connection.
 async fn assert_disconnected(response: Response<RecvStream>) {
     let mut body = response.into_body();
     loop {
@@ -173,7 +173,7 @@ async fn node_failure_mid_range_closes_client_connection() {
     assert_disconnected(start_range(&mut client, 2 * LARGE_RANGE_KEYS).await).await;
     gate.wait_for_output("a node hasn't finished a long range: timed out");
 
-    // From now on, the node is lost instead of silent.
+    // From now on, the relay closes the connection instead of stalling.
     thread::spawn(move || {
         stalled_sockets.iter().for_each(|socket| drop(socket.shutdown(Shutdown::Write)))
     });

@@ -1,4 +1,4 @@
-//! A running gate: what it logs, and how it stops.
+//! Tests of the gate's startup, logging and shutdown.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -56,7 +56,7 @@ fn unix_socket_replaces_only_stale_socket() {
     assert_eq!(std::fs::read_to_string(&path).unwrap(), "data");
 }
 
-/// ioredis waits for it when it connects.
+/// ioredis waits for the reply to `INFO` when it connects.
 #[test]
 fn info_works_without_cluster() {
     let (mut gate, _socket) = GateProcess::without_cluster("true", &["--timeout", "400ms"]);
@@ -89,7 +89,8 @@ fn logs_events_as_json() {
     assert!(output.contains("\"event\":\"stopped\",\"code\":0"), "{output}");
 }
 
-/// Answers the hello of node 1 as an empty node 2 of version 0.1 does. Returns the connection.
+/// Responds to node 1's hello (handshake) as an empty node 2 of version 0.1 would. Returns the
+/// connection.
 fn accept_as_old_node(listener: &TcpListener) -> TcpStream {
     listener.set_nonblocking(true).unwrap();
     let (mut stream, _) = wait_for("node 1 to call", || listener.accept().ok());
@@ -137,7 +138,7 @@ fn shutdown_serves_received_requests_and_closes_sessions() {
     assert_eq!(first.call("INCR counter"), ":1");
     let mut idle = gate.connect();
     assert_eq!(idle.call("PING"), "+PONG");
-    // All of this waits until the process runs again.
+    // The following requests and signals stay queued until the process is resumed.
     gate.signal(Signal::STOP);
     let mut second = gate.connect();
     first.send("INCR counter\nINCR counter\n");
@@ -153,7 +154,7 @@ fn shutdown_serves_received_requests_and_closes_sessions() {
     assert!(!sessions.is_empty(), "the cluster remembers closed sessions for a while");
 }
 
-/// redis-py would send all of it again to the next gate.
+/// Otherwise redis-py would resend the whole pipeline to the next gate.
 #[test]
 fn shutdown_waits_for_partly_sent_pipeline() {
     let mut gate = GateProcess::start(&start_cluster().0, &[]).wait_until_serving();
@@ -189,7 +190,7 @@ fn etcd_only_gate_ends_watches_on_shutdown() {
     assert!(!sessions.is_empty() && sessions.iter().all(|(_, state)| state.is_closed()));
 }
 
-/// They have asked another gate since, and may rely on what that one has done.
+/// The clients have since retried on another gate, and may rely on the result.
 #[test]
 fn resumed_gate_skips_requests_abandoned_by_etcd_clients() {
     let (config, mut cluster) = start_cluster();
@@ -210,7 +211,7 @@ fn resumed_gate_skips_requests_abandoned_by_etcd_clients() {
 
 #[test]
 fn second_signal_exits_immediately() {
-    // It takes connections and never answers.
+    // This node accepts connections but never responds.
     let silent_node = TcpListener::bind("127.0.0.1:0").unwrap();
     let endpoint = silent_node.local_addr().unwrap().to_string();
     let mut gate = GateProcess::start("", &["-e", &endpoint, "--timeout", "1h"]);

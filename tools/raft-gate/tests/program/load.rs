@@ -1,4 +1,5 @@
-//! Clients that ask for much, send half of something, or don't read: the others are served.
+//! Tests that the gate keeps serving while clients send huge or incomplete requests, or don't read
+//! their replies.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
@@ -6,7 +7,7 @@ use crate::support::{GateProcess, TestClient, start_cluster, wait_for};
 
 /// A gate with a cluster of one node.
 fn start_gate() -> GateProcess {
-    // Other tests take their share of the processors.
+    // The timeout is generous because other tests compete for the CPUs.
     GateProcess::start(&start_cluster().0, &["--timeout", "20s"]).wait_until_serving()
 }
 
@@ -110,7 +111,7 @@ fn other_clients_are_served_once_endless_script_is_aborted() {
 fn client_that_never_reads_is_disconnected() {
     let (mut gate, _socket) = GateProcess::without_cluster("true", &["--timeout", "100ms"]);
     let mut client = gate.connect();
-    // Their replies have far more bytes than any socket takes.
+    // The replies are far larger than any socket buffer.
     client.send(&"COMMAND\n".repeat(10_000));
     gate.wait_for_output("client_expelled");
     let output = gate.output();
@@ -158,7 +159,7 @@ fn five_thousand_connections_work_and_idle_ones_take_little_memory() {
     assert!(bytes_per_client < 8 << 10, "an idle connection takes {bytes_per_client} bytes");
 }
 
-/// Otherwise the connections of hosts that were switched off would stay for ever.
+/// Without TCP keepalive, the connections of powered-off hosts would stay open forever.
 #[test]
 fn tcp_keepalive_is_enabled() {
     let (mut gate, _socket) = GateProcess::without_cluster("true", &[]);
@@ -170,7 +171,7 @@ fn tcp_keepalive_is_enabled() {
         let table = std::fs::read_to_string("/proc/net/tcp").unwrap();
         let line =
             table.lines().find(|line| line.contains(&address_pair)).expect("it is connected");
-        // Timer 2 is the one for silent connections.
+        // Timer 2 is the keepalive timer.
         (line.split_whitespace().nth(5).unwrap().starts_with("02:")).then_some(())
     });
 }
@@ -180,11 +181,11 @@ fn clients_exhausting_memory_with_partial_requests_are_disconnected() {
     let (mut gate, _socket) = GateProcess::without_cluster("true", &[]);
     let mut bystander = gate.connect();
     let chunk = "x".repeat(1 << 20);
-    // Each may hold 16 MiB, and all together 512.
+    // Each client may use 16 MiB, and all clients together 512 MiB.
     let mut clients: Vec<TestClient> = (0..36).map(|_| gate.connect()).collect();
     clients.iter_mut().for_each(|client| client.send("*1\r\n$16000000\r\n"));
     for _ in 0..15 {
-        // One that was disconnected takes no more.
+        // Sending fails for a client that was disconnected.
         clients.retain_mut(|client| client.try_send(&chunk).is_ok());
     }
     gate.wait_for_output("client_expelled");
@@ -203,7 +204,7 @@ fn client_over_limit_is_rejected_until_another_disconnects() {
     drop(first);
     wait_for("a free place", || {
         let mut client = gate.connect();
-        // If it was refused, the rest of the connection is gone.
+        // If the client was rejected, the connection is already closed.
         client.try_send("SELECT 0\n").ok().filter(|()| client.read_line() == "+OK")
     });
 }

@@ -1,4 +1,4 @@
-//! Calls for a lock whose put times out.
+//! Tests of etcd lock calls whose put times out.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -12,10 +12,10 @@ use crate::support::{GateProcess, PUT_BODY, config_text, post_request, start_nod
 const LOCK_REQUEST: &str = r#"{"name":"am9i","lease":1}"#;
 const LOCK_KEY: &[u8] = b"job/1";
 
-/// Whether one direction of the connections to a node is cut.
+/// While set, the relay drops the traffic in one direction.
 pub(crate) type DropSwitch = Arc<AtomicBool>;
 
-/// Passes connections on to a node. Returns its port.
+/// Starts a TCP relay to a node, and returns the relay's port.
 pub(crate) fn spawn_relay(node: SocketAddr, [drop_requests, drop_replies]: [DropSwitch; 2]) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
@@ -33,7 +33,8 @@ pub(crate) fn spawn_relay(node: SocketAddr, [drop_requests, drop_replies]: [Drop
     port
 }
 
-/// A connection that has lost something loses all that follows.
+/// Copies one direction of a connection. Once any data has been dropped, all later data is dropped
+/// too.
 fn spawn_forwarder(mut from: TcpStream, mut to: TcpStream, drop_switch: DropSwitch) {
     thread::spawn(move || {
         let (mut bytes, mut is_broken) = ([0; 4096], false);
@@ -76,7 +77,7 @@ fn gate_rolls_back_timed_out_lock_put_but_not_its_replacement() {
         assert!(response.contains("request timed out"), "{response}");
     };
 
-    // A node that is held up drops the put.
+    // Retry, because a stalled node drops the put.
     wait_for("the put", || {
         drop_replies.store(false, Ordering::Relaxed);
         time_out_lock(&drop_replies);
@@ -90,7 +91,7 @@ fn gate_rolls_back_timed_out_lock_put_but_not_its_replacement() {
         (post_json(&mut other_gate, "lock/lock", LOCK_REQUEST).0 == 200).then_some(())
     });
     drop_requests.store(false, Ordering::Relaxed);
-    // It stops when it has nothing more to take back.
+    // The gate exits only when it has nothing left to roll back.
     gate.shut_down();
     assert!(has_key(), "the client still holds the lock");
 }

@@ -1,4 +1,4 @@
-//! `raft-gate` as a process: its command line, its start and its end.
+//! End-to-end tests of the `raft-gate` process: its command line, startup, protocols and shutdown.
 
 #[cfg(test)]
 mod command_line;

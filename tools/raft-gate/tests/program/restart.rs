@@ -1,4 +1,4 @@
-//! SIGUSR2 replaces the program, and keeps its ports open.
+//! Tests of the graceful restart: SIGUSR2 replaces the running binary, and keeps its ports open.
 
 use std::fs;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -19,7 +19,7 @@ const GATE_BINARY: &str = env!("CARGO_BIN_EXE_raft-gate");
 /// A connection that stays silent for longer may be closed as idle.
 const MAX_SEND_DELAY: Duration = Duration::from_millis(100);
 
-/// Starts a gate with all kinds of sockets, through a link in the directory that is returned.
+/// Starts a gate with every kind of listener, through a symlink in the returned directory.
 fn start_gate() -> (GateProcess, PathBuf) {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().to_owned();
@@ -43,7 +43,7 @@ fn request_restart(gate: &mut GateProcess, event: &str) {
     wait_for(event, || (gate.output().matches(event).count() > initial_count).then_some(()));
 }
 
-/// Sends a request on a new connection, and returns whether it was answered as expected.
+/// Sends a request on a new connection, and returns whether it got the expected response.
 fn try_request<S: Read + Write>(
     connect: impl Fn() -> io::Result<S>,
     request: &str,
@@ -105,7 +105,8 @@ fn gate_keeps_serving_until_new_binary_accepts_config() {
         install_binary(broken_binary, &directory);
         request_restart(&mut gate, "not_restarted");
     }
-    // A file that this process writes could still be open in a child of another test, and not executable.
+    // Use `cp`: a file that this process writes could still be open in another test's child, and so
+    // not be executable.
     let new_binary = directory.join("next");
     assert!(Command::new("cp").arg(GATE_BINARY).arg(&new_binary).status().unwrap().success());
     install_binary(&new_binary, &directory);
@@ -135,7 +136,7 @@ fn sigterm_turns_a_restart_into_a_shutdown() {
     let (mut gate, directory) = start_gate();
     let mut idle = gate.connect();
     assert_eq!(idle.call("PING"), "+PONG");
-    // Half a request holds the restart up.
+    // An incomplete request delays the restart.
     let mut slow = gate.connect();
     slow.send("PING\nPI");
     assert_eq!(slow.read_line(), "+PONG");

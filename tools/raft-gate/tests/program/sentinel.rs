@@ -1,4 +1,4 @@
-//! The gate's answers to the questions for Redis Sentinel on its Redis port.
+//! Tests of Redis Sentinel commands on the gate's Redis data port.
 
 use std::net::SocketAddr;
 
@@ -6,7 +6,8 @@ use crate::support::{GateProcess, TestClient, start_cluster};
 
 const GET_MASTER_ADDR: &str = "SENTINEL get-master-addr-by-name any";
 
-/// The lines of all replies with spaces between them, without the lengths of strings.
+/// Sends `commands`, and returns the lines of all replies joined by spaces, without the bulk string
+/// lengths.
 pub(crate) fn run_commands(mut client: TestClient, commands: &str) -> String {
     client.send(&format!("{commands}\n"));
     let text = String::from_utf8(client.half_close_and_read()).unwrap();

@@ -1,5 +1,5 @@
-//! The Sentinel port. The tests that are named after a client send what its source does, and check what that
-//! reads from the replies.
+//! Tests of the dedicated Sentinel port. A test that is named after a Redis client sends the
+//! commands found in that client's source code, and checks the reply fields that the client reads.
 
 use std::net::SocketAddr;
 
@@ -73,7 +73,7 @@ fn read_until(client: &mut TestClient, suffix: &str) -> String {
     lines.join(" ")
 }
 
-/// The master and another gate, which know each other.
+/// Starts two gates that know of each other. The first one is the master.
 fn start_pair(flags: &[&str]) -> [SentinelGate; 2] {
     let (config, _) = start_cluster();
     let gates = [(); 2].map(|()| SentinelGate::start(&config, flags));
@@ -115,7 +115,7 @@ fn stackexchange_redis_detects_mode_and_is_notified_of_new_sentinel() {
     let second = SentinelGate::start(&config, &[]);
     let suffix = format!(" 127.0.0.1 {} @ mymaster {}", second.address.port(), first.master_addr());
     assert!(read_until(&mut listener, &suffix).starts_with("*3 message +sentinel sentinel "));
-    // It takes the first word of that message for the master's name.
+    // StackExchange.Redis treats the first word of that message as the master name.
     first.assert_reply_contains("SENTINEL SENTINELS sentinel", &[&second.sentinel_addr_fields()]);
 }
 
@@ -258,7 +258,7 @@ fn clients_of_one_port_cannot_evict_clients_of_the_other() {
     assert_eq!(TestClient::connect(sentinel.address).read_to_end(), b"");
     assert_eq!(sentinel.gate.connect().call("CLIENT KILL TYPE pubsub"), ":0");
     let request = format!("*2\r\n$4\r\nPING\r\n$900000\r\n{}", "x".repeat(300_000));
-    // The gate may close the connection before it has read all of it.
+    // The gate may close the connection before it has read the whole request.
     let _ = oversized_client.try_send(&request);
     sentinel.gate.wait_for_output("client_expelled");
     assert_eq!(sentinel.query("PING"), "+PONG");

@@ -1,4 +1,4 @@
-//! What the cluster remembers of the gate's sessions, and what the gate does without them.
+//! Tests of the gate's sessions in the cluster, and of how the gate recovers when they end.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -55,7 +55,7 @@ fn etcd_users_share_gate_sessions() {
     assert!(cluster.sessions(b"").unwrap().answer.iter().all(|(_, state)| state.is_closed()));
 }
 
-/// Clients send a command again if the connection has ended without its reply.
+/// Clients resend a command if the connection closes before its reply arrives.
 #[test]
 fn shutdown_replies_to_every_executed_command_while_client_keeps_sending() {
     let (config, mut cluster) = start_cluster();
@@ -74,7 +74,7 @@ fn shutdown_replies_to_every_executed_command_while_client_keeps_sending() {
         while client.read_line() != ":1000" {}
         gate.signal(Signal::TERM);
         let mut last = 1000;
-        // After a reset, this would be an error.
+        // This read would fail if the connection were reset.
         while let Some(number) = client.read_line().strip_prefix(':') {
             last = number.parse().unwrap();
         }

@@ -1,4 +1,4 @@
-//! Runs the gate, and talks to it as a Redis client does.
+//! Test helpers that run the gate process, and talk to it as a Redis or HTTP client.
 
 use std::fs;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -17,7 +17,7 @@ use socket2::{Domain, Socket, Type};
 use tempfile::TempDir;
 pub(crate) use wait::{WAIT_TIMEOUT, wait_for};
 
-/// The program, without environment variables that would change its settings.
+/// A command that runs the gate, without environment variables that would change its settings.
 pub(crate) fn gate_command(args: &[&str]) -> Command {
     deadline::start();
     let mut command = Command::new(env!("CARGO_BIN_EXE_raft-gate"));
@@ -32,7 +32,7 @@ pub(crate) fn start_node() -> (SocketAddr, raft_client::Client) {
     (node, raft_client::Client::new(Options::new(vec![endpoint])))
 }
 
-/// The same, but returns a raft.ini in place of the address.
+/// Like `start_node`, but returns the contents of a raft.ini instead of the address.
 pub(crate) fn start_cluster() -> (String, raft_client::Client) {
     let (node, client) = start_node();
     (config_text(node.port(), "", ""), client)
@@ -41,7 +41,7 @@ pub(crate) fn start_cluster() -> (String, raft_client::Client) {
 /// The body of an etcd client's request that sets the key `a`.
 pub(crate) const PUT_BODY: &str = r#"{"key":"YQ==","value":"YQ=="}"#;
 
-/// A request of an etcd client. Each of the `headers` ends its line.
+/// Formats a POST request for etcd's JSON API. Each line of `headers` must end with CRLF.
 pub(crate) fn post_request(path: &str, headers: &str, body: &str) -> String {
     format!("POST /v3/{path} HTTP/1.1\r\n{headers}Content-Length: {}\r\n\r\n{body}", body.len())
 }
@@ -53,18 +53,19 @@ pub(crate) struct GateProcess {
 }
 
 impl GateProcess {
-    /// Starts the gate at a free port, in a directory with this raft.ini.
+    /// Starts the gate on a free port, with `config` as its raft.ini.
     pub(crate) fn start(config: &str, args: &[&str]) -> GateProcess {
         GateProcess::start_with_setup("true", config, args)
     }
 
-    /// Starts the gate from a shell that has run this command.
+    /// Starts the gate from a shell that first runs the command `setup`.
     fn start_with_setup(setup: &str, config: &str, args: &[&str]) -> GateProcess {
         let redis_args = ["--redis", "127.0.0.1:0", "--etcd", "off"];
         GateProcess::start_with_args(setup, config, &[&redis_args[..], args].concat())
     }
 
-    /// The same without a file, for a node whose port refuses connections as long as the socket exists.
+    /// Like `start_with_setup`, but with an empty raft.ini and an unreachable node. The node's port
+    /// refuses connections as long as the returned socket exists.
     pub(crate) fn without_cluster(setup: &str, args: &[&str]) -> (GateProcess, Socket) {
         let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
         socket.bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into()).unwrap();
@@ -72,23 +73,24 @@ impl GateProcess {
         (GateProcess::start_with_setup(setup, "", &[&["-e", &node], args].concat()), socket)
     }
 
-    /// Starts the gate for etcd clients alone.
+    /// Starts the gate for etcd clients only.
     pub(crate) fn start_for_etcd(config: &str) -> GateProcess {
         GateProcess::start_for_etcd_with_setup("true", config)
     }
 
-    /// The same from a shell that has run this command.
+    /// Like `start_for_etcd`, from a shell that first runs the command `setup`.
     pub(crate) fn start_for_etcd_with_setup(setup: &str, config: &str) -> GateProcess {
         GateProcess::start_with_args(setup, config, &["--redis", "off", "--etcd", "127.0.0.1:0"])
     }
 
-    /// Waits until it has reached the cluster.
+    /// Waits until the gate has reached the cluster.
     pub(crate) fn wait_until_serving(mut self) -> GateProcess {
         self.wait_for_output("cluster_serves");
         self
     }
 
-    /// Starts the gate with only these arguments, from a shell that has run this command.
+    /// Starts the gate with exactly these arguments, from a shell that first runs the command
+    /// `setup`.
     pub(crate) fn start_with_args(setup: &str, config: &str, args: &[&str]) -> GateProcess {
         let directory = tempfile::tempdir().unwrap();
         fs::write(directory.path().join("raft.ini"), config).unwrap();
@@ -106,7 +108,8 @@ impl GateProcess {
         GateProcess { process, _directory: directory }
     }
 
-    /// Where it listens, as it says.
+    /// The listen address that the gate has logged: the Redis address, or the etcd address if Redis
+    /// is off.
     pub(crate) fn address(&mut self) -> SocketAddr {
         self.wait_for_output(" nodes=");
         let output = self.output();
@@ -135,7 +138,7 @@ impl DerefMut for GateProcess {
     }
 }
 
-/// A connection of a Redis client.
+/// A plain TCP connection to the gate, for Redis or HTTP requests.
 pub(crate) struct TestClient(BufReader<TcpStream>);
 
 impl TestClient {
@@ -156,7 +159,7 @@ impl TestClient {
         TestClient(BufReader::new(stream))
     }
 
-    /// The same connection once more.
+    /// Returns a second handle to the same connection.
     pub(crate) fn duplicate(&self) -> TestClient {
         TestClient(BufReader::new(self.0.get_ref().try_clone().unwrap()))
     }
@@ -166,7 +169,7 @@ impl TestClient {
         self.try_send(commands).unwrap();
     }
 
-    /// The same, where the gate may have closed the connection.
+    /// Like `send`, for when the gate may have closed the connection.
     pub(crate) fn try_send(&mut self, commands: &str) -> io::Result<()> {
         self.0.get_mut().write_all(commands.as_bytes())
     }
@@ -191,7 +194,7 @@ impl TestClient {
         replies
     }
 
-    /// Reads an answer of HTTP that has a length. Returns its status and its body.
+    /// Reads an HTTP response that has a `Content-Length`. Returns its status and body.
     pub(crate) fn read_http_response(&mut self) -> (u16, String) {
         let status = self.read_line().split(' ').nth(1).unwrap().parse().unwrap();
         let headers: Vec<_> = std::iter::repeat_with(|| self.read_line())
@@ -203,7 +206,6 @@ impl TestClient {
         (status, String::from_utf8(body).unwrap())
     }
 
-    /// The port at this end.
     pub(crate) fn local_port(&self) -> u16 {
         self.0.get_ref().local_addr().unwrap().port()
     }

@@ -1,4 +1,4 @@
-//! Clients that use TLS, and others that should.
+//! Tests of TLS between clients and the gate.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -15,10 +15,11 @@ use tempfile::TempDir;
 
 use crate::support::{GateProcess, PUT_BODY, WAIT_TIMEOUT, post_request, start_cluster};
 
-/// The client of this project knows only servers by such names.
+/// This project's TLS client accepts only server names of this form.
 const SERVER_NAME: &str = "node-1.test.raft.internal";
 
-/// Gives the gate a certificate of a new CA, `gate.pem`. Returns what a client needs that trusts this CA.
+/// Writes `gate.pem`, a certificate issued by a new CA. Returns the credentials of a client that
+/// trusts this CA.
 fn issue_gate_certificate(authority: &str, serial: u64, directory: &Path) -> Credentials {
     let (authority, ca) = (TestCa::new(authority), directory.join("ca.pem"));
     authority.issue(SERVER_NAME, serial).write(directory, "gate");
@@ -30,13 +31,13 @@ fn issue_gate_certificate(authority: &str, serial: u64, directory: &Path) -> Cre
 fn connect(gate: &mut GateProcess, credentials: &Credentials) -> TlsStream<TcpStream> {
     let socket = TcpStream::connect(gate.address()).unwrap();
     socket.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
-    // What is written has arrived, even if the gate stands still.
+    // Written data must arrive immediately, even while the gate is frozen.
     socket.set_nodelay(true).unwrap();
     let expected = ExpectedPeer::new(Some("test"), NodeId::new(1)).unwrap();
     TlsStream::new(credentials.connect(&expected), socket)
 }
 
-/// Sends a question, and everything that comes back until the gate closes the connection.
+/// Sends a request, and returns everything received until the gate closes the connection.
 fn round_trip(mut stream: TlsStream<TcpStream>, request: &[u8]) -> String {
     stream.write_all(request).unwrap();
     let mut response = Vec::new();
@@ -44,7 +45,8 @@ fn round_trip(mut stream: TlsStream<TcpStream>, request: &[u8]) -> String {
     String::from_utf8(response).unwrap()
 }
 
-/// A gate for Redis clients that must use TLS, what such a client needs, and where the files are.
+/// Starts a gate that requires TLS from Redis clients. Also returns client credentials and the
+/// certificate directory.
 fn start_redis_gate() -> (GateProcess, Credentials, TempDir) {
     let directory = TempDir::new().unwrap();
     let credentials = issue_gate_certificate("CA", 1, directory.path());
@@ -57,7 +59,7 @@ fn start_redis_gate() -> (GateProcess, Credentials, TempDir) {
 #[test]
 fn redis_port_requires_tls_and_reloads_certificate() {
     let (mut gate, credentials, directory) = start_redis_gate();
-    // Longer than a TLS record, and than what a session takes at a time.
+    // Larger than a TLS record, and larger than what a TLS session accepts at a time.
     let value = "v".repeat(300_000);
     let request = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$300000\r\n{value}\r\nGET k\r\nQUIT\r\n");
     let response = round_trip(connect(&mut gate, &credentials), request.as_bytes());
@@ -102,7 +104,8 @@ fn tls_connection_closes_on_close_notify_or_corrupt_record() {
     assert!(socket.read_to_end(&mut rest).is_ok(), "the gate has closed it");
 }
 
-/// A gate for etcd clients that must use TLS, what such a client needs, and a client of the cluster.
+/// Starts a gate that requires TLS from etcd clients. Also returns client credentials and a cluster
+/// client.
 fn start_etcd_gate() -> (GateProcess, Credentials, Client) {
     let directory = TempDir::new().unwrap();
     let credentials = issue_gate_certificate("CA", 1, directory.path());
@@ -111,7 +114,7 @@ fn start_etcd_gate() -> (GateProcess, Credentials, Client) {
     (GateProcess::start_for_etcd(&(config + &section)).wait_until_serving(), credentials, cluster)
 }
 
-/// The headers of an etcd client whose connection ends after its request.
+/// The headers of an etcd client that closes its connection after one request.
 const HEADERS: &str = "Host: gate:2379\r\nConnection: close\r\n";
 
 #[test]
@@ -122,7 +125,7 @@ fn etcd_clients_use_tls_if_there_is_a_certificate() {
     assert!(response.contains("\"clientURLs\":[\"https://gate:2379\"]"), "{response}");
 }
 
-/// The end of a TLS connection is a record, which the gate must tell from a further request.
+/// A TLS connection is closed with a record, which the gate must distinguish from another request.
 #[test]
 fn resumed_gate_skips_requests_abandoned_by_tls_clients() {
     let (mut gate, credentials, mut cluster) = start_etcd_gate();
@@ -133,12 +136,12 @@ fn resumed_gate_skips_requests_abandoned_by_tls_clients() {
     let (session, socket) = stream.parts_mut();
     session.close(socket).unwrap();
     gate.signal(Signal::CONT);
-    // Only the gate's end of the connection tells that it has looked at the request.
+    // The only sign that the gate has seen the request is that it closes the connection.
     assert_eq!(round_trip(stream, b""), "");
     assert_eq!(cluster.get_one(b"a").unwrap().answer, None);
 }
 
-/// Sends a question with OpenSSL's client, which offers only TLS 1.2. Returns all that comes back.
+/// Sends a request with the OpenSSL client, restricted to TLS 1.2. Returns everything received.
 fn round_trip_tls_1_2(
     gate: &mut GateProcess,
     directory: &Path,

@@ -1,4 +1,4 @@
-//! Describes operations in words.
+//! Formats the operations of a history for violation reports.
 
 use super::history::{
     CallCompletion, History, Operation, RecordedRequest, SwapCondition, WriteOp, WriteResult,
@@ -7,7 +7,7 @@ use super::values::{InternedValue, KeyId, KeyObservation, ObservedValue, QuotedB
 use super::{CheckKind, CheckReport, HistoryViolation};
 
 impl CheckReport {
-    /// Reports that the operations at these places can't all have these answers.
+    /// Records a violation: the responses to the calls in `call_ids` can't all be correct.
     pub(super) fn add_violation(
         &mut self,
         history: &History,

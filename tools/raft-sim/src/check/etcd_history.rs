@@ -1,11 +1,12 @@
-//! Checks the calls of etcd's API. A *revision* of etcd is the index of an entry.
+//! Checks the responses to etcd API requests. An etcd *revision* is the index of a log entry.
 //!
-//! While a world runs, its clients record their writes and all answers in [`EtcdHistory`]. When it ends,
-//! [`EtcdHistory::check`] replays the committed log on a real store that has no journal and never restarts, and
-//! keeps the keys and the changes of each entry. These are the reference:
+//! During a simulation, clients record their writes and all responses in an [`EtcdHistory`]. At the
+//! end, [`EtcdHistory::check`] replays the committed log on a real store that has no change journal
+//! and never restarts, and keeps the keys and changes of each entry as the reference:
 //!
-//! - The answer to a transaction or a read must equal that of the [`EtcdModel`] of etcd on these keys.
-//! - A *poll*, with which a gate asks a node for the changes since some revision, must return these changes.
+//! - The response to a transaction or a read must equal that of the [`EtcdModel`] on these keys.
+//! - A *poll*, with which a gate requests the changes since some revision from a node, must return
+//!   these changes.
 //! - So must the responses to a watch: see [`watches`].
 
 mod watches;
@@ -25,44 +26,44 @@ pub(crate) use self::watches::WatchDelivery;
 use super::etcd_model::{EtcdModel, KeyValueMap, is_in_range};
 use super::redis_batches::RequestId;
 
-/// The prefix of the keys that get both etcd's writes and plain ones. The keys of all other simulated
-/// clients sort before it.
+/// The prefix of the keys that receive both etcd writes and plain writes. The keys of all other
+/// simulated clients sort before it.
 pub(crate) const MIXED_PREFIX: &str = "y";
 
-/// The prefix of the keys that get only etcd's writes.
+/// The prefix of the keys that receive only etcd writes.
 pub(crate) const ETCD_ONLY_PREFIX: &str = "z";
 
-/// A closed session is remembered for a while, with this as its lowest request number.
+/// A closed session is retained for a while, with this as its lowest sequence number.
 const CLOSED_SESSION_SEQ: u64 = u64::MAX;
 
-/// The most characters of an answer that a finding shows.
+/// The maximum number of characters of a response to include in a violation message.
 const MAX_RESPONSE_CHARS: usize = 600;
 
-/// What a client of etcd's API was told about an entry, or about the state after it.
+/// What an etcd client observed about a log entry, or about the state after that entry.
 #[derive(Clone, Debug)]
 pub(crate) enum EtcdObservation {
-    /// The entry has executed this request.
+    /// The entry executed this request, with this response.
     Executed(RequestId, EtcdResponse),
     /// A read of the state after the entry.
     Read(Request, EtcdResponse),
-    /// A poll, answered by a node that had applied the log up to the entry.
+    /// A poll, served by a node that had applied the log up to the entry.
     Polled(PollRequest, PollResponse),
     /// A response to a watch, whose header names the entry.
     Watched(Box<WatchDelivery>),
 }
 
-/// The writes of etcd's clients, and what these clients were told.
+/// The writes that etcd clients sent and the responses that they received.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct EtcdHistory {
-    /// Each write that a client has sent, by its session and number.
+    /// Each write that a client sent, keyed by session and sequence number.
     pub(crate) sent: BTreeMap<RequestId, Request>,
-    /// The last entry with a write that a client was told of.
+    /// The index of the last write that was acknowledged to a client.
     pub(crate) last_write_index: Index,
-    /// The answers, by the entry that each is about.
+    /// The observations, keyed by the index of the entry that they refer to.
     pub(crate) observations: BTreeMap<Index, Vec<EtcdObservation>>,
 }
 
-/// The state of a replay. Its lists have an element for each index, from 0 on.
+/// The state of a log replay. The vectors have one element per log index, starting at 0.
 struct ReplayState {
     store: Machine,
     /// The keys after each entry.
@@ -76,12 +77,13 @@ impl EtcdHistory {
         self.observations.entry(index).or_default().push(observation);
     }
 
-    /// The last entry that a client was told of.
+    /// Returns the index of the last entry that a client observed.
     pub(crate) fn last_observed_index(&self) -> Index {
         self.observations.keys().next_back().copied().unwrap_or_default()
     }
 
-    /// Replays all committed entries, which are given in order, and describes the first difference.
+    /// Replays all committed entries, which must be in log order. The error describes the first
+    /// mismatch.
     pub(crate) fn check<'a>(
         &self,
         log: impl Iterator<Item = EntryRef<'a>>,
@@ -104,7 +106,7 @@ impl EtcdHistory {
         }
     }
 
-    /// Applies the next entry, and then checks all that clients were told about that entry.
+    /// Applies the next entry, then checks every observation of that entry.
     fn check_entry(
         &self,
         replay: &mut ReplayState,
@@ -128,7 +130,8 @@ impl EtcdHistory {
             may_lack_space,
         };
         let executed = self.executed_request(entry);
-        // A write is checked with the answer in its entry, so also if its client never got that answer.
+        // A write is checked against the response stored in its entry, even if the client never
+        // received that response.
         if let Some((id, response)) = &executed {
             let mut model = model(old_keys);
             model.check(&self.sent[id], response)?;
@@ -149,7 +152,8 @@ impl EtcdHistory {
         })
     }
 
-    /// The request of etcd's API that an entry has executed, and the answer that its session remembers.
+    /// Returns the id of the etcd request that an entry executed, and the response that its session
+    /// caches.
     fn executed_request(&self, entry: EntryRef<'_>) -> Option<(RequestId, EtcdResponse)> {
         let executed = ExecutedCommand::from_entry(entry)?;
         let id = executed.session.map(|session| (session.id.name.to_vec(), session.number));
@@ -186,10 +190,11 @@ impl ReplayState {
         Ok(old_keys)
     }
 
-    /// The store's current keys, as etcd would return them. `old_keys` has the keys before the last entry:
-    /// a key that existed then keeps its `create_revision`.
+    /// Returns the store's current keys as etcd would return them. `old_keys` holds the keys before
+    /// the last entry: a key that existed then keeps its `create_revision`.
     fn current_keys(&self, old_keys: &KeyValueMap) -> KeyValueMap {
-        // This reads all keys from `MIXED` on, which includes those of `ETCD_ONLY_PREFIX`.
+        // This reads all keys from `MIXED_PREFIX` onwards, which includes those under
+        // `ETCD_ONLY_PREFIX`.
         let keys = self.store.range(MIXED_PREFIX.as_bytes()).map(|(key, item)| {
             let old = old_keys.get(key);
             let mod_revision = item.mod_index.0.cast_signed();
@@ -206,24 +211,26 @@ impl ReplayState {
         keys.map(|kv| (kv.key.clone(), kv)).collect()
     }
 
-    /// Checks a poll's answer from a node that has applied as many entries as the replay. The answer claims to
-    /// have all changes of the entries `from..=through`, or else says "compacted".
+    /// Checks a poll response from a node that has applied as many entries as the replay. The
+    /// response either claims to contain all changes of the entries `from..=through`, or reports
+    /// "compacted".
     fn check_poll(&self, poll: &PollRequest, changes: &PollResponse) -> Result<(), String> {
         let PollResponse { from, through, compact_revision, .. } = *changes;
         if compact_revision != 0 {
-            // A node may drop any revision, so "compacted" is right whenever the poll needs an earlier one.
+            // A node may drop any revision, so "compacted" is valid whenever the poll starts before
+            // `compact_revision`.
             let is_valid = compact_revision > poll.from && changes.events.is_empty();
             return check_equal("whether a poll is compacted", &true, &is_valid);
         }
         let subject =
             format!("a poll from entry {}, answered from {from} through {through},", poll.from);
-        // A node that has no new entry answers with this empty range.
+        // A node that has no new entry responds with this empty range.
         let is_empty = through + 1 == from;
         let entries = self.events_by_revision.get(from as usize..=through as usize);
         let Some(entries) = entries.or(is_empty.then_some(&[])) else {
             return Err(format!("{subject} is ahead of what the node has applied"));
         };
-        // A poll from 0 begins at the earliest entry whose changes the node knows.
+        // A poll from 0 starts at the earliest entry whose changes the node still has.
         if poll.from != 0 && poll.from != from {
             return Err(format!("{subject} begins elsewhere"));
         }
@@ -231,8 +238,8 @@ impl ReplayState {
     }
 }
 
-/// Checks that a poll has returned exactly those changes of `entries` that it has asked for. `subject` describes
-/// the poll in a finding.
+/// Checks that a poll returned exactly the changes in `entries` that it requested. `subject`
+/// describes the poll in the error message.
 fn check_polled_changes(
     subject: &str,
     poll: &PollRequest,
@@ -252,9 +259,10 @@ fn check_polled_changes(
     let mut sorted = polled.to_vec();
     sorted.sort_by_key(revision_and_key);
 
-    // Previous values come from the node's journal, which may lack the oldest changes of the keys with some
-    // first byte. But once a change has its previous value, all later changes of keys with that first byte must
-    // have theirs, whoever has made them. This map has the revision of that first change for each first byte.
+    // Previous values come from the node's change journal, which may lack the oldest changes of the
+    // keys that share a first byte. But once a change has its previous value, so must all later
+    // changes to keys with the same first byte, whichever client made them. This maps each first
+    // byte to the revision of the earliest such change.
     let mut journaled_since: BTreeMap<u8, i64> = BTreeMap::new();
     for actual in sorted {
         let (revision, key) = revision_and_key(&actual);
@@ -290,7 +298,7 @@ fn event_revision(event: &Event) -> i64 {
     revision
 }
 
-/// Fails unless both are equal. The text shows them around their first difference.
+/// Fails unless both values are equal. The error shows both values around their first difference.
 pub(super) fn check_equal<T: PartialEq + Debug>(
     subject: &str,
     actual: &T,

@@ -1,7 +1,9 @@
-//! A model of etcd, for the requests that simulated clients send. It shares no code with the executor.
+//! A reference model of etcd, covering the requests that simulated clients send. It shares no code
+//! with the executor.
 //!
-//! `etcd_history.rs` replays the committed log. For each request that a client has made, it builds a [`EtcdModel`] of
-//! the keys at that point of the log, and calls [`EtcdModel::check`] with the answer that the client got.
+//! `etcd_history.rs` replays the committed log. For each client request, it builds an [`EtcdModel`]
+//! of the keys at that point in the log, and calls [`EtcdModel::check`] with the response that the
+//! client received.
 
 use std::collections::BTreeMap;
 
@@ -21,32 +23,35 @@ pub(super) type KeyValueMap = BTreeMap<Bytes, KeyValue>;
 
 /// The state in which one request runs.
 pub(super) struct EtcdModel<'a> {
-    /// The present keys. The request's writes change them.
+    /// The current keys, which the request's writes modify.
     pub(super) keys: KeyValueMap,
-    /// The present revision: the index of a write's entry, or of the entry after which a read is answered.
+    /// The current revision: the index of a write's entry, or of the last entry applied before a
+    /// read.
     pub(super) revision: i64,
-    /// The keys at each revision, from 0 on.
+    /// The keys at each revision, starting at 0.
     pub(super) keys_by_revision: &'a [KeyValueMap],
-    /// Tells whether the lease with a given id exists.
+    /// Returns whether the lease with the given id exists.
     pub(super) lease_exists: &'a dyn Fn(i64) -> bool,
     /// Whether a leader's volume may be too small for more data.
     pub(super) may_lack_space: bool,
 }
 
 impl EtcdModel<'_> {
-    /// Runs a request on the model, and compares the result with the answer that a client got.
+    /// Runs a request on the model, and compares the result with the response that the client
+    /// received.
     pub(super) fn check(
         &mut self,
         request: &Request,
         response: &EtcdResponse,
     ) -> Result<(), String> {
-        // Both sides of the comparison are an error, a transaction's response, or `None` for a compaction.
+        // Each side of the comparison is an error, a transaction response, or `None` for a
+        // compaction.
         let actual =
             response.clone().into_result().map(|response| response.txn.map(without_headers));
         let operations = request.txn.iter().flat_map(TxnRequest::operations);
         let ranges = operations.filter_map(|operation| operation.request_range.as_ref());
         let mut revisions = ranges.map(|range| range.revision);
-        // Revision 0 means the present.
+        // Revision 0 means the current revision.
         let past_revision = revisions.find(|revision| (1..self.revision).contains(revision));
         // A node may drop any revision but the latest, whether or not a client has compacted it.
         let may_be_compacted = request.compaction.is_some() || past_revision.is_some();
@@ -69,7 +74,7 @@ impl EtcdModel<'_> {
         check_equal(&subject, &actual, &expected)
     }
 
-    /// Whether a key is new or has a longer value. No other write may be refused for lack of space.
+    /// Whether a key was added or its value grew. No other write may be rejected for lack of space.
     fn has_grown_since(&self, old_keys: &KeyValueMap) -> bool {
         let has_grown = |new: &KeyValue| {
             old_keys.get(&new.key).is_none_or(|old| new.value.len() > old.value.len())
@@ -77,8 +82,8 @@ impl EtcdModel<'_> {
         self.keys.values().any(has_grown)
     }
 
-    /// Runs a transaction. The only comparison that clients send is "`mod_revision` equals". As in etcd,
-    /// that of an absent key is 0.
+    /// Runs a transaction. The only comparison that clients send is "`mod_revision` equals". As in
+    /// etcd, the `mod_revision` of an absent key is 0.
     fn execute_txn(&mut self, txn: &TxnRequest) -> Result<TxnResponse, EtcdError> {
         let get_mod_revision = |key| self.keys.get::<Bytes>(key).map_or(0, |kv| kv.mod_revision);
         let succeeded = txn
@@ -93,7 +98,8 @@ impl EtcdModel<'_> {
         Ok(TxnResponse { header: None, succeeded, responses })
     }
 
-    /// Runs one operation of a transaction. It has exactly one of the three kinds of request.
+    /// Runs one operation of a transaction. Exactly one of the operation's three request fields is
+    /// set.
     fn execute_operation(&mut self, operation: &RequestOp) -> Result<ResponseOp, EtcdError> {
         let RequestOp { request_range, request_put, request_delete_range, .. } = operation;
         Ok(ResponseOp {
@@ -147,8 +153,9 @@ impl EtcdModel<'_> {
     }
 }
 
-/// Whether a key is in the range that a request gives as `key` (here `start`) and `range_end`. An empty end
-/// means a single key, and a zero byte means all keys from `start` on.
+/// Whether `key` is in the range that an etcd request specifies with `key` (here `start`) and
+/// `range_end`. An empty `end` selects a single key, and a zero byte selects all keys from `start`
+/// onwards.
 pub(super) fn is_in_range(key: &[u8], start: &[u8], end: &[u8]) -> bool {
     match end {
         [] => key == start,
@@ -157,7 +164,8 @@ pub(super) fn is_in_range(key: &[u8], start: &[u8], end: &[u8]) -> bool {
     }
 }
 
-/// Removes the headers of the responses within a transaction, which the model doesn't make.
+/// Removes the headers of the responses nested in a transaction, because the model doesn't produce
+/// them.
 fn without_headers(mut txn: TxnResponse) -> TxnResponse {
     for response in &mut txn.responses {
         if let Some(range) = &mut response.response_range {

@@ -1,14 +1,15 @@
-//! Checks that nothing expires early, measured by the simulator's true clock ("world time").
+//! Checks that nothing expires early, as measured by the simulator's true clock ("sim time").
 //!
-//! A lifetime, such as that of a lock, counts from the log time of the entry A that grants it, and ends
-//! with the first entry B whose log time is that much later. But the client counts from when it sent its
-//! request. So for each acknowledged entry A and each later entry B:
+//! A TTL, such as a lock's, starts at the log time (the leader's timestamp) of the entry A that
+//! grants it, and expires with the first entry B whose log time is that much later. But the client
+//! measures the TTL from when it sent its request. So for each acknowledged entry A and each later
+//! entry B:
 //!
 //! ```text
-//! log time of B - log time of A  <=  world time when B is written - world time when A was requested
+//! log time of B - log time of A  <=  sim time when B is written - sim time when A was requested
 //! ```
 //!
-//! That covers lifetimes of any length, whether or not a client has asked for one.
+//! This covers TTLs of any length, whether or not a client requested one.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,45 +18,45 @@ use raft_model::{Batch, LogId, LogTime};
 
 const MILLION: i128 = 1_000_000;
 
-/// The check tolerates this much, because each simulated clock rounds to a nanosecond.
+/// The check needs a tolerance because each simulated clock rounds to a nanosecond.
 const TOLERANCE_NANOS: i128 = 1000;
 
-/// When entries were requested and written. World times are in nanoseconds.
+/// Records when entries were requested and written, in nanoseconds of sim time.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ExpiryChecker {
-    /// Each entry's log time, and when a node first began to write it.
+    /// Each entry's log time, and when a node first started to write the entry.
     write_times: BTreeMap<LogId, (LogTime, u64)>,
-    /// When the client of an acknowledged entry began its call.
+    /// For each acknowledged entry, when its client started the call.
     call_times: BTreeMap<LogId, u64>,
 }
 
 impl ExpiryChecker {
-    /// Records that a node begins to write these entries. Only the first such call for an entry counts.
+    /// Records that a node starts to write these entries. Only the first write of an entry counts.
     pub(crate) fn record_write(&mut self, batch: &Batch, now: u64) {
         for entry in batch.iter() {
             self.write_times.entry(entry.id()).or_insert((entry.time(), now));
         }
     }
 
-    /// Records that a client, which began its call at `called_at`, was told that this entry has carried it out.
+    /// Records that a call, started at `called_at`, was acknowledged as executed by the entry `id`.
     pub(crate) fn record_ack(&mut self, id: LogId, called_at: u64) {
         self.call_times.insert(id, called_at);
     }
 
-    /// Checks the committed entries. Clocks may run fast by `drift_ppm` millionths.
+    /// Checks the committed entries. Clocks may run fast by up to `drift_ppm` parts per million.
     pub(crate) fn check(
         &self,
         is_committed: impl Fn(LogId) -> bool,
         drift_ppm: u64,
     ) -> Result<(), String> {
-        // How far a log time is ahead of the fastest permitted clock. In these terms, the rule at the top
-        // says that the lead of B at its writing must not exceed the lead of A at its request.
+        // The skew is how far a log time is ahead of the fastest permitted clock. The module's rule
+        // then becomes: skew(B, when written) <= skew(A, when requested).
         let skew = |time: LogTime, sim_time: u64| {
             let fastest_clock = i128::from(sim_time) * (MILLION + i128::from(drift_ppm)) / MILLION;
             i128::from(time.0) - fastest_clock
         };
-        // Of the acknowledged entries so far, the one with the least lead sets the limit for later ones. This is
-        // that lead, and that entry.
+        // The smallest skew among the acknowledged entries so far, which limits all later entries,
+        // and the id of that entry.
         let mut strictest: Option<(i128, LogId)> = None;
         for (&id, &(time, written_at)) in
             self.write_times.iter().filter(|(id, _)| is_committed(**id))
@@ -87,7 +88,7 @@ mod tests {
 
     const NANOS_PER_SECOND: u64 = 1_000_000_000;
 
-    /// A lock is asked for at 100 s and gets the log time 50 s. The next entry is written at 110 s.
+    /// A lock is requested at 100 s and gets the log time 50 s. The next entry is written at 110 s.
     fn check(next_log_seconds: u64, drift_ppm: u64) -> Result<(), String> {
         let mut checker = ExpiryChecker::default();
         for (index, log_seconds, sim_seconds) in [(1, 50, 101), (2, next_log_seconds, 110)] {

@@ -1,15 +1,18 @@
-//! Checks the replies that Redis clients get from gates. A reply of Redis doesn't name its entry of the log,
-//! so it can't be compared with a replay. Instead, clients use operations whose replies reveal their order:
-//! counters only rise, and each job (an element of a queue) and each published message is a unique number.
+//! Checks the replies that Redis clients receive from gates (`raft-gate` proxies). A Redis reply
+//! doesn't name its log entry, so it can't be compared with a replay of the log. Instead, clients
+//! use operations whose replies reveal their order: counters only increase, and each job (a queue
+//! element) and each published message is a unique number.
 //!
 //! All clients report to one [`GateHistory`]:
 //!
-//! 1. [`GateHistory::start`] when they send an [`GateOperation`]. From then on it may take effect.
-//! 2. [`GateHistory::finish`] when they have its replies, which are checked at once as far as possible. A client that
-//!    leaves before that calls [`GateHistory::finish_unknown`] or [`GateHistory::finish_without_effect`] instead.
+//! 1. They call [`GateHistory::start`] when they send a [`GateOperation`], which may take effect
+//!    from then on.
+//! 2. They call [`GateHistory::finish`] with its result, which is checked immediately as far as
+//!    possible. A client that disconnects earlier calls [`GateHistory::finish_unknown`] or
+//!    [`GateHistory::finish_without_effect`] instead.
 //!
-//! When the world ends, [`GateHistory::check`] compares the history with what the cluster has, the [`FinalState`].
-//! The rules themselves are in [`counters`], [`queues`] and [`messages`].
+//! At the end of the simulation, [`GateHistory::check`] compares the history with the cluster's
+//! [`FinalState`]. The rules are implemented in [`counters`], [`queues`] and [`messages`].
 
 mod counters;
 mod messages;
@@ -27,7 +30,7 @@ use self::messages::PubSubHistory;
 pub(crate) use self::messages::SubscriptionId;
 use self::queues::QueueHistory;
 
-// No other client uses keys that begin with "x".
+// No other client uses keys that start with "x".
 pub(crate) const STRING_KEY: &str = "xs";
 pub(crate) const HASH_KEY: &str = "xh";
 pub(crate) const PAIR_KEYS: [&str; 2] = ["xp0", "xp1"];
@@ -36,14 +39,14 @@ pub(crate) const CHANNEL: &str = "xc";
 
 const NANOS_PER_MS: u64 = 1_000_000;
 
-/// The counters. Each tests a different path through the gate.
+/// The counters that clients use. Each exercises a different path through the gate.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum CounterKind {
-    /// [`STRING_KEY`], which the gate increments by a transaction of the store.
+    /// [`STRING_KEY`], which the gate increments with a store transaction.
     String,
     /// A field of [`HASH_KEY`], whose increments the leader executes.
     Hash,
-    /// Both keys of [`PAIR_KEYS`], between `MULTI` and `EXEC`.
+    /// Both [`PAIR_KEYS`], incremented between `MULTI` and `EXEC`.
     Pair,
 }
 
@@ -52,14 +55,16 @@ impl CounterKind {
         [CounterKind::String, CounterKind::Hash, CounterKind::Pair];
 }
 
-/// What a client asks for, with one command or a few. A queue is a position in [`QUEUE_KEYS`].
+/// A client operation, made of one or more Redis commands. Each `queue` is an index into
+/// [`QUEUE_KEYS`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum GateOperation {
     Increment(CounterKind),
     Read(CounterKind),
-    /// Watches [`CounterKind::Pair`], and reads it.
+    /// Watches and reads [`CounterKind::Pair`].
     Watch,
-    /// Increments that counter, unless it has changed since the client has `seen` this count.
+    /// Increments the watched counter, unless it has changed since the client read the value
+    /// `expected`.
     IncrementWatched {
         expected: u64,
     },
@@ -79,36 +84,37 @@ pub(crate) enum GateOperation {
     },
     Subscribe,
     Unsubscribe,
-    /// The gate answers `ECHO` without the cluster, and must still keep the order of the replies.
+    /// The gate replies to `ECHO` without contacting the cluster, but must still keep the replies
+    /// in order.
     Echo(u64),
 }
 
-/// What the replies to an operation say.
+/// The result of an operation, derived from its replies.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum OperationResult {
-    /// The counter has this value, after the increment if it was one.
+    /// The value of the counter. For an increment, this is the new value.
     Count(u64),
     /// This job was popped.
     Job(u64),
     /// The queue had no job.
     Empty,
-    /// The operation was carried out, and has no result.
+    /// The operation was executed and returns no value.
     Done,
-    /// The operation wasn't carried out, and never will be.
+    /// The operation wasn't executed, and never will be.
     NoEffect,
-    /// The operation may have been carried out, or may still be.
+    /// The operation may have been executed, or may still be.
     Unknown,
 }
 
 impl GateOperation {
-    /// Whether it may have changed something, given its outcome.
+    /// Whether the operation may have changed any state, given its outcome.
     pub(crate) const fn may_have_had_effect(self, outcome: OperationResult) -> bool {
         let is_write =
             !matches!(self, GateOperation::Read(_) | GateOperation::Watch | GateOperation::Echo(_));
         is_write && !matches!(outcome, OperationResult::NoEffect | OperationResult::Empty)
     }
 
-    /// The counter that it increments, if it does.
+    /// Returns the counter that the operation increments, if any.
     const fn incremented_counter(self) -> Option<CounterKind> {
         match self {
             GateOperation::Increment(counter) => Some(counter),
@@ -117,7 +123,7 @@ impl GateOperation {
         }
     }
 
-    /// The counter that it increments or reads, if it does.
+    /// Returns the counter that the operation increments or reads, if any.
     const fn counter(self) -> Option<CounterKind> {
         match self {
             GateOperation::Read(counter) => Some(counter),
@@ -127,22 +133,22 @@ impl GateOperation {
     }
 }
 
-/// An operation that was sent.
+/// An operation that was sent and is awaiting its replies.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PendingOperation {
     pub(crate) operation: GateOperation,
-    /// When it was sent, in nanoseconds.
+    /// The send time, in nanoseconds.
     sent_at: u64,
-    /// The highest value of its counter that any client had been told by then.
+    /// The highest value of the operation's counter that any client had observed at the send time.
     min_count: u64,
 }
 
-/// The last value of each counter that a connection was told. A connection's commands take effect in their
-/// order, so its next reply must not show a lower value, even if both were in one pipeline.
+/// The last value of each counter that one connection observed. A connection's commands take effect
+/// in order, so its next reply must not contain a lower value, even within one pipeline.
 #[derive(Debug, Default)]
 pub(crate) struct ConnectionCounts([u64; CounterKind::ALL.len()]);
 
-/// What is known of the push of a job, or of the publication of a message.
+/// What is known about the outcome of pushing a job or publishing a message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum WriteStatus {
     /// The write is in flight, or its outcome is unknown.
@@ -156,37 +162,38 @@ enum WriteStatus {
 /// The operations of all clients of all gates.
 #[derive(Debug, Default)]
 pub(crate) struct GateHistory {
-    /// The last result of [`GateHistory::next_token`].
+    /// The last value that [`GateHistory::next_token`] returned.
     last_token: u64,
     counters: [CounterHistory; CounterKind::ALL.len()],
     queues: [QueueHistory; QUEUE_KEYS.len()],
     messages: PubSubHistory,
 }
 
-/// What the cluster has when a world ends.
+/// The cluster's data at the end of a simulation.
 #[derive(Debug, Default)]
 pub(crate) struct FinalState {
     /// The value of each counter, in the order of [`CounterKind::ALL`].
     counts: [u64; CounterKind::ALL.len()],
-    /// The jobs that are left in each queue.
+    /// The jobs remaining in each queue.
     jobs: [Vec<u64>; QUEUE_KEYS.len()],
-    /// The messages in the order of the log.
+    /// The published messages, in log order.
     published: Vec<u64>,
 }
 
 impl GateHistory {
-    /// A number for a job, a message or an echo. It is higher than all earlier ones.
+    /// Returns a unique, increasing number to use as a job, message or echo payload.
     pub(crate) const fn next_token(&mut self) -> u64 {
         self.last_token += 1;
         self.last_token
     }
 
-    /// The highest value of a counter that any client was told.
+    /// Returns the highest value of a counter that any client has observed.
     pub(crate) const fn highest_observed(&self, counter: CounterKind) -> u64 {
         self.counters[counter as usize].highest_observed
     }
 
-    /// Records that a client sends an operation. The client keeps the result for [`GateHistory::finish`].
+    /// Records that a client sends an operation. The client passes the returned value to
+    /// [`GateHistory::finish`].
     pub(crate) fn start(&mut self, operation: GateOperation, now: u64) -> PendingOperation {
         if let Some(counter) = operation.incremented_counter() {
             self.counters[counter as usize].max_possible += 1;
@@ -203,8 +210,8 @@ impl GateHistory {
         }
     }
 
-    /// Records the outcome of an operation. Fails if no correct server could have given it. `connection_counts` belongs to the
-    /// client's connection.
+    /// Records the outcome of an operation. Fails if no correct server could have produced that
+    /// outcome. `connection_counts` belongs to the client's connection.
     pub(crate) fn finish(
         &mut self,
         pending: PendingOperation,
@@ -242,7 +249,7 @@ impl GateHistory {
         result.map_err(|reason| format!("{operation:?} ends as {outcome:?}, but {reason}"))
     }
 
-    /// Records that an operation wasn't carried out, and never will be.
+    /// Records that an operation wasn't executed, and never will be.
     pub(crate) fn finish_without_effect(&mut self, operation: GateOperation) {
         self.finish_blocking_pop(operation);
         self.record_write(operation, WriteStatus::Rejected);
@@ -251,7 +258,8 @@ impl GateHistory {
         }
     }
 
-    /// Records that no client will learn whether an operation is carried out. A write stays possible.
+    /// Records that no client will learn the outcome of an operation. A write may still take
+    /// effect.
     pub(crate) fn finish_unknown(&mut self, operation: GateOperation) {
         self.finish_blocking_pop(operation);
         if let GateOperation::Pop { queue } | GateOperation::BlockingPop { queue, .. } = operation {
@@ -273,7 +281,7 @@ impl GateHistory {
         }
     }
 
-    /// Checks the value that an operation has returned for its counter, and records it.
+    /// Checks and records the counter value that an operation returned.
     fn record_count(
         &mut self,
         pending: PendingOperation,
@@ -295,32 +303,34 @@ impl GateHistory {
         }
     }
 
-    /// A queue for which a client has sent `BLPOP` and has no reply, if there is one.
+    /// Returns a queue with an outstanding `BLPOP`, if any.
     pub(crate) fn queue_with_blocked_pop(&self) -> Option<usize> {
-        // The search begins at another queue after each token. A client may be blocked on one queue while
-        // its `BLPOP` for the other is later in the pipeline, so always choosing the same could starve it.
+        // The search starts at a different queue after each token. A client may be blocked on one
+        // queue while its `BLPOP` for the other is later in the pipeline, so always choosing the
+        // same queue could starve the client.
         let first = self.last_token as usize;
         let mut queues = (first..first + QUEUE_KEYS.len()).map(|queue| queue % QUEUE_KEYS.len());
         queues.find(|queue| self.queues[*queue].blocked_pops > 0)
     }
 
-    /// Records that the gate has confirmed a subscription. The subscriber must get the messages that are sent
-    /// from now on, which have higher tokens than all so far.
+    /// Records that the gate confirmed a subscription. The subscriber must receive the messages
+    /// sent from now on, whose tokens are higher than all tokens issued so far.
     pub(crate) fn record_subscription(&mut self) -> SubscriptionId {
         self.messages.record_subscription(self.last_token + 1)
     }
 
-    /// Records that a subscriber has got a message.
+    /// Records that a subscriber received a message.
     pub(crate) fn record_message(&mut self, subscription: SubscriptionId, message: u64) {
         self.messages.record_message(subscription, message);
     }
 
-    /// An acknowledged message that is still to arrive for a subscription, if there is one.
+    /// Returns an acknowledged message that the subscriber has yet to receive, if any.
     pub(crate) fn missing_message(&self, subscription: SubscriptionId) -> Option<u64> {
         self.messages.missing_message(subscription)
     }
 
-    /// Describes the first difference between what the clients were told and what the cluster has.
+    /// Compares the clients' observations with the final state. The error describes the first
+    /// mismatch.
     pub(crate) fn check(&self, final_state: &FinalState) -> Result<(), String> {
         for counter in CounterKind::ALL {
             let count = final_state.counts[counter as usize];
@@ -339,12 +349,12 @@ impl GateHistory {
 }
 
 impl FinalState {
-    /// Reads the state that all nodes end with, and the committed entries.
+    /// Extracts the data from the final state of the nodes and from the committed entries.
     pub(crate) fn from_state_and_log<'a>(
         state: &State,
         log: impl Iterator<Item = EntryRef<'a>>,
     ) -> Result<FinalState, String> {
-        // The sum of at most one number: an absent counter is 0.
+        // This sums at most one number, so an absent counter is 0.
         let read_counter =
             |args: &[&'static str]| Ok::<u64, String>(read_numbers(state, args)?.iter().sum());
         let pair_count = read_counter(&["GET", PAIR_KEYS[0]])?;
@@ -371,7 +381,7 @@ impl FinalState {
     }
 }
 
-/// The numbers in the reply to a command that only reads. An absent key has none.
+/// Runs a read-only command and returns the numbers in its reply. An absent key yields none.
 fn read_numbers(state: &State, args: &[&'static str]) -> Result<Vec<u64>, String> {
     let call = Call::single(Database::default(), args.iter().copied().map(Bytes::from).collect());
     let batch = Batch { calls: vec![call], ..Batch::default() };

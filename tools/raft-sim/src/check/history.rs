@@ -1,4 +1,4 @@
-//! The requests of clients, the answers, and their times.
+//! Records client requests, their responses and the times of both, and runs the checks on them.
 
 use std::collections::BTreeMap;
 
@@ -14,23 +14,24 @@ use super::{
     CheckKind, CheckReport, LeaderKeyHistory, PaymentHistory, index_order, linearizability, sums,
 };
 
-/// The requests of a cluster's clients and the answers to them.
+/// The requests of a cluster's clients and their responses.
 ///
-/// All times are in microseconds of simulated time. A call and a return at the same time overlap. A
-/// call that hasn't returned when the history is checked has an unknown outcome.
+/// All times are in microseconds of simulated time. A call and a return at the same time count as
+/// concurrent. A call that hasn't returned when the history is checked has an unknown outcome.
 ///
 /// ```
-/// use raft_node::kv::{Response, Operation};
+/// use raft_node::kv::{Operation, Response};
 /// use raft_node::model::{Index, LogId, Term};
 /// use raft_sim::check::{Freshness, History, Request};
 ///
 /// let mut history = History::new();
 /// let operation = Operation::Put { key: b"k", value: b"v" };
-/// let put = history.call(10, 1, Request::Write { operation, number: None });
-/// history.done(put, 20, LogId::new(Term(1), Index(2)), &Response::Put { version: 1 });
+/// let put = history.record_call(10, 1, Request::Write { operation, seq: None });
+/// history.record_write(put, 20, LogId::new(Term(1), Index(2)), &Response::Put { version: 1 });
 ///
-/// let get = history.call(30, 2, Request::Get { keys: &[b"k"], freshness: Freshness::Fresh });
-/// history.seen(get, 40, Index(2), &Response::Values(vec![None]));
+/// let request = Request::Get { keys: &[b"k"], freshness: Freshness::Fresh };
+/// let get = history.record_call(30, 2, request);
+/// history.record_read(get, 40, Index(2), &Response::Values(vec![None]));
 /// let report = history.check();
 /// println!("{report}");
 /// ```
@@ -40,63 +41,63 @@ pub struct History {
     pub(super) keys: Interner,
     pub(super) texts: Interner,
     request_ids: BTreeMap<(Vec<u8>, LogTime, u64), u32>,
-    /// Transactions are checked by their own rules.
+    /// The history of payment transactions, which has its own check.
     pub payments: PaymentHistory,
-    /// So is the key that says which client leads.
+    /// The history of the key with which clients elect a leader, which has its own check.
     pub leader_key: LeaderKeyHistory,
-    /// And so are batches of Redis commands.
+    /// The history of Redis command batches, which has its own check.
     #[cfg(feature = "store")]
     pub(crate) batches: BatchHistory,
-    /// And the times of entries.
+    /// The timing of log entries, used to check that nothing expires early.
     pub(crate) expiry: ExpiryChecker,
 }
 
-/// One call of a history.
+/// Identifies a call within a history.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct CallId(pub(super) u32);
 
-/// A request.
+/// A client request to record in a history.
 #[derive(Clone, Copy, Debug)]
 pub enum Request<'a> {
-    /// A change of a key.
+    /// A write to one key.
     Write {
-        /// The change.
+        /// The write operation.
         operation: kv::Operation<'a>,
-        /// The number that makes the change take effect once. Calls with the same number are the
-        /// same change.
+        /// The session sequence number that deduplicates the write. Calls with the same sequence
+        /// number are retries of the same write.
         seq: Option<SessionSeq<'a>>,
     },
-    /// A read of some keys.
+    /// A read of one or more keys.
     Get {
-        /// The keys.
+        /// The keys to read.
         keys: &'a [&'a [u8]],
         /// How fresh the values must be.
         freshness: Freshness,
     },
-    /// A page of keys.
+    /// A scan of one page of keys.
     Scan {
-        /// The page.
+        /// The range and limits of the page.
         scan: Scan<'a>,
         /// How fresh the page must be.
         freshness: Freshness,
     },
 }
 
-/// The number of a change in a session.
+/// A session and the sequence number of a write within it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SessionSeq<'a> {
     /// The session.
     pub session: SessionId<'a>,
-    /// The number.
+    /// The sequence number.
     pub seq: u64,
 }
 
 /// How fresh the result of a read must be.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Freshness {
-    /// It shows every change that was done before the read was called.
+    /// The read reflects every write that completed before the read was called.
     Fresh,
-    /// It shows the state at one index, which may be old.
+    /// The read reflects the state at a single index, which may be old.
     Stale,
 }
 
@@ -111,6 +112,7 @@ pub(super) struct Operation {
     pub(super) outcome: CallCompletion,
 }
 
+/// A request whose keys, values and sequence number have been interned.
 #[derive(Clone, Debug)]
 pub(super) enum RecordedRequest {
     Write { key: KeyId, op: WriteOp, request_id: Option<u32> },
@@ -126,7 +128,7 @@ pub(super) struct PageBounds {
     pub(super) limit: u32,
 }
 
-/// A change of one key.
+/// A write operation on one key.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum WriteOp {
     Put(InternedValue),
@@ -148,16 +150,16 @@ pub(super) enum CallCompletion {
     Unknown,
     /// The call had no effect.
     Rejected,
-    /// The result of a change. `at` is absent if the state machine refused the change: then no
-    /// answer names an entry.
+    /// A write was applied. `entry_id` is `None` if the state machine rejected the write, in which
+    /// case the response names no entry.
     Applied { entry_id: Option<LogId>, result: WriteResult },
-    /// A read showed the state at this index.
+    /// A read observed the state at `index`.
     Read { index: Index, observations: Vec<(KeyId, KeyObservation)>, coverage: ReadCoverage },
-    /// The answer doesn't belong to the request.
+    /// The response doesn't match the request.
     Mismatched(String),
 }
 
-/// The answer to a change.
+/// The result of a write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum WriteResult {
     Put { version: u64 },
@@ -172,16 +174,16 @@ pub(super) enum WriteResult {
 /// Which keys a read covers.
 #[derive(Clone, Debug)]
 pub(super) enum ReadCoverage {
-    /// Only the keys that it names.
+    /// Only the keys that the read names.
     NamedKeys,
-    /// All keys of the page up to the page's end.
+    /// All keys up to the end of the scanned range.
     FullRange,
-    /// All keys of the page below this one.
+    /// All keys in the scanned range that sort below this cursor.
     Below(Vec<u8>),
 }
 
 impl CallId {
-    /// The place of the call in its history, from 0.
+    /// Returns the zero-based position of the call in its history.
     #[must_use]
     pub const fn as_usize(self) -> usize {
         self.0 as usize
@@ -207,7 +209,7 @@ impl History {
         self.operations.is_empty()
     }
 
-    /// A client calls.
+    /// Records that a client starts a call.
     pub fn record_call(&mut self, time_us: u64, client: u32, request: Request<'_>) -> CallId {
         let recorded = match request {
             Request::Write { operation, seq } => RecordedRequest::Write {
@@ -235,7 +237,7 @@ impl History {
         CallId(u32::try_from(seq).expect("a history has less than 2^32 calls"))
     }
 
-    /// A change was applied by the entry `entry_id`.
+    /// Records that the entry `entry_id` applied a write.
     pub fn record_write(
         &mut self,
         call_id: CallId,
@@ -251,7 +253,7 @@ impl History {
         self.record_return(call_id, time_us, outcome);
     }
 
-    /// A read was answered from the state at `index`.
+    /// Records that a read was served from the state at `index`.
     pub fn record_read(
         &mut self,
         call_id: CallId,
@@ -287,8 +289,8 @@ impl History {
         self.record_return(call_id, time_us, outcome);
     }
 
-    /// A call had no effect and never will. `rejection` is the reason of the state machine, if it refused
-    /// the change when it was applied.
+    /// Records that a call had no effect and never will. `rejection` is the state machine's reason,
+    /// if it rejected the write while applying it.
     pub fn record_rejection(
         &mut self,
         call_id: CallId,
@@ -307,13 +309,14 @@ impl History {
         self.record_return(call_id, time_us, outcome);
     }
 
-    /// The outcome of a call is unknown: it may take effect at any time from the call on, or never.
+    /// Records that the outcome of a call is unknown: it may take effect at any time after the
+    /// call, or never.
     pub fn record_unknown(&mut self, call_id: CallId, time_us: u64) {
         self.record_return(call_id, time_us, CallCompletion::Unknown);
     }
 
-    /// The complete state of a node at `index`, read when all clients were done. It must show every
-    /// acknowledged change.
+    /// Records the complete state of a node at `index`, read after all clients have finished. It
+    /// must reflect every acknowledged write.
     pub fn record_final_state<'a>(
         &mut self,
         time_us: u64,
@@ -340,7 +343,7 @@ impl History {
         });
     }
 
-    /// Checks whether a correct store could have given these answers.
+    /// Checks whether a correct store could have returned the recorded responses.
     pub fn check(&self) -> CheckReport {
         let mut report = CheckReport::default();
         self.check_response_shapes(&mut report);
@@ -435,7 +438,8 @@ impl History {
 }
 
 impl PageBounds {
-    /// Whether keys and cursor are in order, within the page and not more than requested.
+    /// Whether the keys and the cursor are sorted and within the bounds, and the item count is
+    /// within the limit.
     fn is_valid_response(&self, items: &[kv::PageItem<'_>], cursor: Option<&[u8]>) -> bool {
         let keys: Vec<&[u8]> = items.iter().map(|item| item.key).chain(cursor).collect();
         let is_in_bounds = |key: &&[u8]| key.starts_with(&self.prefix) && **key >= *self.from;

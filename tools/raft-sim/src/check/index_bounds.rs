@@ -1,14 +1,14 @@
-//! What real time demands of the indexes: an operation that is called after another one has
-//! returned gets a higher index.
+//! The bounds that real time imposes on log indexes: an operation that is called after another one
+//! has returned comes after it in the log.
 //!
-//! The index of a stale read may be as low as it likes. But what the read showed existed, so later
+//! A stale read may have an arbitrarily low index. But the state that it observed existed, so later
 //! operations, other than stale reads, can't have a lower index.
 
 use super::history::History;
 use super::records::{ReadRecord, WriteAck, WriteRecord};
 use super::{CheckKind, CheckReport};
 
-/// Something at an index, and its time.
+/// A completed operation with a known log index.
 #[derive(Clone, Copy, Debug)]
 struct IndexedOperation {
     called_us: u64,
@@ -19,13 +19,14 @@ struct IndexedOperation {
     call_id: usize,
 }
 
-/// Everything that an answer puts at an index.
+/// The index bounds derived from all operations whose responses name an index.
 pub(super) struct IndexBounds {
     operations: Vec<IndexedOperation>,
-    /// By the time of return: the highest index until then, and the place of the call that proves
-    /// it.
+    /// Sorted by return time: that time, the highest index returned by then, and the call that
+    /// returned it.
     floors: Vec<(u64, u64, usize)>,
-    /// By the time of call: the highest index possible for anything that returned before.
+    /// Sorted by call time: that time, and the highest possible index of any operation that
+    /// returned earlier.
     ceilings: Vec<(u64, u64)>,
 }
 
@@ -71,7 +72,7 @@ impl IndexBounds {
         IndexBounds { operations, floors, ceilings }
     }
 
-    /// The highest index of anything that had returned before this time, or 0.
+    /// Returns the highest index of any operation that returned before `called_us`, or 0.
     pub(super) fn floor(&self, called_us: u64) -> u64 {
         self.floor_with_call_id(called_us).map_or(0, |(index, _)| index)
     }
@@ -82,7 +83,7 @@ impl IndexBounds {
         Some((*index, *call_id))
     }
 
-    /// The highest index possible for a change that had returned at this time.
+    /// Returns the highest possible index of a write that returned at `returned_us`.
     pub(super) fn ceiling(&self, returned_us: u64) -> u64 {
         let count = self.ceilings.partition_point(|(called_us, _)| *called_us <= returned_us);
         self.ceilings.get(count).map_or(u64::MAX, |(_, index)| *index)

@@ -1,10 +1,10 @@
-//! Checks whether the order of the indexes explains all answers, for all keys together, and agrees
-//! with real time.
+//! Checks that log index order explains all responses, across all keys, and is consistent with real
+//! time.
 //!
-//! A change that is done has the index of its entry. A read names the index that wrote what it
-//! shows, so it also proves changes whose own answers were lost. Any other change with unknown
-//! outcome may have any free entry after everything that had returned before its call, or none.
-//! [`super::explain`] searches for those entries.
+//! An acknowledged write has the index of its entry. A read returns the modification index of each
+//! value, so it also locates writes whose responses were lost. Any other write with an unknown
+//! outcome may have no entry, or any free entry after all operations that returned before its call.
+//! [`super::placement`] searches for these entries.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,17 +24,17 @@ use super::timeline::{
 use super::values::{InternedValue, KeyId, KeyObservation, ObservedValue};
 use super::{CheckKind, CheckReport, UndecidedCheck};
 
-/// The order that explains the answers.
+/// The log order that explains the responses.
 #[derive(Debug, Default)]
 pub(super) struct IndexOrder {
-    /// The indexes of the changes whose answers name none, by the places of their calls. A change
-    /// that isn't here isn't needed to explain the answers.
+    /// The indexes assigned to writes whose responses name no entry, keyed by call id. A write that
+    /// is missing here isn't needed to explain the responses.
     pub(super) indexes: BTreeMap<usize, u64>,
     /// The keys that the order doesn't explain.
     pub(super) unexplained_keys: BTreeSet<KeyId>,
 }
 
-/// Checks the order of the indexes and returns it.
+/// Checks the index order and returns it.
 pub(super) fn check(
     history: &History,
     writes: &[WriteRecord],
@@ -64,27 +64,27 @@ pub(super) fn check(
     order
 }
 
-/// What an entry is known to have written.
+/// A log entry that is known to contain a write.
 #[derive(Clone, Debug)]
 struct KnownEntry {
     key: KeyId,
-    /// The place of the call that proves it.
+    /// The call to cite as evidence of the entry.
     call_id: usize,
     effect: EntryEffect,
 }
 
 #[derive(Clone, Debug)]
 enum EntryEffect {
-    /// The result of the change that is known to be at this entry, if it left a value.
+    /// The entry's write was acknowledged. Holds the version and value that it stored, if any.
     Acknowledged(Option<(u64, InternedValue)>),
-    /// Everything that was read of it.
+    /// The entry's write is known only from reads, which observed its value in these forms.
     Inferred { version: u64, observed: Vec<ObservedValue> },
 }
 
 struct KnownEntries<'a> {
     history: &'a History,
     by_index: BTreeMap<u64, KnownEntry>,
-    /// The keys that are known to be impossible to explain.
+    /// The keys for which a violation has already been found.
     inconsistent_keys: BTreeSet<KeyId>,
 }
 
@@ -136,7 +136,7 @@ impl<'a> KnownEntries<'a> {
         }
     }
 
-    /// Records the change whose value was read.
+    /// Records the entry that wrote an observed value.
     fn record_observation(
         &mut self,
         key: KeyId,
@@ -179,7 +179,7 @@ impl<'a> KnownEntries<'a> {
 }
 
 impl EntryEffect {
-    /// Whether the same entry can also have written what was read here.
+    /// Whether this entry can have written the value and version that a read returned.
     fn is_consistent_with(&self, read_value: ObservedValue, read_version: u64) -> bool {
         match self {
             EntryEffect::Acknowledged(stored) => stored.is_some_and(|(version, value)| {
@@ -204,7 +204,7 @@ impl EntryEffect {
     }
 }
 
-/// Collects what is known of each key.
+/// Builds the timeline of each key.
 fn build_timelines(
     history: &History,
     writes: &[WriteRecord],
@@ -263,7 +263,8 @@ fn build_timelines(
     per_key.map(to_timeline).collect()
 }
 
-/// Explains each key by itself. If the results need the same entries, explains all keys together.
+/// Places the writes of each key independently. If the placements conflict, searches again for all
+/// keys together.
 fn place_all_writes(
     history: &History,
     timelines: &[KeyTimeline],

@@ -1,31 +1,33 @@
-//! A key that says who leads, as Patroni uses it: a client puts it with its lease if the key is absent,
-//! and leads as long as the lease lasts. There must never be two leaders.
+//! Checks leader election among clients through a key, as Patroni does it. A client creates the key
+//! with its lease if the key is absent, and is the leader until the lease expires. There must never
+//! be two leaders.
 
 use std::collections::BTreeMap;
 
 use raft_model::{Index, LogTime};
 
-/// What the clients know of the leader key.
+/// The clients' observations of the leader key.
 #[derive(Clone, Debug, Default)]
 pub struct LeaderKeyHistory {
     tenures: BTreeMap<LeaderIdentity, Tenure>,
     observations: Vec<Observation>,
 }
 
-/// Who leads: the entry that created the key, and the name in it.
+/// Identifies a leader by the index of the entry that created the key, and the client name stored
+/// in it.
 pub type LeaderIdentity = (Index, Vec<u8>);
 
-/// The time in which a client leads.
+/// The period during which one client is the leader.
 #[derive(Clone, Debug)]
 struct Tenure {
-    /// The last entry after which it is known to lead.
+    /// The index of the last entry after which the client is known to be the leader.
     confirmed_index: Index,
-    /// The log time at which its lease ends, as far as it knows.
+    /// The log time at which the client believes its lease expires.
     lease_expiry: LogTime,
     has_resigned: bool,
 }
 
-/// What the state was after one entry.
+/// The holder of the leader key after one entry.
 #[derive(Clone, Debug)]
 struct Observation {
     index: Index,
@@ -34,7 +36,7 @@ struct Observation {
 }
 
 impl LeaderKeyHistory {
-    /// After the entry `index`, which had this log time, this client led, or none.
+    /// Records who held the key, if anyone, after the entry with this index and log time.
     pub fn record_observation(
         &mut self,
         index: Index,
@@ -44,7 +46,8 @@ impl LeaderKeyHistory {
         self.observations.push(Observation { index, log_time, leader });
     }
 
-    /// After the entry `index`, a client knew that it led, with a lease until this log time.
+    /// Records that a client knew itself to be the leader after the entry at `index`, with a lease
+    /// until `lease_expiry`.
     pub fn record_leadership(
         &mut self,
         leader: LeaderIdentity,
@@ -53,26 +56,26 @@ impl LeaderKeyHistory {
     ) {
         let tenure = Tenure { confirmed_index: index, lease_expiry, has_resigned: false };
         let tenure = self.tenures.entry(leader).or_insert(tenure);
-        // It may have another lease since, which is shorter.
+        // The client may have switched to a shorter lease, so the expiry can decrease.
         (tenure.confirmed_index, tenure.lease_expiry) = (index, lease_expiry);
     }
 
-    /// The client that leads is about to put the key with another lease. Until it has seen that, it
-    /// doesn't know how long it leads.
+    /// Records that the leader is about to put the key with another lease. Until it observes the
+    /// result, it doesn't know when its leadership expires.
     pub fn record_lease_change(&mut self, leader: &LeaderIdentity) {
         if let Some(tenure) = self.tenures.get_mut(leader) {
             tenure.lease_expiry = LogTime(0);
         }
     }
 
-    /// The client that leads is about to delete the key, or to end its lease.
+    /// Records that the leader is about to delete the key or revoke its lease.
     pub fn record_resignation(&mut self, leader: &LeaderIdentity) {
         if let Some(tenure) = self.tenures.get_mut(leader) {
             tenure.has_resigned = true;
         }
     }
 
-    /// Two leaders at one time, if there were any.
+    /// Returns a description of the violation if there were two leaders at the same time.
     #[must_use]
     pub fn check(&self) -> Option<String> {
         self.tenures.iter().find_map(|(leader, tenure)| {
@@ -103,8 +106,8 @@ impl LeaderKeyHistory {
 mod tests {
     use super::*;
 
-    /// The server `a` leads since entry 5, as it saw after entry 8, and has a lease until 100. After
-    /// another entry, another one leads or none.
+    /// Whether an observation is a violation, given that client `a` became the leader at entry 5,
+    /// confirmed that after entry 8, and has a lease until log time 100.
     fn has_violation(
         resigns: bool,
         index: u64,

@@ -1,8 +1,8 @@
-//! Checks whether some order explains all answers about a key.
+//! Checks that the operations on each key are linearizable.
 //!
-//! It first tries the order of the indexes: that must respect the times of all calls and explain
-//! every answer, whatever indexes the answers name. If it doesn't, a search looks for any other
-//! order and ignores the indexes.
+//! The check first tries log index order, which must respect the real-time order of the calls and
+//! explain every response, regardless of the indexes that the responses name. If that order fails,
+//! a search ignores the indexes and looks for any other linearization.
 
 use super::history::History;
 use super::index_order::IndexOrder;
@@ -12,11 +12,12 @@ use super::search::{SearchResult, Step, StepKind, find_linearization, is_lineari
 use super::values::KeyId;
 use super::{CheckKind, CheckReport, UndecidedCheck};
 
-/// How many operations the search looks at before it gives up on a key.
+/// The number of operations that the search examines before it gives up on a key.
 const MAX_STEPS: u64 = 20_000_000;
 
-/// A step, the place of the call that proves it, and its place by index: a read comes after the
-/// change with its index. A change with unknown outcome that the indexes don't need has no place.
+/// A step with its call id and its log position `(index, is_read)`, by which a read sorts after the
+/// write at the same index. A write with an unknown outcome that the index order doesn't need has
+/// no position.
 type OrderedStep = (usize, Option<(u64, bool)>, Step);
 
 pub(super) fn check(
@@ -56,7 +57,7 @@ pub(super) fn check(
     }
 }
 
-/// Whether the order of the indexes explains the answers.
+/// Whether log index order is a linearization of the steps.
 fn is_index_order_valid(steps: &mut [OrderedStep]) -> bool {
     steps.sort_by_key(|(_, log_position, step)| (*log_position, step.called_us));
     let is_completed_but_unplaced = |(_, log_position, step): &OrderedStep| {

@@ -1,26 +1,30 @@
-//! Checks the history of the clients: could a correct store have given these answers?
+//! Checks the client history: could a correct store have returned these responses?
 //!
-//! The simulation records each request, its answer, and the times of both. At the end it checks
-//! them all. The checks know nothing of how the store works:
+//! The simulation records each request, its response, and the times of both, and checks them at the
+//! end of the run. The checks are independent of the store's implementation:
 //!
-//! - *Form*: each answer belongs to its request.
-//! - *Numbers*: calls with the same number took effect once, with one answer.
-//! - *Indexes*: the order of the indexes explains all answers, for all keys together, including
-//!   stale reads and scans, and agrees with real time. A history passes exactly if every change
-//!   whose answer names no entry can be given a free one, or none if its outcome is unknown, so
-//!   that a store that applies the entries one by one gives the same answers.
-//! - *Contents*: everything that was acknowledged exists at the end.
-//! - *Sums*: a counter is the sum of all additions.
-//! - *Real time*: the answers about each key can be put in an order in which each is right, and
-//!   none comes before its call or after its return. The indexes only say which order to try first.
-//! - *Payments*: transactions form one sequence, are atomic, and took effect once.
-//! - *Leaders*: of the clients that want to hold one key with their leases, one at a time does.
-//! - *Lifetimes*: log time never gains on the world's clock, so nothing expires early.
-//! - *Batches*: Redis commands have the replies that a model gives in the order of the log.
-//! - *Revisions*: so have etcd's calls, also at earlier revisions, and polls have exactly the log's changes.
-//! - *Gates*: the replies and messages that Redis clients get from gates show each write once, in real time.
+//! - *Response shape*: each response matches its request.
+//! - *Sequence numbers*: calls with the same session sequence number took effect once and got the
+//!   same response.
+//! - *Indexes*: log index order explains all responses, across all keys and including stale reads
+//!   and scans, and is consistent with real time. A history passes if and only if every write whose
+//!   response names no log entry can be assigned a free entry (or none, if its outcome is unknown)
+//!   such that applying the entries sequentially gives the same responses.
+//! - *Final state*: every acknowledged write is reflected in the final state.
+//! - *Sums*: a counter equals the sum of its increments.
+//! - *Real time*: the operations on each key are linearizable. The indexes only suggest which order
+//!   to try first.
+//! - *Payments*: transactions are serializable and atomic, and took effect once.
+//! - *Leader key*: when clients compete for a key with their leases, only one holds it at a time.
+//! - *Expiry*: log time never advances faster than the simulator's clock, so nothing expires early.
+//! - *Redis batches*: the replies to Redis commands match those of a model that runs them in log
+//!   order.
+//! - *etcd*: so do the responses to etcd requests, including reads at past revisions, and polls
+//!   return exactly the changes in the log.
+//! - *Gates*: the replies and messages that Redis clients receive from gates (`raft-gate` proxies)
+//!   reflect each write once, in real-time order.
 //!
-//! A write with unknown outcome may take effect at any time from its call on, or never.
+//! A write with an unknown outcome may take effect at any time after its call, or never.
 
 mod describe;
 #[cfg(feature = "store")]

@@ -1,18 +1,19 @@
-//! How a correct store changes one key.
+//! The sequential specification of one key: how a correct store applies writes and serves reads.
 
 use super::history::{SwapCondition, WriteOp, WriteResult};
 use super::values::{InternedValue, KeyObservation};
 
-/// The value of a key.
+/// The value of a key, and its version.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub(super) struct VersionedValue {
     pub(super) value: InternedValue,
     pub(super) version: u64,
 }
 
+/// The state of a key, which is `None` if the key is absent.
 pub(super) type KeyState = Option<VersionedValue>;
 
-/// The state after a change with the answer `result`, or `None` if that answer is impossible.
+/// Returns the state after a write that returned `result`, or `None` if that result is impossible.
 pub(super) fn apply_with_result(
     state: KeyState,
     op: WriteOp,
@@ -40,7 +41,7 @@ pub(super) fn apply_with_result(
     is_valid.then_some(next.unwrap_or(state))
 }
 
-/// The state after a change, or `None` if the change has no effect.
+/// Returns the state after a write, or `None` if the write has no effect.
 pub(super) fn apply(state: KeyState, op: WriteOp) -> Option<KeyState> {
     let version = state.map_or(0, |versioned| versioned.version) + 1;
     let new_value = match op {
@@ -52,7 +53,7 @@ pub(super) fn apply(state: KeyState, op: WriteOp) -> Option<KeyState> {
     Some(Some(VersionedValue { value: new_value, version }))
 }
 
-/// Whether a read that shows this fits the state.
+/// Whether a read's observation is consistent with `state`.
 pub(super) fn matches_observation(observation: KeyObservation, state: KeyState) -> bool {
     match (observation, state) {
         (KeyObservation::Absent, None) => true,
@@ -73,7 +74,7 @@ fn is_condition_met(condition: SwapCondition, state: KeyState) -> bool {
     }
 }
 
-/// The number that an increment adds to.
+/// Returns the number that an increment adds to, or `None` if the value isn't numeric.
 fn counter_value(state: KeyState) -> Option<i64> {
     match state {
         None => Some(0),

@@ -1,4 +1,5 @@
-//! Treats all texts that no answer mentions as the same text.
+//! Shrinks the search space by treating all text values that no response or swap condition mentions
+//! as the same value.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +7,7 @@ use super::history::{SwapCondition, WriteOp, WriteResult};
 use super::records::{ReadRecord, WriteRecord};
 use super::values::{InternedValue, KeyObservation, ObservedValue};
 
-/// The texts that an answer or an expectation mentions.
+/// The text values, and value lengths, that occur in a response or a swap condition.
 pub(super) struct MentionedTexts {
     texts: BTreeSet<u32>,
     lengths: BTreeSet<u32>,
@@ -48,7 +49,8 @@ impl MentionedTexts {
         }
     }
 
-    /// Replaces a text that no client has seen by one that stands for all such texts.
+    /// If `op` writes a text that is never mentioned, replaces it with the placeholder for all such
+    /// texts.
     pub(super) fn normalize(&self, op: WriteOp) -> WriteOp {
         let normalize_value = |original| match original {
             InternedValue::Text { id, length }

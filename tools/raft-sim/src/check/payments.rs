@@ -1,5 +1,5 @@
-//! Transactions that move money between accounts. They must form one sequence, be atomic, and take
-//! effect once.
+//! A bank workload and its check. Payments are transactions that move money between accounts. They
+//! must be serializable and atomic, and take effect once.
 
 use raft_model::Index;
 use raft_state::kv::{
@@ -7,7 +7,7 @@ use raft_state::kv::{
     PreviousState, Response, TransactionBuilder,
 };
 
-/// The accounts. All begin with the same amount.
+/// The account keys. All accounts start with the same balance.
 const ACCOUNTS: [&[u8]; 4] = [b"t0", b"t1", b"t2", b"t3"];
 const INITIAL_BALANCE: i64 = 100;
 
@@ -21,15 +21,15 @@ const ALL_ACCOUNTS_EXIST: Condition<'_> = Condition {
 /// A key that expires, so that all replicas have something to remove at the same entry.
 const EXPIRING_KEY: &[u8] = b"u";
 
-/// All payments of a history.
+/// The payments that clients requested, and their results.
 #[derive(Clone, Debug, Default)]
 pub struct PaymentHistory {
-    /// How many payments were requested and are neither known to be done nor refused.
+    /// The number of requested payments that are not known to be applied or rejected.
     unknown_count: u64,
     applied: Vec<AppliedPayment>,
-    /// The entries whose answers don't belong to the payments that they carried out.
+    /// The indexes of the entries whose responses don't match the payments that they executed.
     mismatched: Vec<Index>,
-    /// The session and the number of the last payment that was requested in a session.
+    /// The session name and sequence number of the last payment that was sent in a session.
     pub(crate) last_session_seq: Option<(Vec<u8>, u64)>,
 }
 
@@ -38,26 +38,26 @@ struct AppliedPayment {
     called_us: u64,
     returned_us: u64,
     index: Index,
-    /// How many accounts it wrote.
+    /// The number of account writes that the payment made.
     write_count: u64,
-    /// What a payment that needed cover has left to the payer.
+    /// The payer's remaining balance if the payment requires funds, and 0 otherwise.
     payer_balance: i64,
-    /// The sum of all accounts after it.
+    /// The sum of all balances after the payment.
     total_balance: i64,
-    /// How often the accounts were written until then, in total.
+    /// The total number of account writes, up to and including this payment.
     total_writes: u64,
 }
 
-/// Who pays whom and how much, decided by a number.
+/// The parameters of a payment, all derived from one number.
 struct PaymentSpec {
     from: &'static [u8],
     to: &'static [u8],
     amount: i64,
-    /// Whether the payer must have the amount.
+    /// Whether the payer's balance must cover the amount.
     requires_funds: bool,
-    /// Whether the accounts are there if their range has as many keys.
+    /// Whether the existence of the accounts is tested by counting the keys in their range.
     uses_range_condition: bool,
-    /// Whether the payment is nested in a transaction, beside one that is refused.
+    /// Whether the payment is nested in an outer transaction, after a sibling that is rejected.
     is_nested: bool,
 }
 
@@ -74,8 +74,9 @@ impl PaymentSpec {
     }
 }
 
-/// The transaction of the payment with this number. If there are no accounts yet, it opens them
-/// instead. If the payment needs cover and has none, it only reads the accounts.
+/// Builds the transaction for the payment derived from `number`. If the accounts don't exist yet,
+/// the transaction opens them instead. If the payment requires funds that the payer lacks, it only
+/// reads the accounts.
 #[must_use]
 pub fn build_payment(number: u64, expiry: ExpiryPolicy) -> TransactionBuilder {
     let PaymentSpec { from, to, amount, requires_funds, uses_range_condition, is_nested } =
@@ -109,8 +110,8 @@ pub fn build_payment(number: u64, expiry: ExpiryPolicy) -> TransactionBuilder {
     if is_nested { nest_after_rejected_transaction(&builder) } else { builder }
 }
 
-/// A transaction with two nested ones: the first takes money away and is then refused, so it must be
-/// undone; the second is this payment.
+/// Builds a transaction with two nested transactions. The first withdraws money and is then
+/// rejected, so it must be rolled back. The second is `payment`.
 fn nest_after_rejected_transaction(payment: &TransactionBuilder) -> TransactionBuilder {
     let mut rejected = TransactionBuilder::default();
     for key in ACCOUNTS {
@@ -125,8 +126,8 @@ fn nest_after_rejected_transaction(payment: &TransactionBuilder) -> TransactionB
     builder
 }
 
-/// The answer to the payment itself, given that to its transaction. `None` if a nested payment
-/// wasn't beside a refused one.
+/// Extracts the payment's response from the response to its outermost transaction. Returns `None`
+/// if the payment is nested and its sibling wasn't rejected.
 fn extract_payment_response<'a, 'b>(
     number: u64,
     response: &'a Response<'b>,
@@ -144,17 +145,18 @@ fn extract_payment_response<'a, 'b>(
 }
 
 impl PaymentHistory {
-    /// A payment was requested.
+    /// Records that a payment was requested.
     pub const fn record_call(&mut self) {
         self.unknown_count += 1;
     }
 
-    /// A payment had no effect and never will.
+    /// Records that a payment had no effect and never will.
     pub const fn record_rejection(&mut self) {
         self.unknown_count -= 1;
     }
 
-    /// The payment with this number was applied by the entry at `index`.
+    /// Records that the entry at `index` applied the payment derived from `number`. `times_us`
+    /// holds the call and return times.
     pub fn record_applied(
         &mut self,
         number: u64,
@@ -171,7 +173,8 @@ impl PaymentHistory {
         }
     }
 
-    /// Records the answer to a payment. Returns false if it doesn't belong to it.
+    /// Records the response to a payment. Returns `false` if the response doesn't match the
+    /// payment.
     fn try_record(
         &mut self,
         number: u64,
@@ -206,7 +209,7 @@ impl PaymentHistory {
                 _ => {}
             }
         }
-        // A look at accounts that nobody has opened yet tells nothing.
+        // A read of accounts that haven't been opened yet provides no information.
         if total_writes > 0 {
             self.applied.push(AppliedPayment {
                 called_us,
@@ -221,7 +224,7 @@ impl PaymentHistory {
         true
     }
 
-    /// What no correct store would have answered, if there is anything.
+    /// Returns a description of the first violation, if any.
     #[must_use]
     pub fn check(&self) -> Option<String> {
         if let Some(index) = self.mismatched.first() {
@@ -244,8 +247,8 @@ impl PaymentHistory {
             ));
         }
         for pair in applied.windows(2) {
-            // Each payment writes two accounts, or one account twice. Payments with unknown outcome
-            // may come between.
+            // Each payment writes two accounts, or one account twice. Payments with an unknown
+            // outcome may come in between.
             let [previous, next] = [pair[0], pair[1]];
             if next.total_writes < previous.total_writes + next.write_count
                 || next.index == previous.index
@@ -288,7 +291,7 @@ mod tests {
 
     const INITIAL_VERSIONS: [u64; 4] = [1, 1, 1, 1];
 
-    /// The answer to a payment after which the accounts hold this and were written this often.
+    /// Builds the response to a payment that leaves the accounts with these balances and versions.
     fn payment_response(balances: [&'static str; 4], versions: [u64; 4]) -> Response<'static> {
         let get_response = |(value, version): (&'static str, u64)| {
             let value = value.as_bytes();
@@ -298,8 +301,7 @@ mod tests {
         Response::Transacted { matched: true, answers: responses }
     }
 
-    /// The time of the call and of the return, the entry, and then the accounts' values and how
-    /// often each was written.
+    /// The call time, return time, entry index, account balances and account versions.
     type TestPayment = (u64, u64, u64, [&'static str; 4], [u64; 4]);
 
     fn check(payments: &[TestPayment]) -> Option<String> {

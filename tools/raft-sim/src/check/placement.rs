@@ -1,11 +1,12 @@
-//! Searches for entries for the changes whose answers name none, so that together they explain
-//! every answer about some keys.
+//! A backtracking search that *places* writes: it assigns log indexes to the writes whose responses
+//! name no entry, so that every response about a set of keys is explained.
 //!
-//! The search follows a key by index. Where each event follows from the one before, there is
-//! nothing to search. Where it doesn't, something must have happened between: the search places
-//! changes with unknown outcome there, as few as can help. What a key holds after a known change or
-//! a read doesn't depend on earlier changes, so more of them never explain more. A refused sum is
-//! the exception: there the search tries everything.
+//! The search walks a key's timeline in index order. As long as each event follows from the
+//! previous state, there is nothing to decide. Otherwise a write must have happened in between, and
+//! the search places as few writes with an unknown outcome there as necessary. The state of a key
+//! after an acknowledged write or a read doesn't depend on earlier writes, so placing more writes
+//! never explains more. The exception is a rejected increment, for which the search tries every
+//! possibility.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap, HashSet};
@@ -17,54 +18,55 @@ use super::timeline::{
 };
 use super::values::InternedValue;
 
-/// An entry for a change whose answer names none.
+/// The log index assigned to a write whose response names no entry.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub(super) struct Placement {
     pub(super) index: u64,
-    /// The highest index that would do as well.
+    /// The highest index that would explain the responses equally well.
     max_index: u64,
-    /// The place of the call that proves the change.
+    /// The call to cite as evidence of the write.
     pub(super) call_id: usize,
     called_us: u64,
     returned_us: Option<u64>,
     write: WriteRef,
 }
 
-/// Identifies a change of a key.
+/// Identifies a class of unknown writes, or a rejected write, by its position in the key's
+/// timeline.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 enum WriteRef {
     Unknown(usize),
     Rejected(usize),
 }
 
-/// The result of a search.
 pub(super) enum PlacementResult {
-    /// These entries explain all answers.
+    /// These placements explain all responses.
     Found(Vec<Placement>),
-    /// No entries do. This is how far the answers can be explained.
+    /// No placements explain all responses. The search got no further than this dead end.
     Impossible(DeadEnd),
-    /// The search was given up.
+    /// The search reached its step limit.
     Undecided,
 }
 
-/// The event that can't be explained.
+/// An event that the search could not explain.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct DeadEnd {
-    /// The number of the course and of its event. The event after the last one stands for a refusal
-    /// without a reason.
+    /// The positions of the timeline and of the event within it. An event position past the end
+    /// denotes an unjustified rejection.
     pub(super) position: (usize, usize),
-    /// The state there, and the call that proves it.
+    /// The state of the key before the event.
     pub(super) state: Option<IndexedValue>,
+    /// The call to cite as evidence of `state`.
     pub(super) witness_call: Option<usize>,
 }
 
-/// The position of the search.
+/// The current position of the search.
 #[derive(Clone, Copy, Debug)]
 struct Cursor {
     timeline: usize,
     event: usize,
     state: Option<IndexedValue>,
-    /// The next change gets an index higher than this.
+    /// An exclusive lower bound on the index of the next placement.
     floor: u64,
     /// Whether nothing was placed since the last event.
     is_first_in_gap: bool,
@@ -73,29 +75,31 @@ struct Cursor {
 
 #[derive(Clone, Copy, Debug)]
 enum Choice {
-    /// The next event is possible as it is.
+    /// Accept the next event, which is consistent with the current state.
     AcceptEvent,
-    /// A change with unknown outcome happens.
+    /// Apply an unknown write of this class at `index`.
     PlaceUnknown { class: usize, index: u64 },
-    /// A change with unknown outcome wrote what was seen here.
+    /// Attribute the next event, an inferred write, to an unknown write of this class.
     MatchInferred { class: usize },
-    /// The state machine refuses a change.
+    /// Place a rejected write at `index`.
     PlaceRejected { position: usize, index: u64 },
 }
 
-/// A choice that was made, and the remaining ones.
+/// A point to backtrack to, with the choices that haven't been tried there yet.
 struct ChoicePoint {
     cursor: Cursor,
     placement_count: usize,
     remaining: Vec<Choice>,
 }
 
+/// Identifies a search state: the cursor's fields, the placed count of each class, and the
+/// placements if they matter.
 type VisitedKey = (usize, usize, Option<IndexedValue>, u64, bool, Vec<usize>, Vec<Placement>);
 
-/// How many choices a search tries before it gives up.
+/// The number of choices that a search tries before it gives up.
 pub(super) const MAX_STEPS: u64 = 500_000;
 
-/// Searches for entries that explain these courses.
+/// Searches for placements that explain all of `timelines`.
 pub(super) fn find_placements(
     timelines: &[&KeyTimeline],
     occupied: &OccupiedIndexes,
@@ -114,10 +118,10 @@ pub(super) fn find_placements(
     .run()
 }
 
-/// Gives each of these changes an entry of its own, between its present index and its last possible
-/// one. Each free entry goes to the change with the lowest limit. Returns `None` if that is
-/// impossible, or if changes would have to move although a sum was refused: moving could change the
-/// state before the refusal.
+/// Gives each placement a distinct index in `index..=max_index`. Each free index goes to the
+/// placement with the lowest `max_index`. Returns `None` if that is impossible, or if placements
+/// would have to move although an increment was rejected, because moving them could change the
+/// state before the rejection.
 pub(super) fn resolve_conflicts(
     mut placements: Vec<Placement>,
     occupied: &OccupiedIndexes,
@@ -161,7 +165,7 @@ pub(super) fn resolve_conflicts(
     Some(resolved)
 }
 
-/// Whether two changes can both have their entries.
+/// Whether two placements have distinct indexes that respect the real-time order of their calls.
 fn are_compatible(left: &Placement, right: &Placement) -> bool {
     let is_before = |first: &Placement, second: &Placement| {
         first.returned_us.is_some_and(|returned_us| returned_us < second.called_us)
@@ -174,8 +178,8 @@ fn are_compatible(left: &Placement, right: &Placement) -> bool {
 struct PlacementSearch<'a> {
     timelines: &'a [&'a KeyTimeline],
     occupied: &'a OccupiedIndexes,
-    /// How many changes are placed, for each course and class. They are placed in the order of
-    /// their calls: a later change fits nowhere that an earlier one doesn't.
+    /// The number of placed writes for each timeline and class. The writes of a class are placed in
+    /// call order, because an earlier write fits wherever a later one does.
     placed_counts: Vec<Vec<usize>>,
     placements: Vec<(usize, Placement)>,
     visited: HashSet<VisitedKey>,
@@ -219,7 +223,7 @@ impl PlacementSearch<'_> {
         }
     }
 
-    /// Continues as long as everything is explained.
+    /// Advances the cursor until the search has to make a choice.
     fn advance(&mut self, mut cursor: Cursor) -> Cursor {
         while let Some(timeline) = self.timelines.get(cursor.timeline) {
             let event = timeline.events.get(cursor.event);
@@ -270,7 +274,7 @@ impl PlacementSearch<'_> {
         }
     }
 
-    /// Whether the search is at this position for the first time.
+    /// Marks the current search state as visited. Returns `false` if it had been visited before.
     fn mark_visited(&mut self, cursor: &Cursor) -> bool {
         let is_multi_key = self.timelines.len() > 1;
         let mut placements: Vec<Placement> = Vec::new();
@@ -290,7 +294,7 @@ impl PlacementSearch<'_> {
         ))
     }
 
-    /// All choices for the next step.
+    /// Returns all choices for the next step.
     fn choices(&self, cursor: &Cursor) -> Vec<Choice> {
         let timeline = self.timelines[cursor.timeline];
         let event = timeline.events.get(cursor.event);
@@ -341,7 +345,7 @@ impl PlacementSearch<'_> {
             let may_help = match (prerequisite, group.op) {
                 (Prerequisite::Unsatisfiable, _) => false,
                 (Prerequisite::AnyWrite, _) => true,
-                // Changes before a deletion make no difference.
+                // Writes that precede a delete make no difference.
                 (Prerequisite::Version(_), WriteOp::Delete) => cursor.is_first_in_gap,
                 (Prerequisite::Version(needed), _) => version < needed,
             };
@@ -355,8 +359,8 @@ impl PlacementSearch<'_> {
         choices
     }
 
-    /// Whether a change may happen without being read: there are enough others to explain every
-    /// later read of its text.
+    /// Whether a write may take effect without being read, which requires that enough other writes
+    /// remain to explain every later read of its text.
     fn can_go_unobserved(&self, cursor: &Cursor, op: WriteOp) -> bool {
         let timeline = self.timelines[cursor.timeline];
         let Some(text) = written_text(op) else { return true };
@@ -374,8 +378,8 @@ impl PlacementSearch<'_> {
         supply > demand
     }
 
-    /// Whether enough changes with unknown outcome are possible before this index, and whether they
-    /// can make up the sum.
+    /// Whether enough unknown writes can take effect by `max_index` to reach the required version
+    /// and, for a counter, the required sum.
     fn has_enough_unknown_writes(
         &self,
         cursor: &Cursor,
@@ -428,8 +432,9 @@ impl PlacementSearch<'_> {
         choices
     }
 
-    /// The indexes to try for a change: the first free one, and if other courses may need it, as
-    /// many more as there are others.
+    /// Returns the indexes to try for a write. With a single timeline, that is the first free
+    /// index. Several timelines may compete for an index, so then there is one candidate per write
+    /// to place.
     fn candidate_indexes(&self, cursor: &Cursor, write: WriteRef, max_index: u64) -> Vec<u64> {
         let Some(floor) = self.floor(cursor.timeline, write) else { return Vec::new() };
         let count_writes = |timeline: &&KeyTimeline| {
@@ -470,7 +475,8 @@ impl PlacementSearch<'_> {
         }
     }
 
-    /// A change at this entry, if it can be there.
+    /// Returns a placement of the write at `index`, if its floor and the existing placements allow
+    /// one.
     fn try_place(&self, timeline_id: usize, write: WriteRef, index: u64) -> Option<Placement> {
         let timeline = self.timelines[timeline_id];
         let (call_id, called_us, returned_us) = match write {
@@ -504,7 +510,7 @@ impl PlacementSearch<'_> {
         (0..count).all(|position| self.is_placed(timeline_id, WriteRef::Rejected(position)))
     }
 
-    /// Whether a change may have been refused between here and the next event.
+    /// Whether an unplaced rejected write may lie between the cursor and the next event.
     fn may_place_rejection(&self, cursor: &Cursor) -> bool {
         let timeline = self.timelines[cursor.timeline];
         let max_index =
@@ -571,7 +577,7 @@ impl PlacementSearch<'_> {
     }
 }
 
-/// The text that a key has after a change.
+/// Returns the text value that a write stores, if any.
 const fn written_text(op: WriteOp) -> Option<InternedValue> {
     match op {
         WriteOp::Put(text @ InternedValue::Text { .. })
@@ -580,8 +586,9 @@ const fn written_text(op: WriteOp) -> Option<InternedValue> {
     }
 }
 
-/// Whether this many of the additions, sorted by amount, may make up the sum: it must lie between
-/// the sums of the smallest and of the largest ones.
+/// Whether `count` of the increments in `classes`, which are sorted by amount, may add up to `sum`.
+/// That requires `sum` to lie between the sum of the smallest and the sum of the largest
+/// increments.
 fn is_sum_in_reach(classes: &[(WriteOp, u64)], count: u64, sum: i128) -> bool {
     let sum_of_first = |increments: &mut dyn Iterator<Item = &(WriteOp, u64)>| {
         let (mut missing, mut sum) = (count, 0);

@@ -1,5 +1,5 @@
-//! The changes of a history, with repeated calls merged by their number, and what was read of each
-//! key.
+//! Extracts the write and read records that the checks work on from a history. Retries of a write
+//! are merged by sequence number, and range reads are expanded into one observation per key.
 
 use std::collections::BTreeMap;
 
@@ -12,42 +12,43 @@ use super::history::{
 use super::values::{KeyId, KeyObservation};
 use super::{CheckKind, CheckReport};
 
-/// A change of one key, however often it was sent.
+/// A write to one key, with all its retries merged.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct WriteRecord {
     pub(super) key: KeyId,
     pub(super) op: WriteOp,
     pub(super) called_us: u64,
-    /// When it was certainly done, and its answer.
+    /// The earliest response, or `None` if the outcome is unknown.
     pub(super) ack: Option<WriteAck>,
-    /// The place of the call that proves it.
+    /// The call to cite as evidence of this write.
     pub(super) call_id: usize,
 }
 
+/// The response to a write that is known to have been applied.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct WriteAck {
     pub(super) returned_us: u64,
-    /// Absent if the state machine refused the change: then no answer names an entry.
+    /// `None` if the state machine rejected the write, in which case the response names no entry.
     pub(super) entry_id: Option<LogId>,
     pub(super) result: WriteResult,
 }
 
-/// The state of some keys that a client has read.
+/// The state of one or more keys, as read by a client.
 #[derive(Clone, Debug)]
 pub(super) struct ReadRecord {
     pub(super) call_id: usize,
     pub(super) called_us: u64,
     pub(super) returned_us: u64,
     pub(super) index: Index,
-    /// What it says of each key: of those that it names, and that there is nothing under the others
-    /// in its range.
+    /// The observed state of each key. Keys that are in the read's range but not in its response
+    /// count as absent.
     pub(super) observations: Vec<(KeyId, KeyObservation)>,
     pub(super) is_fresh: bool,
     pub(super) is_final_state: bool,
 }
 
-/// All changes that may have had an effect, in the order of their calls. Reports contradictions
-/// between calls that have the same number.
+/// Returns all writes that may have taken effect, in call order. Reports a violation if calls with
+/// the same sequence number contradict each other.
 pub(super) fn collect_writes(history: &History, report: &mut CheckReport) -> Vec<WriteRecord> {
     let mut writes: Vec<WriteRecord> = Vec::new();
     let mut positions_by_request: BTreeMap<u32, usize> = BTreeMap::new();
@@ -109,7 +110,7 @@ pub(super) fn collect_writes(history: &History, report: &mut CheckReport) -> Vec
     writes
 }
 
-/// All reads, in the order of their calls.
+/// Returns all reads, in call order.
 pub(super) fn collect_reads(history: &History) -> Vec<ReadRecord> {
     let operations = history.operations.iter().enumerate();
     operations
@@ -145,7 +146,8 @@ fn to_read_record(history: &History, call_id: usize, operation: &Operation) -> O
     })
 }
 
-/// What a read of a range says of every key in the range: those that it doesn't name are absent.
+/// Returns an observation for every known key that a range read covers. Keys missing from the
+/// response are absent.
 fn expand_range_read(
     history: &History,
     observations: &[(KeyId, KeyObservation)],

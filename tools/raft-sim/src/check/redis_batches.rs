@@ -1,9 +1,11 @@
-//! Checks batches of Redis commands. *Workers* are the simulated clients that send them. A batch is a list of
-//! `Call`s, each a command or a transaction, and its answer has one `CallOutcome` for each call that was executed.
+//! Checks batches of Redis commands. *Workers* are the simulated clients that send them. A batch is
+//! a list of `Call`s, each a command or a transaction, and its response has one `CallOutcome` per
+//! executed call.
 //!
-//! While a world runs, the workers record their requests and answers in [`BatchHistory`]. When it ends,
-//! [`BatchHistory::check`] replays the requests of the committed entries on a model, the [`RedisModel`], in the order of
-//! the log. Each answer that a worker got must equal the model's at that entry.
+//! During a simulation, the workers record their requests and responses in a [`BatchHistory`]. At
+//! the end, [`BatchHistory::check`] replays the requests of the committed entries in log order on
+//! the [`RedisModel`]. Each response that a worker received must equal the model's response at that
+//! entry.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,51 +17,51 @@ use raft_state::kv::{Command, ExecutedCommand, Operation, UserCommand};
 use super::etcd_history::EtcdHistory;
 use super::redis_model::RedisModel;
 
-/// The string that workers increment both in batches and by plain writes.
+/// The string key that workers increment both in batches and with plain writes.
 pub(crate) const SHARED_COUNTER_KEY: &str = "ws";
 
-/// What the names of a gate's sessions begin with.
+/// The name prefix of the sessions that gates open.
 const GATE_SESSION_PREFIX: &[u8] = b"gate-";
 
-/// The most characters of replies that a finding shows.
+/// The maximum number of characters of a reply to include in a violation message.
 const MAX_REPLY_CHARS: usize = 300;
 
-/// Identifies a write: the name of its session, and its number in that session.
+/// Identifies a write by its session name and sequence number.
 pub(crate) type RequestId = (Vec<u8>, u64);
 
-/// What a worker was told about an entry, or about the state after it.
+/// What a worker observed about a log entry, or about the state after that entry.
 #[derive(Clone, Debug)]
 pub(crate) enum RedisObservation {
-    /// The entry has executed this request.
+    /// The entry executed this request, with these outcomes.
     Executed(RequestId, Vec<CallOutcome>),
     /// The entry is a plain increment of [`SHARED_COUNTER_KEY`], with this result.
     Incremented(i64),
     /// A read of the state after the entry: its calls, its log time, and its outcomes.
     Read(Vec<Call>, LogTime, Vec<CallOutcome>),
-    /// The leader has applied the entry without waking the only client that waits for this list.
+    /// The leader applied the entry without waking the only client that is blocked on this list.
     NotWoken(Bytes),
 }
 
-/// The requests of the workers, and what they were told.
+/// The requests that the workers sent and the responses that they received.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct BatchHistory {
-    /// The calls of each batch of writes that a worker has sent.
+    /// The calls of each write batch that a worker sent.
     pub(crate) sent: BTreeMap<RequestId, Vec<Call>>,
-    /// The requests that were refused. No entry may execute them.
+    /// The requests that were rejected. No entry may execute them.
     pub(crate) rejected: BTreeSet<RequestId>,
-    /// The lists for which exactly one worker is waiting. Other workers push to them, to test its wake-up.
+    /// The lists on which exactly one worker is blocked. Other workers push to them to test that it
+    /// is woken.
     pub(crate) mailboxes: Vec<Bytes>,
-    /// The same record for the workers that send etcd's calls.
+    /// The history of the workers that send etcd requests.
     pub(crate) etcd: EtcdHistory,
-    /// The answers, by the entry that each is about.
+    /// The observations, keyed by the index of the entry that they refer to.
     observations: BTreeMap<Index, Vec<RedisObservation>>,
 }
 
-/// The state of a replay.
 #[derive(Default)]
 struct ReplayState {
     model: RedisModel,
-    /// The highest number that was executed in each session.
+    /// The highest executed sequence number of each session.
     last_seqs: BTreeMap<Vec<u8>, u64>,
 }
 
@@ -68,12 +70,13 @@ impl BatchHistory {
         self.observations.entry(index).or_default().push(observation);
     }
 
-    /// The last entry that a worker was told of.
+    /// Returns the index of the last entry that a worker observed.
     pub(crate) fn last_observed_index(&self) -> Index {
         self.observations.keys().next_back().copied().unwrap_or_default()
     }
 
-    /// Replays the committed entries, which are given in order, and describes the first difference.
+    /// Replays the committed entries, which must be in log order. The error describes the first
+    /// mismatch.
     pub(crate) fn check<'a>(&self, log: impl Iterator<Item = EntryRef<'a>>) -> Result<(), String> {
         let mut replay = ReplayState::default();
         let mut index = Index::ZERO;
@@ -90,15 +93,15 @@ impl BatchHistory {
         }
     }
 
-    /// Applies the next entry to the model, and then checks all that workers were told about that entry.
+    /// Applies the next entry to the model, then checks every observation of that entry.
     fn check_entry(&self, replay: &mut ReplayState, entry: EntryRef<'_>) -> Result<(), String> {
         let index = entry.id().index;
         replay.model.advance(index, entry.time());
-        // An entry matters to the model in one of two ways: as a plain increment, or as an executed batch.
+        // An entry affects the model either as a plain increment or as an executed batch.
         let expected_count = is_shared_counter_increment(entry)
             .then(|| replay.model.increment(SHARED_COUNTER_KEY.as_bytes()));
         let executed = match ExecutedCommand::from_entry(entry) {
-            // The entry of a request that is repeated, or refused by its session, is empty.
+            // The entry is empty if the request is a duplicate or was rejected by its session.
             Some(batch) if batch.response.is_empty() && batch.effect_count() == 0 => None,
             Some(batch) => self.execute(replay, &batch)?,
             None => None,
@@ -119,8 +122,9 @@ impl BatchHistory {
                     Err(format!("an increment gives {value}, and the model {expected_count:?}"))
                 }
                 RedisObservation::Read(calls, time, outcomes) => {
-                    // A read has a log time of its own, by which more keys may have expired. That must not affect
-                    // the replay of later entries, so the read runs on a copy.
+                    // A read has its own log time, by which more keys may have expired. That must
+                    // not affect the replay of later entries, so the read runs on a copy of the
+                    // model.
                     let mut model = replay.model.clone();
                     model.advance(index, *time);
                     check_outcomes_equal(
@@ -137,12 +141,13 @@ impl BatchHistory {
         })
     }
 
-    /// Runs the request of an entry on the model, and returns its id and the model's outcomes. An entry has
-    /// effects and replies, but no commands, so these come from what the worker has sent. A node may stop
-    /// before the end of a batch, so the model runs only as many calls as the entry has replies.
+    /// Runs an entry's request on the model, and returns the request id and the model's outcomes.
+    /// An entry contains effects and replies but no commands, so the commands are taken from the
+    /// worker's recorded request. A node may stop before the end of a batch, so the model runs only
+    /// as many calls as the entry has replies.
     ///
-    /// Calls of etcd's API and batches of gates have checks of their own. For them, this checks only that
-    /// they run once, and returns `None`.
+    /// etcd requests and batches from gates are checked elsewhere. For these, this method only
+    /// checks that they run once, and returns `None`.
     fn execute(
         &self,
         replay: &mut ReplayState,
@@ -168,7 +173,7 @@ impl BatchHistory {
             .sent
             .get(&id)
             .ok_or_else(|| format!("nobody has sent {}", format_request_id(&id)))?;
-        // The entry has the answer, so that the session can remember it for retries.
+        // The entry contains the response so that the session can cache it for retries.
         let cached = CallOutcome::decode_all(&Bytes::copy_from_slice(executed.response))
             .map_err(|error| format!("its answer can't be read: {error}"))?;
         let expected = execute_first_calls(&mut replay.model, calls, cached.len());
@@ -177,12 +182,14 @@ impl BatchHistory {
     }
 }
 
-/// Runs the first `count` calls on the model. It runs at least one, so an answer without outcomes differs.
+/// Runs the first `count` calls on the model, but at least one, so that a response without outcomes
+/// is a mismatch.
 fn execute_first_calls(model: &mut RedisModel, calls: &[Call], count: usize) -> Vec<CallOutcome> {
     calls.iter().take(count.max(1)).map(|call| model.execute_call(call)).collect()
 }
 
-/// Whether an entry is a worker's increment of [`SHARED_COUNTER_KEY`] by a plain command of the store, outside any batch.
+/// Whether an entry increments [`SHARED_COUNTER_KEY`] with a plain store command, outside any
+/// batch.
 fn is_shared_counter_increment(entry: EntryRef<'_>) -> bool {
     let command = match entry.kind() {
         EntryKind::COMMAND => Command::decode(entry.payload()),

@@ -1,9 +1,10 @@
-//! A model of the Redis commands that the simulator's *workers* send: clients that use lists as queues of
-//! *jobs*, and a few counters. It shares no code with the node.
+//! A reference model of the Redis commands that the simulator's *workers* send. Workers are clients
+//! that use lists as queues of *jobs*, and a few counters. The model shares no code with the node.
 //!
-//! `redis_batches.rs` replays the committed log on it: [`RedisModel::advance`] for each entry, and then
-//! [`RedisModel::execute_call`] for each command or transaction that the entry has executed. Workers always use a key with
-//! the same type and a command in the same form, so the model checks neither types nor syntax.
+//! `redis_batches.rs` replays the committed log on the model. It calls [`RedisModel::advance`] for
+//! each entry, and then [`RedisModel::execute_call`] for each command or transaction that the entry
+//! executed. Workers always use a key with the same type and a command in the same form, so the
+//! model checks neither types nor syntax.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -13,7 +14,7 @@ use raft_commands::redis::{Call, CallOutcome, Reply, WaitCondition};
 use raft_model::{Index, LogTime};
 use raft_state::kv::MapKind;
 
-/// The keys of the workers, as of an entry.
+/// The workers' keys as of one log entry.
 #[derive(Clone, Debug, Default)]
 pub(super) struct RedisModel {
     keys: BTreeMap<Bytes, ModelValue>,
@@ -27,7 +28,7 @@ pub(super) struct RedisModel {
 struct ModelValue {
     jobs: VecDeque<Bytes>,
     count: i64,
-    /// The entry that wrote the key last.
+    /// The index of the entry that last wrote the key.
     mod_index: Index,
     expires_at: Option<LogTime>,
 }
@@ -77,7 +78,7 @@ impl RedisModel {
         Ok(match &args[0][..] {
             b"RPUSH" => Reply::count(self.push(key, &args[2..])),
             b"LPOP" => self.pop(key).map_or(Reply::Null, Reply::Bulk),
-            // The last word is the timeout.
+            // The last argument is the timeout.
             b"BLPOP" => return self.pop_or_wait(&args[1..args.len() - 1]),
             // Workers move only from the left end to the right end.
             b"LMOVE" => match self.pop(key) {
@@ -87,7 +88,7 @@ impl RedisModel {
                 }
                 None => Reply::Null,
             },
-            // Workers ask only for the whole list.
+            // Workers only request the whole list.
             b"LRANGE" => {
                 let jobs = self.keys.get(key).into_iter().flat_map(|list| &list.jobs);
                 Reply::Array(jobs.cloned().map(Reply::Bulk).collect())
@@ -100,7 +101,7 @@ impl RedisModel {
             b"EXISTS" => {
                 Reply::count(args[1..].iter().filter(|key| self.contains_key(key)).count())
             }
-            // A new expiry doesn't count as a write, so `mod_index` stays.
+            // Setting an expiry doesn't count as a write, so `mod_index` is unchanged.
             b"PEXPIRE" => {
                 let ttl_ms = String::from_utf8_lossy(&args[2]).parse().expect("it is a number");
                 let expiry = self.time + Duration::from_millis(ttl_ms);
@@ -108,7 +109,8 @@ impl RedisModel {
                 value.expires_at = Some(expiry);
                 Reply::Integer(1)
             }
-            // With this read a gate serves `WATCH`. It later sends both numbers with the transaction.
+            // A gate implements `WATCH` with this read, and later sends both numbers with the
+            // transaction.
             b"RAFT.WATCH" => {
                 let (mod_index, expires_at) = self.watch_state(key);
                 let numbers = [mod_index.0, expires_at.0];
@@ -118,8 +120,8 @@ impl RedisModel {
         })
     }
 
-    /// What `WATCH` compares: the entry that last wrote the key, and when the key expires. Zero stands for
-    /// an absent key, and for no expiry.
+    /// Returns what `WATCH` compares: the key's modification index and expiry. The index is zero
+    /// for an absent key, and the expiry is zero if there is none.
     fn watch_state(&self, key: &[u8]) -> (Index, LogTime) {
         match self.keys.get(key) {
             Some(value) => (value.mod_index, value.expires_at.unwrap_or_default()),
@@ -127,7 +129,8 @@ impl RedisModel {
         }
     }
 
-    /// Returns a value to change, and marks it as written by the current entry. Creates an absent key.
+    /// Returns the key's value for modification, and marks it as written by the current entry.
+    /// Creates the key if it is absent.
     fn value_for_write(&mut self, key: &[u8]) -> &mut ModelValue {
         let value = self.keys.entry(Bytes::copy_from_slice(key)).or_default();
         value.mod_index = self.index;
@@ -140,7 +143,8 @@ impl RedisModel {
         list.jobs.len()
     }
 
-    /// Takes the first job. An empty list is deleted, so popping from an absent key leaves it absent.
+    /// Pops the first job. An empty list is deleted, so popping from an absent key leaves it
+    /// absent.
     fn pop(&mut self, key: &[u8]) -> Option<Bytes> {
         let list = self.value_for_write(key);
         let job = list.jobs.pop_front();

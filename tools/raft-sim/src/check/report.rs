@@ -1,62 +1,62 @@
-//! The result of the checks.
+//! The report that a history check produces: violations, and checks that could not be decided.
 
 use std::fmt;
 
 use super::values::QuotedBytes;
 
-/// Whether a correct store could have given a history.
+/// The result of checking whether a correct store could have produced a history.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 #[must_use]
 pub struct CheckReport {
-    /// What no correct store could have done, the clearest first.
+    /// The violations found, clearest first.
     pub violations: Vec<HistoryViolation>,
-    /// What would have taken too long to decide.
+    /// The checks that would have taken too long to decide.
     pub undecided: Vec<UndecidedCheck>,
 }
 
-/// Something that no correct store could have done.
+/// Behaviour that no correct store could have exhibited.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct HistoryViolation {
-    /// Which check found it.
+    /// The check that detected the violation.
     pub check: CheckKind,
-    /// The key, if the finding is about one.
+    /// The affected key, if there is a single one.
     pub key: Option<Vec<u8>>,
-    /// What is wrong.
+    /// A description of the violation.
     pub message: String,
-    /// The operations that can't all have these answers, in the order of their calls.
+    /// The operations whose responses can't all be correct, formatted and in call order.
     pub operations: Vec<String>,
 }
 
-/// A check that was given up.
+/// A check that was abandoned at its step limit.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct UndecidedCheck {
-    /// The check that was given up.
+    /// The abandoned check.
     pub check: CheckKind,
     /// The key that was checked.
     pub key: Vec<u8>,
-    /// How many steps the check had taken.
+    /// The number of steps that the check took.
     pub steps: u64,
 }
 
-/// One of the checks.
+/// Identifies one of the history checks.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum CheckKind {
-    /// Each answer belongs to its request.
+    /// Each response matches its request.
     ResponseShape,
-    /// Calls with the same number took effect once.
+    /// Calls with the same session sequence number took effect once.
     SequenceNumbers,
-    /// A counter is the sum of all additions.
+    /// A counter equals the sum of its increments.
     Sums,
-    /// Everything that was acknowledged exists at the end.
+    /// Every acknowledged write is reflected in the final state.
     FinalState,
-    /// The order of the indexes explains all answers.
+    /// Log index order explains all responses.
     Indexes,
-    /// Some order explains all answers about a key.
+    /// The operations on each key are linearizable.
     RealTime,
 }
 
 impl CheckReport {
-    /// Whether nothing is wrong, and everything could be decided.
+    /// Whether every check was decided and found no violation.
     #[must_use]
     pub fn is_legal(&self) -> bool {
         self.violations.is_empty() && self.undecided.is_empty()

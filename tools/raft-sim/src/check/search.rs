@@ -1,11 +1,11 @@
-//! Searches for an order of the operations on one key in which each answer is right and each
-//! operation is within its time. This is the algorithm of Wing and Gong, with Lowe's memory of
-//! earlier attempts.
+//! Searches for a linearization of the operations on one key: an order in which each response is
+//! correct and each operation takes effect between its call and its return. This is the algorithm
+//! of Wing and Gong, with Lowe's memoization.
 //!
-//! Calls and returns are in a list, sorted by time. The search takes the first call that may come
-//! next out of the list and starts again at the front. When it meets the return of an operation
-//! that it hasn't taken, it undoes its last choice. It remembers which operations were taken and
-//! the state after them, so it never looks at the same situation twice.
+//! Calls and returns form a linked list, sorted by time. The search removes the first call that can
+//! be linearized next, and restarts at the head. When it reaches the return of an operation that it
+//! hasn't linearized, it backtracks. It caches each set of linearized operations with the resulting
+//! state, so it never explores the same configuration twice.
 
 use std::collections::HashSet;
 
@@ -17,71 +17,70 @@ use super::values::KeyObservation;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Step {
     pub(super) called_us: u64,
-    /// When it was certainly done; never, if its outcome is unknown.
+    /// The return time, or `None` if the outcome is unknown.
     pub(super) returned_us: Option<u64>,
     pub(super) kind: StepKind,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum StepKind {
-    /// A change and its answer.
+    /// A write and its result.
     Write(WriteOp, WriteResult),
-    /// A change that may have been done.
+    /// A write that may or may not have been applied.
     UnknownWrite(WriteOp),
     /// The result of a read.
     Read(KeyObservation),
 }
 
-/// The result of a search.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum SearchResult {
-    /// There is an order.
+    /// A linearization exists.
     Linearizable,
-    /// There is no order. The longest one ends with these steps, and `stuck` is impossible after
-    /// them.
+    /// No linearization exists. The longest valid prefix ends with `last_steps`, after which
+    /// `failed_step` is impossible.
     NotLinearizable { last_steps: Vec<usize>, failed_step: usize },
-    /// The search was given up after this many steps.
+    /// The search was abandoned after this many steps.
     Undecided(u64),
 }
 
-/// A set of operations, one bit for each.
+/// A bit set of step ids.
 type StepSet = Box<[u64]>;
 
-/// The front of the list.
+/// The position of the list's sentinel head.
 const HEAD: usize = 0;
 
 struct LinearizationSearch<'a> {
     steps: &'a [Step],
-    /// For each change with an unknown outcome, the identical one before it. Their order makes no
-    /// difference, so the earlier one always comes first.
+    /// For each write with an unknown outcome, the previous identical write. Their order makes no
+    /// difference, so the earlier write is always linearized first.
     identical_predecessors: Vec<Option<usize>>,
-    /// The calls and returns, sorted by time: the number of the operation, and whether it returns.
+    /// The calls and returns as `(step_id, is_return)`, sorted by time.
     entries: Vec<(usize, bool)>,
-    /// The links of the list: for each entry, the one after it, and in `before` the one before it.
+    /// `next` and `prev` make `entries` a doubly linked list.
     next: Vec<usize>,
     prev: Vec<usize>,
     call_positions: Vec<usize>,
     return_positions: Vec<Option<usize>>,
     linearized: StepSet,
-    /// How many operations that were certainly done aren't taken yet.
+    /// The number of completed operations that aren't linearized yet.
     remaining: usize,
     state: KeyState,
-    /// The operations that were taken, each with the state before it.
+    /// The linearized operations, each with the state before it.
     stack: Vec<(usize, KeyState)>,
-    /// The longest order so far: its length, its last steps, and the operation that is impossible
+    /// The longest valid prefix so far: its length, its last steps, and the step that is impossible
     /// after them.
     longest_prefix: Option<(usize, Vec<usize>, usize)>,
 }
 
-/// How many steps of the longest order are reported.
+/// The number of trailing steps of the longest prefix to report.
 const REPORTED_STEPS: usize = 5;
 
-/// Searches for an order and looks at operations at most `budget` times.
+/// Searches for a linearization, examining operations at most `budget` times.
 pub(super) fn find_linearization(steps: &[Step], budget: u64) -> SearchResult {
     LinearizationSearch::new(steps).run(budget)
 }
 
-/// Whether these steps, in this order, explain the answers, each within its time.
+/// Whether the given order of the steps respects real time and explains all responses.
 pub(super) fn is_linearization(steps: impl Iterator<Item = Step>) -> bool {
     let mut state = None;
     let mut last_called_us = 0;
@@ -99,7 +98,7 @@ pub(super) fn is_linearization(steps: impl Iterator<Item = Step>) -> bool {
 }
 
 impl StepKind {
-    /// The state after this step, if the step is possible now.
+    /// Returns the state after this step, or `None` if the step is impossible in `state`.
     fn apply(self, state: KeyState) -> Option<KeyState> {
         match self {
             StepKind::Write(op, result) => model::apply_with_result(state, op, result),
@@ -118,7 +117,7 @@ impl<'a> LinearizationSearch<'a> {
             order.push((step.called_us, false, step_id));
             order.extend(step.returned_us.map(|returned_us| (returned_us, true, step_id)));
         }
-        // At the same time, calls come first: operations that touch overlap.
+        // Calls sort before returns with the same time, so such operations count as concurrent.
         order.sort_unstable();
         let mut call_positions = vec![HEAD; steps.len()];
         let mut return_positions = vec![None; steps.len()];
@@ -177,7 +176,7 @@ impl<'a> LinearizationSearch<'a> {
         SearchResult::Linearizable
     }
 
-    /// The state after an operation, if it is possible now.
+    /// Returns the state after a step, if the step can be linearized next.
     fn state_after(&self, step_id: usize) -> Option<KeyState> {
         if self.identical_predecessors[step_id]
             .is_some_and(|predecessor| !self.is_linearized(predecessor))
@@ -208,7 +207,7 @@ impl<'a> LinearizationSearch<'a> {
         }
     }
 
-    /// Undoes the last choice, and returns where to continue.
+    /// Undoes the last choice, and returns the list position at which to continue.
     fn backtrack(&mut self) -> Option<usize> {
         let (step_id, state) = self.stack.pop()?;
         self.linearized[step_id / 64] &= !(1 << (step_id % 64));

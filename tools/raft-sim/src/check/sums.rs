@@ -1,4 +1,4 @@
-//! Checks that each counter is the sum of its additions, each done once.
+//! Checks that the final value of each counter is the sum of its increments, each applied once.
 
 use std::collections::BTreeMap;
 
@@ -7,11 +7,11 @@ use super::records::{ReadRecord, WriteRecord};
 use super::values::{InternedValue, KeyId, KeyObservation, ObservedValue};
 use super::{CheckKind, CheckReport};
 
-/// The additions to a key that is changed in no other way.
+/// The totals of the increments of one key. They are checked only if the key has no other writes.
 #[derive(Default)]
 struct CounterTotals {
     acked_sum: i128,
-    /// The least and the greatest sum of the additions with unknown outcome.
+    /// The minimum and maximum sum of the increments with an unknown outcome.
     unknown_sum_range: (i128, i128),
     acked_count: u64,
     unknown_count: u64,

@@ -1,5 +1,6 @@
-//! The history of one key in the order of the indexes: what certainly happened at which index, and
-//! what may have happened between.
+//! The timeline of one key in log index order: the events known to have happened at a given index,
+//! and the writes that may have happened between them. An *unknown write* is a write whose outcome
+//! its client never learned.
 
 use std::collections::BTreeMap;
 
@@ -7,59 +8,60 @@ use super::history::{WriteOp, WriteResult};
 use super::model::{self, VersionedValue};
 use super::values::{InternedValue, KeyId, KeyObservation, ObservedValue};
 
-/// All that is known of a key.
+/// Everything that is known about one key.
 #[derive(Clone, Debug)]
 pub(super) struct KeyTimeline {
     pub(super) key: KeyId,
-    /// By index. At the same index, what an entry does comes before what was read after it.
+    /// Sorted by index. At the same index, the entry's write comes before the reads.
     pub(super) events: Vec<TimelineEvent>,
-    /// The changes with unknown outcome.
+    /// The writes with an unknown outcome, grouped by operation.
     pub(super) unknown_classes: Vec<UnknownWriteClass>,
-    /// The changes that the state machine refused. No answer names their entries.
+    /// The writes that the state machine rejected. Their responses name no entry.
     pub(super) rejected_writes: Vec<RejectedWrite>,
-    /// For each text written by a change with unknown outcome that was seen later: the events that
-    /// show it.
+    /// Maps each text that an unknown write stored and a client later read to the positions of its
+    /// inferred writes in `events`.
     pub(super) observed_texts: BTreeMap<InternedValue, Vec<usize>>,
-    /// Whether all changes with unknown outcome are additions.
+    /// Whether all unknown writes are increments.
     pub(super) has_only_unknown_increments: bool,
 }
 
-/// Something that certainly happened at an index.
+/// An event that is known to have happened at a log index.
 #[derive(Clone, Debug)]
 pub(super) struct TimelineEvent {
     pub(super) index: u64,
-    /// The call that proves it.
+    /// The call to cite as evidence of this event.
     pub(super) call_id: usize,
     pub(super) kind: TimelineEventKind,
 }
 
 #[derive(Clone, Debug)]
 pub(super) enum TimelineEventKind {
-    /// A change and its answer.
+    /// An acknowledged write and its result.
     Write(WriteOp, WriteResult),
-    /// A change with unknown outcome wrote what was read later, in all these ways.
+    /// An unknown write must have taken effect here, because reads returned its value. `observed`
+    /// has each form in which the value was read.
     InferredWrite { version: u64, observed: Vec<ObservedValue> },
-    /// The key was in this state after the entry at the index.
+    /// A read observed this state after the entry at the index.
     Read(KeyObservation),
 }
 
-/// Changes that differ only in the time of their call, in that order.
+/// Interchangeable unknown writes, which differ only in their call time and are sorted by it.
 #[derive(Clone, Debug)]
 pub(super) struct UnknownWriteClass {
     pub(super) op: WriteOp,
     pub(super) writes: Vec<UnknownWrite>,
 }
 
-/// A change that may have been done.
+/// A write that may or may not have been applied.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct UnknownWrite {
     pub(super) call_id: usize,
     pub(super) called_us: u64,
-    /// The index of its entry is higher than this.
+    /// An exclusive lower bound on the index of the write's entry.
     pub(super) floor: u64,
 }
 
-/// A change that had no effect, at an unknown entry.
+/// A write that the state machine rejected at an unknown index.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RejectedWrite {
     pub(super) call_id: usize,
@@ -67,14 +69,14 @@ pub(super) struct RejectedWrite {
     pub(super) result: WriteResult,
     pub(super) called_us: u64,
     pub(super) returned_us: u64,
-    /// The index of its entry is higher than this.
+    /// An exclusive lower bound on the index of the write's entry.
     pub(super) floor: u64,
-    /// And not higher than this.
+    /// An inclusive upper bound on that index.
     pub(super) ceiling: u64,
 }
 
 impl KeyTimeline {
-    /// Collects what is known of a key.
+    /// Builds the timeline of a key from unsorted events and writes.
     pub(super) fn new(
         key: KeyId,
         mut events: Vec<TimelineEvent>,
@@ -85,8 +87,7 @@ impl KeyTimeline {
         for unknown_classes in &mut unknown_classes {
             unknown_classes.writes.sort_unstable_by_key(|write| write.called_us);
         }
-        // Additions are sorted by their amount, and changes that are possible at any time come
-        // last.
+        // Increments are sorted by amount. Puts, which are possible in any state, come last.
         unknown_classes.sort_by_key(|unknown_classes| {
             (matches!(unknown_classes.op, WriteOp::Put(_)), unknown_classes.op)
         });
@@ -115,14 +116,14 @@ impl KeyTimeline {
     }
 }
 
-/// What must have happened before an event if it doesn't fit what is known.
+/// What unknown writes must achieve before an event that is inconsistent with the current state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Prerequisite {
-    /// No change helps: the read names the entry that wrote the value.
+    /// No write helps, because the read names the entry that wrote the value.
     Unsatisfiable,
-    /// This version, or 0 for an absent key.
+    /// The key must reach this version, where 0 means absent.
     Version(u64),
-    /// Any change may help.
+    /// Any write may help.
     AnyWrite,
 }
 
@@ -135,14 +136,14 @@ impl Prerequisite {
     }
 }
 
-/// The value of a key, and the index that wrote it.
+/// The value of a key, and the index of the entry that wrote it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) struct IndexedValue {
     pub(super) versioned: VersionedValue,
     pub(super) mod_index: u64,
 }
 
-/// The state after a change at an index, or `None` if the change has no effect.
+/// Returns the state after a write at `index`, or `None` if the write has no effect.
 pub(super) fn apply_write(
     state: Option<IndexedValue>,
     op: WriteOp,
@@ -153,7 +154,7 @@ pub(super) fn apply_write(
 }
 
 impl TimelineEvent {
-    /// The highest index that a change before this event can have.
+    /// Returns the highest index that a write preceding this event can have.
     pub(super) const fn max_preceding_index(&self) -> u64 {
         match self.kind {
             TimelineEventKind::Read(_) => self.index,
@@ -163,7 +164,7 @@ impl TimelineEvent {
         }
     }
 
-    /// The state after this event, or `None` if the event is impossible after `state`.
+    /// Returns the state after this event, or `None` if the event is impossible in `state`.
     pub(super) fn apply(&self, state: Option<IndexedValue>) -> Option<Option<IndexedValue>> {
         match &self.kind {
             TimelineEventKind::Write(op, result) => {
@@ -184,7 +185,8 @@ impl TimelineEvent {
         }
     }
 
-    /// The state after `op` if the change can have written what was seen here.
+    /// Returns the state after `op`, if this event is an inferred write and `op` produces the
+    /// observed value.
     pub(super) fn apply_inferred_write(
         &self,
         state: Option<IndexedValue>,
@@ -199,7 +201,7 @@ impl TimelineEvent {
             .then_some(next)
     }
 
-    /// What changes with unknown outcome must achieve to make this event possible.
+    /// Returns what unknown writes must achieve to make this event possible.
     pub(super) const fn prerequisite(&self) -> Prerequisite {
         match &self.kind {
             TimelineEventKind::Write(_, result) => match result {
@@ -223,7 +225,8 @@ impl TimelineEvent {
         }
     }
 
-    /// How many additions are needed to explain a number, and their sum.
+    /// Returns the count and the sum of the increments that are needed to get from `state` to this
+    /// event's counter value.
     pub(super) fn required_increments(&self, state: Option<IndexedValue>) -> Option<(u64, i128)> {
         let (current_value, version) = match state.map(|indexed| indexed.versioned) {
             None => (0, 0),
@@ -249,7 +252,7 @@ impl TimelineEvent {
         Some((target_version.checked_sub(version)?, target_value - i128::from(current_value)))
     }
 
-    /// Why this event is impossible after this state.
+    /// Describes why this event is impossible in `state`.
     pub(super) fn violation_message(&self, state: Option<IndexedValue>) -> &'static str {
         let current_version = state.map_or(0, |value| value.versioned.version);
         let result = match &self.kind {
@@ -296,7 +299,7 @@ impl TimelineEvent {
     }
 }
 
-/// The fault of a refusal without a reason.
+/// The violation message for an increment that was rejected without cause.
 pub(super) const UNJUSTIFIED_REJECTION: &str =
     "an increment was refused although the sum was possible";
 
@@ -327,14 +330,14 @@ fn read_violation_message(
     }
 }
 
-/// The indexes at which something certainly happened.
+/// The log indexes at which a write is known to have happened.
 pub(super) struct OccupiedIndexes {
-    /// The first and the last index of each run, in order.
+    /// The first and last index of each contiguous run, in ascending order.
     runs: Vec<(u64, u64)>,
 }
 
 impl OccupiedIndexes {
-    /// The indexes must be in order.
+    /// `indexes` must be in ascending order.
     pub(super) fn new(indexes: impl Iterator<Item = u64>) -> OccupiedIndexes {
         let mut runs: Vec<(u64, u64)> = Vec::new();
         for index in indexes {
@@ -346,7 +349,7 @@ impl OccupiedIndexes {
         OccupiedIndexes { runs }
     }
 
-    /// The first free index after this one.
+    /// Returns the first free index after `index`.
     pub(super) fn next_free_after(&self, index: u64) -> u64 {
         let next = index.saturating_add(1);
         let position = self.runs.partition_point(|(_, last)| *last < next);

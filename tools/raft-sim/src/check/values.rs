@@ -1,4 +1,4 @@
-//! Keys and values as small numbers, and what clients have read of them.
+//! Interned keys and values, and what clients observed of them.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -7,22 +7,22 @@ use std::sync::Arc;
 
 use raft_state::kv::{Item, PageItem, PreviousState};
 
-/// A key, numbered by first use.
+/// An interned key. Ids are assigned in order of first use.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct KeyId(pub(super) u32);
 
-/// A value. Two of these are equal if the bytes are.
+/// An interned value. Two values are equal if their bytes are equal.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub(super) enum InternedValue {
-    /// Decimal text, which can be added to.
+    /// A decimal integer, which can be incremented.
     Number(i64),
-    /// Anything else: its number among the values, and its length.
+    /// Any other value, given by its interned id and its length.
     Text { id: u32, length: u32 },
-    /// Text that no answer shows and no request expects: all such texts are treated alike.
+    /// A placeholder for any text that no response contains and no request expects.
     Unobserved,
 }
 
-/// Byte strings, each with its own number.
+/// Assigns a unique id to each distinct byte string.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Interner {
     ids: BTreeMap<Arc<[u8]>, u32>,
@@ -49,7 +49,7 @@ impl Interner {
         self.strings.len()
     }
 
-    /// The names from `start` on, in order, with their numbers.
+    /// Iterates in order over the strings from `start` onwards, with their ids.
     pub(super) fn iter_from<'a>(
         &'a self,
         start: &'a [u8],
@@ -71,26 +71,26 @@ impl InternedValue {
     }
 }
 
-/// The value as a number, if it is in the only form that counts as one.
+/// Parses a value as a number. Only the canonical decimal form counts as one.
 fn parse_canonical_decimal(value: &[u8]) -> Option<i64> {
     let text = std::str::from_utf8(value).ok()?;
     let number: i64 = text.parse().ok()?;
     (number.to_string() == text).then_some(number)
 }
 
-/// What a client has read of a key.
+/// The state of a key as a client observed it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum KeyObservation {
     Absent,
     Present {
         observed: ObservedValue,
         version: u64,
-        /// The modification index.
+        /// The index of the entry that last wrote the key.
         mod_index: u64,
     },
 }
 
-/// How much of a value was shown.
+/// The part of a value that a response revealed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum ObservedValue {
     Full(InternedValue),
@@ -150,7 +150,7 @@ impl KeyObservation {
     }
 }
 
-/// Shows a byte string in quotes, with escapes, and shortened if it is long.
+/// Displays a byte string quoted and escaped, and truncated if it is long.
 pub(super) struct QuotedBytes<'a>(pub(super) &'a [u8]);
 
 const MAX_QUOTED_BYTES: usize = 40;

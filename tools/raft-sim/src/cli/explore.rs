@@ -1,4 +1,5 @@
-//! Explores every state of a small cluster of consensus cores.
+//! The `explore` command, which model-checks a small cluster of consensus cores, and the `script`
+//! command, which replays its traces.
 
 use std::fs;
 use std::path::Path;
@@ -13,7 +14,7 @@ use serde_json::{Value, json};
 use super::output::{exit_code_after_print, print_lines};
 use super::{CommandResult, EXIT_OK, EXIT_VIOLATION, ExploreArgs, ScopeArgs, ScriptArgs};
 
-/// The name of a scope that begins with a script of the user's.
+/// The name of the scope that is built from a `--setup` script.
 const CUSTOM_SCOPE_NAME: &str = "setup";
 
 pub(super) fn explore(args: &ExploreArgs) -> CommandResult {
@@ -101,7 +102,7 @@ fn select_scopes(args: &ExploreArgs) -> Result<Vec<NamedScope>, String> {
 }
 
 impl ScopeArgs {
-    /// Replaces the limits that were given.
+    /// Overrides the limits of `scope` that were given on the command line.
     fn apply_to(&self, scope: &mut Scope) {
         let limits = [
             (self.elections, &mut scope.elections),

@@ -1,4 +1,5 @@
-//! The command line. The comments of these types are what `--help` prints.
+//! The command-line interface of `raft-sim`. The doc comments of the clap types are the `--help`
+//! text.
 
 mod explore;
 mod mutants;
@@ -20,28 +21,29 @@ use raft_sim::simulation::{Fault, ScenarioOverrides};
 
 use self::parse::{Seed, SeedRange};
 
-/// Distinguishes the seeds of this version from those of others.
+/// A hash of the sources. It is printed with each seed, because a seed reproduces a run only with
+/// the same sources.
 pub(crate) const VERSION_TAG: &str = env!("RAFT_SIM_TAG");
 
-/// Nothing was found.
+/// No violation was found.
 pub(crate) const EXIT_OK: u8 = 0;
 
-/// A check has failed.
+/// A check failed.
 pub(crate) const EXIT_VIOLATION: u8 = 1;
 
-/// The command line is wrong, or the simulator can't work here.
+/// The command line is invalid, or the simulator can't run in this environment.
 pub(crate) const EXIT_USAGE: u8 = 2;
 
-/// A sweep was interrupted before it found anything.
+/// A sweep was interrupted before it found a violation.
 pub(crate) const EXIT_INTERRUPTED: u8 = 130;
 
-/// The exit code of a command, or why it can't work.
+/// The exit code of a command, or an error message if the command could not run.
 type CommandResult = Result<u8, String>;
 
-/// Simulate whole clusters, with everything decided by one seed
+/// Simulate whole clusters deterministically from a seed
 ///
-/// A seed is a number, or NUMBER@TAG as printed by an earlier run. The tag names the version that
-/// printed it.
+/// A seed is a number, or NUMBER@TAG as printed by an earlier run. The tag identifies the version
+/// that printed it.
 #[derive(Parser, Debug)]
 #[command(
     name = "raft-sim",
@@ -63,19 +65,19 @@ enum Command {
     Replay(ReplayArgs),
     /// Simulate many seeds
     Sweep(SweepArgs),
-    /// Look for a smaller simulation in which a seed still finds something
+    /// Search for a smaller simulation in which a seed still fails
     Shrink(RunArgs),
-    /// Try everything that can happen to a small cluster of consensus cores, in every order
+    /// Model-check a small cluster of consensus cores by trying every order of events
     Explore(ExploreArgs),
-    /// Run a script of consensus cores, such as `explore` prints, and print what happens
+    /// Run a script, such as one printed by `explore`, on consensus cores and print the output
     Script(ScriptArgs),
-    /// Plant known bugs into a copy of the source, and see which are found
+    /// Inject known bugs (mutants) into a copy of the source, and report which are detected
     Mutants(MutantsArgs),
     #[command(hide = true)]
     Worker(WorkerArgs),
 }
 
-/// Values that the user chose instead of random ones.
+/// Overrides for parameters that the seed would otherwise choose.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct OverrideArgs {
     /// Number of nodes, 1 to 9 [default: random, 3 or 5]
@@ -84,19 +86,19 @@ pub(crate) struct OverrideArgs {
     /// Number of clients, 0 to 64 [default: random, 2 to 8]
     #[arg(long, value_parser = clap::value_parser!(u8).range(0..=64))]
     clients: Option<u8>,
-    /// How long faults happen in simulated time, for example 20s or 500ms [default: random]
+    /// Simulated time during which faults are injected, for example 20s or 500ms [default: random]
     #[arg(long, value_parser = parse::parse_duration)]
     time: Option<Duration>,
     /// Faults that may happen: all, none, or names separated by commas [default: all]
     #[arg(long, value_parser = parse::parse_faults)]
     faults: Option<FaultList>,
-    /// Allow more damage than a cluster can survive. Nodes must then refuse to work, but the
-    /// cluster needn't recover at the end
+    /// Allow more data loss than a cluster can survive. Nodes must still never return wrong
+    /// results, but the cluster needn't recover at the end
     #[arg(long)]
     no_atlas: bool,
 }
 
-/// Faults that may happen.
+/// The kinds of faults that may be injected.
 #[derive(Clone, Debug)]
 pub(crate) struct FaultList(Vec<Fault>);
 
@@ -119,7 +121,7 @@ pub(crate) struct ReplayArgs {
     seed: Seed,
     #[command(flatten)]
     choices: OverrideArgs,
-    /// Print everything that the nodes write into their logs
+    /// Also print the nodes' log lines
     #[arg(long, short)]
     verbose: bool,
 }
@@ -129,10 +131,10 @@ pub(crate) struct SweepArgs {
     /// The range of seeds, from A up to but not including B
     #[arg(long, value_name = "A..B")]
     seeds: SeedRange,
-    /// Number of parallel processes [default: one for each processor]
+    /// Number of parallel processes [default: one per CPU]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=256))]
     jobs: Option<u16>,
-    /// Continue after the first finding
+    /// Continue after the first violation
     #[arg(long)]
     all: bool,
     #[command(flatten)]
@@ -144,10 +146,10 @@ pub(crate) struct SweepArgs {
 
 #[derive(Args, Debug)]
 pub(crate) struct MutantsArgs {
-    /// Use only the bugs with this text in their name; may be repeated
+    /// Use only the mutants whose name contains this text; may be repeated
     #[arg(long, value_name = "NAME")]
     only: Vec<String>,
-    /// Try at most this many seeds for each bug, besides the one in its patch
+    /// Try at most this many seeds for each mutant, besides the seed in its patch
     #[arg(long, default_value_t = 5000, value_parser = clap::value_parser!(u64).range(1..))]
     seeds: u64,
     /// Number of parallel processes
@@ -159,19 +161,18 @@ pub(crate) struct MutantsArgs {
     /// Directory in which the copy is built [default: target/mutants in the tree]
     #[arg(long)]
     work: Option<PathBuf>,
-    /// Skip the bugs that an earlier run there has judged, if neither the sources nor the patch
-    /// have changed
+    /// Skip the mutants that an earlier run in the work directory has tested, if neither the
+    /// sources nor the patch have changed
     #[arg(long)]
     resume: bool,
-    /// Write the seed that has found a bug into its patch. Later runs try that seed first
+    /// Write the seed that detected a mutant into its patch. Later runs try that seed first
     #[arg(long, conflicts_with_all = ["explore", "refresh"])]
     record: bool,
-    /// Explore small clusters instead of simulating seeds, for the bugs of the consensus core. The
-    /// shortest scripts that show them are written to `explored` in the work directory
+    /// Test the mutants of the consensus core with the model checker instead of seeds. The shortest
+    /// scripts that expose them are written to `explored` in the work directory
     #[arg(long, conflicts_with_all = ["seeds", "jobs", "resume", "refresh", "json"])]
     explore: bool,
-    /// Only update the patches that no longer fit the source, with the lines that now surround the
-    /// change
+    /// Only update the context lines of the patches that no longer apply
     #[arg(long, conflicts_with_all = ["seeds", "jobs", "work", "resume", "json"])]
     refresh: bool,
     /// Print one JSON object
@@ -181,17 +182,17 @@ pub(crate) struct MutantsArgs {
 
 #[derive(Args, Debug)]
 pub(crate) struct ExploreArgs {
-    /// Names of scopes: what the cluster begins with, and how much may happen [default: all]
+    /// Scopes to explore. A scope defines the initial cluster and limits the events [default: all]
     scopes: Vec<String>,
     /// List the scopes
     #[arg(long)]
     list: bool,
-    /// Begin with a script such as those in tests/data/scripts
+    /// Set up the cluster with a script such as those in tests/data/scripts
     #[arg(long, value_name = "FILE", conflicts_with = "scopes")]
     setup: Option<PathBuf>,
     #[command(flatten)]
     limits: ScopeArgs,
-    /// Let messages that were sent in one turn arrive in one turn
+    /// Deliver messages together if they were sent in the same event loop iteration
     #[arg(long)]
     together: bool,
     /// Stop after this many states in each scope
@@ -202,59 +203,60 @@ pub(crate) struct ExploreArgs {
     json: bool,
 }
 
-/// Values that replace those of a scope.
+/// Overrides for the limits of a scope.
 #[derive(Args, Debug)]
 pub(crate) struct ScopeArgs {
-    /// How often a node waits in vain for a leader
+    /// Maximum number of election timeouts
     #[arg(long, value_parser = clap::value_parser!(u8).range(0..=5))]
     elections: Option<u8>,
-    /// How many entries clients propose
+    /// Maximum number of entries that clients propose
     #[arg(long, value_parser = clap::value_parser!(u8).range(0..=4))]
     entries: Option<u8>,
-    /// How many messages are lost
+    /// Maximum number of lost messages
     #[arg(long)]
     losses: Option<u8>,
-    /// How many messages arrive twice
+    /// Maximum number of duplicated messages
     #[arg(long)]
     doubles: Option<u8>,
-    /// How many messages overtake earlier ones of the same sender
+    /// Maximum number of messages that overtake earlier ones from the same sender
     #[arg(long)]
     reorderings: Option<u8>,
-    /// How many heartbeats leaders send after their first one
+    /// Maximum number of heartbeats, not counting each leader's first
     #[arg(long)]
     heartbeats: Option<u8>,
-    /// How often a node crashes and starts again
+    /// Maximum number of crashes, each followed by a restart
     #[arg(long)]
     crashes: Option<u8>,
-    /// How many reads clients ask for
+    /// Maximum number of client reads
     #[arg(long, value_parser = clap::value_parser!(u8).range(0..=2))]
     reads: Option<u8>,
-    /// How often a leader is asked to transfer leadership
+    /// Maximum number of leadership transfer requests
     #[arg(long, value_parser = clap::value_parser!(u8).range(0..=2))]
     transfers: Option<u8>,
-    /// How often a leader is asked to change the members
+    /// Maximum number of membership change requests
     #[arg(long)]
     changes: Option<u8>,
-    /// How often a leader's disk stands still
+    /// Maximum number of stalls of a leader's disk
     #[arg(long)]
     stalls: Option<u8>,
-    /// How often a disk has room for term and vote, but not for entries
+    /// Maximum number of times that a disk has space for the term and vote, but not for entries
     #[arg(long)]
     full_disks: Option<u8>,
-    /// How often a follower loses the connection to its leader and finds its port closed
+    /// Maximum number of times that a follower loses the connection to its leader and finds the
+    /// leader's port closed
     #[arg(long)]
     closed_ports: Option<u8>,
-    /// How many snapshots are taken
+    /// Maximum number of snapshots
     #[arg(long)]
     snapshots: Option<u8>,
-    /// Try from every N-th state whether the cluster recovers; 0 for never
+    /// Check that the cluster recovers from every N-th state; 0 disables the check
     #[arg(long, value_name = "N")]
     recovery: Option<u32>,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct ScriptArgs {
-    /// The file with the script
+    /// The script file
     file: PathBuf,
 }
 
@@ -279,7 +281,7 @@ impl OverrideArgs {
     }
 }
 
-/// The same choices in the form of command-line arguments.
+/// Converts overrides back to command-line arguments.
 pub(crate) fn overrides_to_args(overrides: &ScenarioOverrides) -> Vec<String> {
     let mut args = Vec::new();
     let mut push_flag = |name: &str, value: String| args.extend([format!("--{name}"), value]);
@@ -302,13 +304,13 @@ pub(crate) fn overrides_to_args(overrides: &ScenarioOverrides) -> Vec<String> {
     args
 }
 
-/// Carries out the command line.
+/// Parses the command line and runs the command.
 pub(crate) fn main() -> ExitCode {
     let cli = match Cli::try_parse() {
         Ok(cli) => cli,
         Err(error) => {
             let code = if error.use_stderr() { EXIT_USAGE } else { EXIT_OK };
-            // If this can't be written, the exit code still tells.
+            // If printing fails, the exit code still reports the result.
             let _ = error.print();
             return ExitCode::from(code);
         }

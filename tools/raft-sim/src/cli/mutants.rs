@@ -1,4 +1,5 @@
-//! Judges the planted bugs, one after the other.
+//! The `mutants` command, which tests whether the simulator detects each *mutant*: a known bug that
+//! a patch injects into the production code.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -32,7 +33,7 @@ pub(super) fn run_mutants(args: &MutantsArgs) -> Result<u8, MutantError> {
     ))
 }
 
-/// Updates the patches that no longer fit, and names those whose place can't be found.
+/// Updates the patches that no longer apply, and lists those whose changed lines can't be located.
 fn refresh_all(root: &Path, mutants: &[Mutant]) -> Result<u8, MutantError> {
     let (mut lines, mut code) = (Vec::new(), EXIT_OK);
     for mutant in mutants {
@@ -52,7 +53,8 @@ fn refresh_all(root: &Path, mutants: &[Mutant]) -> Result<u8, MutantError> {
     Ok(exit_code_after_print(print_lines(lines), code))
 }
 
-/// Explores with each bug of the consensus core, and keeps the scripts that show them.
+/// Runs the model checker on each mutant of the consensus core, and saves the scripts that expose
+/// them.
 fn explore_all(root: &Path, work_dir: &Path, mutants: &[Mutant]) -> Result<u8, MutantError> {
     let scripts_dir = work_dir.join("explored");
     let file_error = |error| MutantError::with_path(&scripts_dir)(error);
@@ -122,7 +124,7 @@ fn evaluate_all(
     Ok(reports)
 }
 
-/// The planted bugs whose names contain one of `filters`, or all.
+/// Returns the mutants whose names contain one of `filters`, or all mutants if there is no filter.
 fn select_mutants(root: &Path, filters: &[String]) -> Result<Vec<Mutant>, MutantError> {
     let mut mutants = read_mutants(root)?;
     let matches_filter =

@@ -1,4 +1,4 @@
-//! Printing.
+//! Output helpers for the commands: printing, progress bars and JSON quoting.
 
 use std::fmt::Display;
 use std::io::{self, BufWriter, ErrorKind, Write as _};
@@ -15,8 +15,8 @@ pub(super) fn print_lines<T: Display>(lines: impl IntoIterator<Item = T>) -> io:
     out.flush()
 }
 
-/// The exit code of a command after its answer was printed. A reader that has closed the pipe, like
-/// `head`, is no failure.
+/// Returns `code`, or the usage exit code if printing the command's output failed. A reader that
+/// closes the pipe, like `head`, doesn't count as a failure.
 pub(super) fn exit_code_after_print(print_result: io::Result<()>, code: u8) -> u8 {
     match print_result {
         Err(error) if error.kind() != ErrorKind::BrokenPipe => {
@@ -28,22 +28,22 @@ pub(super) fn exit_code_after_print(print_result: io::Result<()>, code: u8) -> u
 }
 
 pub(super) fn print_error(message: &str) {
-    // If this can't be written either, the exit code still tells.
+    // If this write fails too, the exit code still reports the error.
     let _ = writeln!(io::stderr(), "raft-sim: {message}");
 }
 
-/// A progress bar, which only a terminal shows.
+/// Creates a progress bar, which is drawn only on a terminal.
 pub(super) fn new_progress_bar(count: u64, template: &str) -> ProgressBar {
     let style = ProgressStyle::with_template(template).expect("the template is right");
     ProgressBar::new(count).with_style(style)
 }
 
-/// Quotes a text for JSON.
+/// Encodes `text` as a JSON string.
 pub(super) fn json_string(text: &str) -> String {
     serde_json::Value::from(text).to_string()
 }
 
-/// Makes a JSON list of texts.
+/// Encodes `strings` as a JSON array.
 pub(super) fn json_string_array(strings: &[String]) -> String {
     serde_json::Value::from(strings).to_string()
 }

@@ -1,4 +1,4 @@
-//! Parses the values of the command line.
+//! Parsers for command-line values: seeds, seed ranges, durations and fault lists.
 
 use std::str::FromStr;
 use std::time::Duration;
@@ -48,7 +48,7 @@ impl FromStr for Seed {
     }
 }
 
-/// Seeds from the first up to the end, which isn't included.
+/// The half-open range of seeds `start..end`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct SeedRange {
     pub(crate) start: u64,

@@ -1,9 +1,10 @@
-//! Runs seeds in worker processes, since a seed may end its process or never finish.
+//! Runs seeds in worker processes, since a simulation may abort its process or never finish.
 //!
-//! With `jobs` workers, each simulates every `jobs`-th seed, and prints one line of JSON for each. So the pool
-//! knows which seed a worker is at, without sending it anything. A thread for each worker forwards these lines
-//! to a channel, which [`WorkerPool::poll_report`] reads. If a worker dies or takes too long, that is the finding of its
-//! present seed, and a new worker continues in its *place*, the same position in `WorkerPool::workers`.
+//! With `jobs` workers, each worker simulates every `jobs`-th seed and prints one line of JSON per
+//! seed. So the pool knows each worker's current seed without sending it anything. One thread per
+//! worker forwards these lines to a channel, which [`WorkerPool::poll_report`] reads. If a worker
+//! dies or times out, that is reported as a failure of its current seed, and a new worker takes
+//! over its *slot* (its index in `WorkerPool::workers`).
 
 use std::env;
 use std::io::{self, BufRead, BufReader};
@@ -19,47 +20,47 @@ use raft_sim::simulation::ScenarioOverrides;
 use super::worker::SeedReport;
 use super::{EXIT_VIOLATION, overrides_to_args};
 
-/// The longest time for which [`WorkerPool::poll_report`] blocks.
+/// The maximum time for which [`WorkerPool::poll_report`] blocks.
 const MAX_WAIT: Duration = Duration::from_secs(1);
 
-/// What a pool is to simulate.
+/// The seeds that a pool simulates, and how it runs them.
 pub(super) struct PoolConfig {
     pub(super) seeds: RangeInclusive<u64>,
-    /// How many workers run at the same time.
+    /// The number of workers that run concurrently.
     pub(super) jobs: u16,
     pub(super) overrides: ScenarioOverrides,
-    /// A seed that takes longer counts as one that never finishes.
+    /// A seed that takes longer than this is considered hung.
     pub(super) seed_timeout: Duration,
-    /// Whether this process handles an interruption from the terminal, so that workers must not get it.
+    /// Whether to shield the workers from Ctrl-C, because this process handles it.
     pub(super) detach_workers: bool,
 }
 
 pub(super) struct WorkerPool {
     config: PoolConfig,
-    /// The worker in each place. `None` once that place has done all its seeds.
+    /// The worker in each slot, or `None` once the slot has finished all its seeds.
     workers: Vec<Option<Worker>>,
-    /// The two ends of the channel. Each item names the place of its worker.
+    /// The channel of worker events. Each event is tagged with its worker's slot.
     sender: Sender<(usize, WorkerEvent)>,
     receiver: Receiver<(usize, WorkerEvent)>,
 }
 
-/// What was read from a worker's standard output.
+/// An event read from a worker's standard output.
 enum WorkerEvent {
     /// The worker has finished a seed.
     Report(SeedReport),
-    /// The worker's process has ended.
+    /// The worker's process has exited.
     EndOfOutput,
 }
 
 struct Worker {
     child: Child,
-    /// The seed that it is simulating, and since when.
+    /// The seed that the worker is simulating.
     seed: u64,
     seed_started_at: Instant,
 }
 
 impl PoolConfig {
-    /// The seed that the same worker simulates after this one, if one is left.
+    /// Returns the seed that the same worker simulates after `seed`, if any.
     fn seed_after(&self, seed: u64) -> Option<u64> {
         seed.checked_add(self.jobs.into()).filter(|next| self.seeds.contains(next))
     }
@@ -73,7 +74,7 @@ impl Worker {
 
 impl Drop for Worker {
     fn drop(&mut self) {
-        // The worker may have ended meanwhile.
+        // The worker may already have exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -89,18 +90,19 @@ impl WorkerPool {
         Ok(pool)
     }
 
-    /// The lowest seed that isn't done. `None` once all are.
+    /// Returns the lowest unfinished seed, or `None` once all seeds are finished.
     pub(super) fn lowest_pending_seed(&self) -> Option<u64> {
         self.workers.iter().flatten().map(|worker| worker.seed).min()
     }
 
-    /// Waits for news from a worker. If a seed is done, returns it with its result. `None` doesn't mean that all
-    /// seeds are done: the caller calls again while [`WorkerPool::lowest_pending_seed`] returns one.
+    /// Waits for a worker event. If a seed has finished, returns it with its report. `None` doesn't
+    /// mean that all seeds are finished: keep polling while [`WorkerPool::lowest_pending_seed`]
+    /// returns a seed.
     pub(super) fn poll_report(&mut self) -> io::Result<Option<(u64, SeedReport)>> {
         let timeout = self.config.seed_timeout;
         for worker in self.workers.iter_mut().flatten() {
             if worker.has_timed_out(timeout) {
-                // This ends its output, and `replace_ended` then reports the seed.
+                // This closes the worker's output, and `handle_exit` then reports the seed.
                 worker.child.kill()?;
             }
         }
@@ -111,7 +113,7 @@ impl WorkerPool {
         }
     }
 
-    /// Takes a worker's report on its present seed, and notes that it has gone on to the next one.
+    /// Accepts a worker's report for its current seed, and advances the worker to its next seed.
     fn handle_report(&mut self, slot: usize, report: SeedReport) -> Option<(u64, SeedReport)> {
         let worker = self.workers[slot].as_mut()?;
         if worker.has_timed_out(self.config.seed_timeout) {
@@ -129,8 +131,8 @@ impl WorkerPool {
         Some((seed, report))
     }
 
-    /// Handles the end of a worker's process, and starts another one if seeds are left. If the end is the fault
-    /// of the worker's present seed, returns that seed with a finding.
+    /// Handles the exit of a worker, and starts a replacement if seeds remain. If the worker's
+    /// current seed caused the exit, returns that seed with a failure report.
     fn handle_exit(&mut self, slot: usize) -> io::Result<Option<(u64, SeedReport)>> {
         let timeout = self.config.seed_timeout;
         // A worker that has reported its last seed was already removed.
@@ -155,7 +157,7 @@ impl WorkerPool {
         )))
     }
 
-    /// Starts a worker that begins with this seed.
+    /// Spawns a worker that starts at `seed`.
     fn spawn_worker(&self, slot: usize, seed: u64) -> io::Result<Worker> {
         let PoolConfig { seeds, jobs, overrides, detach_workers, .. } = &self.config;
         let mut command = Command::new(env::current_exe()?);
@@ -175,7 +177,7 @@ impl WorkerPool {
     }
 }
 
-/// Sends the pool each report of the worker in this place, and then the end of its output.
+/// Forwards each report of the worker in `slot` to the pool, followed by the end of its output.
 fn forward_output(slot: usize, stdout: ChildStdout, sender: &Sender<(usize, WorkerEvent)>) {
     for line in BufReader::new(stdout).lines().map_while(Result::ok) {
         let Ok(report) = serde_json::from_str::<SeedReport>(&line) else { continue };
@@ -184,6 +186,6 @@ fn forward_output(slot: usize, stdout: ChildStdout, sender: &Sender<(usize, Work
             return;
         }
     }
-    // If the pool is gone, nobody needs to know.
+    // Sending fails only if the pool was dropped.
     let _ = sender.send((slot, WorkerEvent::EndOfOutput));
 }

@@ -1,4 +1,4 @@
-//! Simulates one seed.
+//! The `run` and `replay` commands, which simulate a single seed.
 
 use raft_sim::simulation::{RunReport, Scenario, run as run_world};
 
@@ -13,7 +13,7 @@ pub(super) fn run(args: &RunArgs) -> u8 {
     let replay_command = rerun_command("replay", args.seed.number, &overrides_to_args(&overrides));
     let (seed, is_json) = (args.seed.number, args.json);
     worker::set_panic_reporter(move |message| {
-        // A user who doesn't read the output still has the exit code.
+        // If printing fails, the exit code still reports the violation.
         drop(if is_json {
             print_lines([format!(
                 "{{\"seed\":{seed},\"tag\":\"{VERSION_TAG}\",\"finding\":{}}}",
@@ -40,7 +40,7 @@ pub(super) fn replay(args: &ReplayArgs) -> u8 {
     }
     worker::set_panic_reporter(|message| {
         let lines = raft_sim::simulation::take_timeline();
-        // A user who doesn't read the output still has the exit code.
+        // If printing fails, the exit code still reports the violation.
         drop(print_lines(lines.into_iter().chain([format!("FOUND {message}")])));
     });
     let report = run_world(&scenario, true);
@@ -78,7 +78,7 @@ fn exit_code(report: &RunReport) -> u8 {
     if report.violation.is_some() { EXIT_VIOLATION } else { EXIT_OK }
 }
 
-/// The command line that uses a seed again.
+/// Returns the command line that runs a seed again.
 pub(super) fn rerun_command(command: &str, seed: u64, args: &[String]) -> String {
     let args: String = args.iter().map(|arg| format!(" {arg}")).collect();
     format!("raft-sim {command} --seed {seed}@{VERSION_TAG}{args}")

@@ -1,4 +1,5 @@
-//! Looks for a smaller simulation in which a seed still finds the same kind of thing.
+//! The `shrink` command, which searches for a smaller simulation in which a seed still fails in the
+//! same way.
 
 use std::io;
 use std::time::Duration;
@@ -10,13 +11,13 @@ use super::run::rerun_command;
 use super::subprocess::{SeedFailure, run_in_subprocess};
 use super::{CommandResult, EXIT_OK, EXIT_VIOLATION, RunArgs, VERSION_TAG, overrides_to_args};
 
-/// The shortest simulated time that is tried for its own sake.
+/// The minimum duration to try, unless a shorter one still covers the time of the failure.
 const MIN_DURATION: Duration = Duration::from_millis(100);
 
-/// How many simulations are tried at most.
+/// The maximum number of simulations to try.
 const MAX_ATTEMPTS: u32 = 200;
 
-/// Something that can be left out of a simulation.
+/// A way to make a simulation smaller.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Reduction {
     Time(Duration),
@@ -25,7 +26,7 @@ enum Reduction {
     RemoveFault(Fault),
 }
 
-/// The smallest simulation so far.
+/// A simulation that fails, and its failure.
 struct FailingCase {
     overrides: ScenarioOverrides,
     scenario: Scenario,
@@ -55,7 +56,8 @@ fn report_no_failure(args: &RunArgs, scenario: &Scenario) -> u8 {
     exit_code_after_print(print_lines([text]), EXIT_OK)
 }
 
-/// Leaves out one thing after the other while that still finds the same, and prints what remains.
+/// Applies reductions one at a time, keeps those that preserve the failure, and prints the smallest
+/// case. The outer error is from running a simulation, and the inner error from printing.
 fn minimize(args: &RunArgs, mut smallest: FailingCase) -> io::Result<io::Result<()>> {
     let seed = args.seed.number;
     let print_progress = |text: String| if args.json { Ok(()) } else { print_lines([text]) };
@@ -99,11 +101,11 @@ fn minimize(args: &RunArgs, mut smallest: FailingCase) -> io::Result<io::Result<
     Ok(print_result.and_then(|()| print_lines([text])))
 }
 
-/// Everything that can be left out. What makes the following tries faster comes first.
+/// Returns all reductions to try, starting with those that speed up later attempts.
 fn candidate_reductions(case: &FailingCase) -> Vec<Reduction> {
     let FailingCase { scenario, failure, .. } = case;
     let mut reductions = Vec::new();
-    // Whatever would have happened later doesn't influence what happens until then.
+    // Events after the failure can't have influenced it.
     let until_failure = failure.failed_at.map(|failed_at| failed_at + Duration::from_millis(1));
     reductions.extend(until_failure.map(Reduction::Time));
     reductions.extend([4, 2].map(|divisor| Reduction::Time(scenario.duration / divisor)));
@@ -117,13 +119,14 @@ fn candidate_reductions(case: &FailingCase) -> Vec<Reduction> {
 }
 
 impl FailingCase {
-    /// The choices without one thing, if that makes the simulation smaller.
+    /// Returns the overrides with `reduction` applied, or `None` if that doesn't make the
+    /// simulation smaller.
     fn reduced_overrides(&self, reduction: Reduction) -> Option<ScenarioOverrides> {
         let FailingCase { scenario, overrides, failure } = self;
         let overrides = overrides.clone();
         match reduction {
             Reduction::Time(time) => {
-                // A command line has whole milliseconds.
+                // The command line accepts only whole milliseconds.
                 let time = Duration::from_millis(u64::try_from(time.as_millis()).ok()?);
                 let covers_failure = failure.failed_at.is_some_and(|failed_at| failed_at <= time);
                 let is_long_enough = time >= MIN_DURATION || covers_failure && !time.is_zero();

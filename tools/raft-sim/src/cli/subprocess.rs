@@ -1,4 +1,4 @@
-//! Runs one simulation in a process of its own, since it may end that process or never finish.
+//! Runs one simulation in a subprocess, since a simulation may abort its process or never finish.
 
 use std::io;
 use std::time::Duration;
@@ -7,17 +7,18 @@ use raft_sim::simulation::ScenarioOverrides;
 
 use super::pool::{PoolConfig, WorkerPool};
 
-/// A simulation that takes longer counts as one that never finishes.
+/// A simulation that takes longer than this is considered hung.
 const SIMULATION_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// What was found in a simulation.
+/// The violation that a simulation found.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct SeedFailure {
     pub(super) message: String,
-    /// When, in simulated time, if the simulation could still tell.
+    /// The simulated time of the violation, if the simulation was able to report it.
     pub(super) failed_at: Option<Duration>,
 }
 
+/// Simulates a seed, and returns its failure, if any.
 pub(super) fn run_in_subprocess(
     seed: u64,
     overrides: &ScenarioOverrides,
@@ -40,7 +41,8 @@ pub(super) fn run_in_subprocess(
 }
 
 impl SeedFailure {
-    /// The kind of the finding: the words that don't depend on this simulation.
+    /// Returns the first words of the message that don't depend on the particular run. Failures
+    /// with equal signatures are treated as the same bug.
     pub(super) fn signature(&self) -> Vec<&str> {
         let message =
             match self.message.strip_prefix("at ").and_then(|message| message.split_once(": ")) {
@@ -55,7 +57,7 @@ impl SeedFailure {
     }
 }
 
-/// How many words make up the kind of a finding.
+/// The number of words in a failure's signature.
 const SIGNATURE_WORDS: usize = 4;
 
 #[cfg(test)]

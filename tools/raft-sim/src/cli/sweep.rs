@@ -1,4 +1,4 @@
-//! Simulates many seeds in several processes.
+//! The `sweep` command, which simulates a range of seeds in parallel worker processes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use super::{
     overrides_to_args,
 };
 
-/// The results of all seeds so far.
+/// The accumulated results of the finished seeds.
 #[derive(Default)]
 struct SweepSummary {
     seeds: u64,
@@ -29,13 +29,13 @@ struct SweepSummary {
     commits: u64,
     completed_calls: u64,
     cpu_ms: u64,
-    /// How often each marker was reached, and in how many seeds.
+    /// For each marker (a counter of a rare state): how often it was reached, and in how many
+    /// seeds.
     markers: BTreeMap<String, (u64, u64)>,
     violations: Vec<(u64, String)>,
-    /// The seeds among them whose simulation died or timed out.
+    /// The seeds in `violations` whose simulation died or timed out.
     unfinished: Vec<u64>,
-    /// Seeds for which not everything could be decided, each with the number of checks that were
-    /// given up.
+    /// The seeds with undecided checks, each with the number of such checks.
     undecided: Vec<(u64, usize)>,
 }
 
@@ -58,8 +58,8 @@ pub(super) fn sweep(args: &SweepArgs) -> CommandResult {
     };
     let spawn_error = |error| format!("a process can't be started: {error}");
     let mut pool = WorkerPool::start(config).map_err(spawn_error)?;
-    // Without `--all`, a sweep ends when every seed below the first one with a finding is done. So it
-    // reports the same seed however many processes there are.
+    // Without `--all`, a sweep ends once every seed below the lowest failing seed has finished. So
+    // it reports the same seed regardless of the number of processes.
     let is_needed = |seed, summary: &SweepSummary| {
         args.all || summary.violations.iter().all(|(failing_seed, _)| seed < *failing_seed)
     };
@@ -114,7 +114,7 @@ impl SweepSummary {
         }
     }
 
-    /// All markers, with how often each was reached.
+    /// Returns every marker with its hit count.
     fn marker_counts(&self) -> impl Iterator<Item = (&'static str, u64)> {
         marker_names().map(|name| (name, self.markers.get(name).map_or(0, |(count, _)| *count)))
     }
@@ -171,8 +171,8 @@ impl SweepSummary {
             + &rerun_command("replay", self.violations[0].0, &override_args)
     }
 
-    /// The planted bugs that need a rare state, each with its marker and the number of seeds that
-    /// reached it. Only these seeds can find the bug.
+    /// Returns the mutants that need a rare state, each with its marker and the number of seeds
+    /// that reached the marker. Only these seeds can detect the mutant.
     fn mutant_coverage(&self) -> impl Iterator<Item = (&'static str, &'static str, u64)> {
         required_markers().map(|(mutant, marker)| {
             (mutant, marker, self.markers.get(marker).map_or(0, |counts| counts.1))

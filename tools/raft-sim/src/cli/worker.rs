@@ -1,4 +1,5 @@
-//! One process of a pool. It simulates its share of the seeds and reports each in a line.
+//! A worker process of the pool. It simulates its share of the seeds, and prints one line of JSON
+//! for each.
 
 use std::collections::BTreeMap;
 use std::panic;
@@ -10,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::output::print_lines;
 use super::{EXIT_OK, WorkerArgs};
 
-/// What a worker reports about a seed.
+/// The result of simulating one seed.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct SeedReport {
     pub(super) steps: u64,
@@ -18,14 +19,16 @@ pub(super) struct SeedReport {
     pub(super) cpu_ms: u64,
     pub(super) commits: u64,
     pub(super) answered: u64,
-    /// How many checks were given up.
+    /// The number of checks that reached their step limit.
     pub(super) undecided: usize,
     /// How often each marker was reached.
     pub(super) markers: BTreeMap<String, u64>,
+    /// The violation that was found, if any.
     pub(super) finding: Option<String>,
-    /// Whether the finding is only that the simulation died or timed out. The machine may be the cause.
+    /// Whether the only failure is that the simulation died or timed out, which the host may have
+    /// caused.
     pub(super) is_unfinished: bool,
-    /// When it was found, in simulated time, if the simulation could still tell.
+    /// The simulated time of the violation, if the simulation was able to report it.
     pub(super) found_at: Option<Duration>,
 }
 
@@ -53,7 +56,7 @@ pub(super) fn run_worker(args: &WorkerArgs) -> u8 {
     EXIT_OK
 }
 
-/// Reports a panic before it ends the process.
+/// Installs a panic hook that reports the panic and exits the process.
 pub(super) fn set_panic_reporter(report_panic: impl Fn(&str) + Send + Sync + 'static) {
     panic::set_hook(Box::new(move |info| {
         report_panic(&format!("a panic: {info}"));
@@ -62,13 +65,13 @@ pub(super) fn set_panic_reporter(report_panic: impl Fn(&str) + Send + Sync + 'st
 }
 
 fn print_report(report: &SeedReport) {
-    // If nobody reads this any more, there is nothing left to do.
+    // If the pool has stopped reading, there is no reason to continue.
     if print_lines([serde_json::json!(report)]).is_err() {
         std::process::exit(i32::from(super::EXIT_USAGE));
     }
 }
 
-/// The processor time of this process, in milliseconds.
+/// Returns the CPU time of this process, in milliseconds.
 pub(super) fn cpu_time_ms() -> u64 {
     let schedstat = std::fs::read_to_string("/proc/self/schedstat").unwrap_or_default();
     let nanoseconds: u64 =

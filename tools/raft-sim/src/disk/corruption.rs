@@ -1,4 +1,4 @@
-//! Damage to durable data.
+//! Corrupts durable data on a simulated disk, by bit rot and lost writes.
 
 use super::file::{PAGE_SIZE, SECTOR_SIZE, sector_mask};
 use super::markers::DiskMarker;
@@ -21,7 +21,7 @@ impl DiskState {
         self.update_trace_hash(offset - offset % SECTOR_SIZE as u64);
     }
 
-    /// The device loses a range of sectors, as if they had never been written.
+    /// Zeroes the sectors of a byte range on the device, as if they had never been written.
     pub(super) fn lose_range(&mut self, file_id: u32, range_start: u64, range_end: u64) {
         let end = range_end.min(self.files[file_id as usize].device_len) as usize;
         let mut offset = range_start as usize;

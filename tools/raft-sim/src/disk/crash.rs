@@ -1,4 +1,4 @@
-//! Process crashes and power cuts.
+//! The effects of process crashes and power losses on a simulated disk.
 
 use super::directory::linked_files;
 use super::file::{FileState, PAGE_SIZE, Page, sector_ranges};
@@ -6,7 +6,7 @@ use super::markers::DiskMarker;
 use super::state::DiskState;
 use super::undo_log::UndoAction;
 
-/// What a power cut does to data that wasn't synced.
+/// Which of the unsynced changes survive a power loss.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum SurvivalMode {
     LoseAll,
@@ -15,7 +15,7 @@ enum SurvivalMode {
 }
 
 impl DiskState {
-    /// The process ends at `now`. Operations that would end later never happen.
+    /// Crashes the process at `now`. Operations that would complete later are undone.
     pub(super) fn crash_process(&mut self, now: u64) {
         self.undo_after(now);
         self.process_generation += 1;
@@ -53,8 +53,8 @@ impl DiskState {
         let mut any_undone = false;
         while let Some(entry) = self.undo_log.pop_back() {
             if entry.end <= now {
-                // An earlier entry of the list may still have to be undone, from the other thread.
-                // It concerns other files, so the two don't affect each other.
+                // An earlier entry in the undo log, from the other thread, may still have to be
+                // undone. It concerns other files, so the two operations don't affect each other.
                 continue;
             }
             let mut keep_len = 0;
@@ -76,8 +76,8 @@ impl DiskState {
         }
     }
 
-    /// The power fails at `now` and returns. The cache is lost, and any part of the data that
-    /// wasn't synced may survive.
+    /// Simulates a power loss at `now`. The page cache is lost, and any part of the unsynced data
+    /// may survive.
     pub(super) fn lose_power(&mut self, now: u64) {
         self.crash_process(now);
         let (data_mode, entry_mode) = match self.rng.below(8) {
@@ -111,7 +111,7 @@ impl DiskState {
         }
     }
 
-    /// Cuts the file back. Returns whether something was lost.
+    /// Reduces a file to what survives on the device. Returns whether anything was lost.
     fn apply_power_loss_to_file(&mut self, file: &mut FileState, mode: SurvivalMode) -> bool {
         let mut has_loss = false;
         let pending_count = file.pending_lengths.len() as u64;
@@ -162,8 +162,8 @@ impl DiskState {
         has_loss
     }
 
-    /// The power failed while the device was writing one of these sectors. The sector now has
-    /// neither the old nor the new content.
+    /// Randomly simulates that the power failed while the device was writing the first of the
+    /// `unwritten` sectors, which then has neither the old nor the new content.
     fn maybe_garble_sector(&mut self, page: &mut Page, unwritten: u8) {
         if unwritten == 0 || !self.rng.per_million(self.faults.garble_ppm) {
             return;

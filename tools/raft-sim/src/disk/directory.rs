@@ -1,24 +1,27 @@
-//! Directories: the names that programs see, and those on the device.
+//! Simulated directories: the entries that programs see, and the entries that are durable on the
+//! device.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
+/// Maps file names to file ids.
 pub(super) type DirEntries = BTreeMap<String, u32>;
 
-/// A change of names: each name with the file that it means from then on.
+/// An atomic change to a directory: each name with the file that it refers to from then on, or
+/// `None` to remove the name.
 pub(super) type DirChange = Vec<(String, Option<u32>)>;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct DirState {
     pub(super) path: PathBuf,
     pub(super) exists: bool,
-    /// The names as programs see them.
+    /// The entries that programs see.
     pub(super) entries: DirEntries,
-    /// The names as the device has them.
+    /// The entries on the device.
     pub(super) durable: DirEntries,
     /// Changes that no sync has made durable, in order.
     pub(super) pending: Vec<DirChange>,
-    /// Until when earlier operations keep the directory busy.
+    /// The time until which earlier operations keep the directory busy.
     pub(super) busy_until: u64,
 }
 
@@ -27,7 +30,7 @@ impl DirState {
         DirState { path, exists: true, ..DirState::default() }
     }
 
-    /// Applies a change, and returns what the names meant before.
+    /// Applies a change without making it durable, and returns the inverse change.
     pub(super) fn record_change(&mut self, change: DirChange) -> DirChange {
         let inverse =
             change.iter().map(|(name, _)| (name.clone(), self.entries.get(name).copied()));
@@ -37,8 +40,9 @@ impl DirState {
         inverse
     }
 
-    /// Cuts the power. `survives` decides for each change that isn't durable whether it survives. A
-    /// change is lost if an earlier change of one of its names was lost.
+    /// Simulates a power loss. `survives` decides whether each pending change is kept, but a change
+    /// is always lost if an earlier change to one of its names was lost. Returns the number of lost
+    /// changes, and the kept changes.
     pub(super) fn lose_power(
         &mut self,
         survives: &mut dyn FnMut() -> bool,
@@ -70,7 +74,7 @@ pub(super) fn apply_change(entries: &mut DirEntries, change: &[(String, Option<u
     }
 }
 
-/// The files to which a change gives a name.
+/// Returns the ids of the files that a change links into the directory.
 pub(super) fn linked_files(change: &DirChange) -> impl Iterator<Item = &u32> {
     change.iter().filter_map(|(_, file_id)| file_id.as_ref())
 }

@@ -1,40 +1,40 @@
-//! The faults of a simulated disk, and the duration of its operations.
+//! The fault rates and latencies of a simulated disk.
 
-/// The frequency of each fault, per million operations of its kind. The default is a disk without
-/// faults, which loses unsynced data in a power cut.
+/// The fault configuration of a disk. Each `_ppm` field is a rate per million operations of the
+/// relevant kind. The default disk has no faults, but still loses unsynced data in a power loss.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct DiskFaults {
-    /// The shortest and the longest duration of a sync.
+    /// The minimum and maximum duration of a sync.
     pub(crate) sync_latency_us: (u64, u64),
-    /// How many operations take longer, by a tenth of a second up to
-    /// [`DiskFaults::max_stall_us`].
+    /// The rate of operations that stall, for between 100 ms and [`DiskFaults::max_stall_us`].
     pub(crate) stall_ppm: u32,
-    /// The longest stall.
+    /// The maximum duration of a stall.
     pub(crate) max_stall_us: u64,
-    /// After how many writes a dirty page of the file reaches the device without a sync.
+    /// The rate of writes after which a dirty page of the file reaches the device without a sync.
     pub(crate) writeback_ppm: u32,
-    /// How many syncs fail and leave clean pages with the new bytes in the cache and the old ones
-    /// on the device.
+    /// The rate of syncs that fail and leave clean pages with the new bytes in the cache and the
+    /// old bytes on the device.
     pub(crate) sync_error_keeps_cache_ppm: u32,
-    /// How many syncs fail and leave clean pages with the old bytes in cache and device.
+    /// The rate of syncs that fail and leave clean pages with the old bytes both in the cache and
+    /// on the device.
     pub(crate) sync_error_reverts_cache_ppm: u32,
-    /// After how many writes the writeback of a page fails. Only the next sync of the file reports
-    /// that, once.
+    /// The rate of writes after which the writeback of a page fails. Only the file's next sync
+    /// reports the error.
     pub(crate) writeback_error_ppm: u32,
-    /// After how many failed syncs the file system becomes read-only until the machine restarts.
+    /// The rate of failed syncs after which the file system is read-only until the host restarts.
     pub(crate) read_only_after_error_ppm: u32,
-    /// How many reads fail.
+    /// The rate of reads that fail.
     pub(crate) read_error_ppm: u32,
-    /// How many writes fail after writing a part of the data.
+    /// The rate of writes that fail after writing part of their data.
     pub(crate) write_error_ppm: u32,
-    /// How many operations on names and lengths fail.
+    /// The rate of failures of operations on directory entries and file lengths.
     pub(crate) metadata_error_ppm: u32,
-    /// How often there is no space to create or extend a file.
+    /// The rate at which creating or extending a file fails for lack of space.
     pub(crate) no_space_ppm: u32,
     /// The size of the file system in bytes.
     pub(crate) capacity_bytes: u64,
-    /// In how many partly written pages a power cut leaves a sector with neither the old nor the
-    /// new content.
+    /// The rate of partially written pages in which a power loss leaves a sector with neither the
+    /// old nor the new content.
     pub(crate) garble_ppm: u32,
     /// Whether reads can bypass the cache.
     pub(crate) direct_reads: bool,

@@ -1,5 +1,5 @@
-//! One file: the bytes that programs see, the bytes on the device, and the differences between
-//! them.
+//! The state of one simulated file: the bytes that programs see through the page cache, the bytes
+//! on the device, and the differences between them.
 
 pub(super) const PAGE_SIZE: usize = 4096;
 pub(super) const SECTOR_SIZE: usize = 512;
@@ -17,9 +17,9 @@ pub(super) struct Page {
     pub(super) device: Option<PageBuffer>,
     /// Sectors that were written and may not be on the device.
     pub(super) dirty: u8,
-    /// Sectors that count as clean although cache and device differ.
+    /// Sectors that are marked as clean although the cache and the device differ.
     pub(super) stale: u8,
-    /// Sectors that were reported as durable and aren't on the device.
+    /// Sectors that were reported as durable, but whose data on the device is wrong.
     pub(super) corrupt: u8,
     /// Whether the cache holds the page.
     pub(super) is_resident: bool,
@@ -66,7 +66,7 @@ impl Page {
         self.is_resident = false;
     }
 
-    /// Replaces these sectors on the device, and not in the cache.
+    /// Overwrites these sectors on the device, but not in the cache.
     pub(super) fn corrupt_sectors(&mut self, sectors: u8, bytes: &[u8; PAGE_SIZE]) {
         if self.is_resident {
             self.cache_mut();
@@ -79,14 +79,14 @@ impl Page {
     }
 }
 
-/// The byte ranges of runs of sectors.
+/// Returns the byte range within the page of each sector in the mask.
 pub(super) fn sector_ranges(sectors: u8) -> impl Iterator<Item = std::ops::Range<usize>> {
     (0..8)
         .filter(move |sector| sectors >> sector & 1 == 1)
         .map(|sector| sector * SECTOR_SIZE..(sector + 1) * SECTOR_SIZE)
 }
 
-/// The sectors that a part of a page touches.
+/// Returns the mask of the sectors that the bytes `start..end` of a page touch.
 pub(super) fn sector_mask(start: usize, end: usize) -> u8 {
     let (first_sector, end_sector) = (start / SECTOR_SIZE, end.div_ceil(SECTOR_SIZE));
     ((1_u16 << end_sector) - (1_u16 << first_sector)) as u8
@@ -96,17 +96,17 @@ pub(super) fn sector_mask(start: usize, end: usize) -> u8 {
 pub(super) struct FileState {
     pub(super) pages: Vec<Page>,
     pub(super) len: u64,
-    /// The length as the device knows it.
+    /// The length on the device.
     pub(super) device_len: u64,
-    /// Changes of the length that may not have reached the device, in order.
+    /// Length changes that may not have reached the device, oldest first.
     pub(super) pending_lengths: Vec<u64>,
-    /// The numbers of the dirty pages. Some may have become clean.
+    /// The indexes of the dirty pages. Some of them may have become clean since.
     pub(super) dirty_pages: Vec<u32>,
     /// Whether a writeback has failed and no sync has reported it.
     pub(super) has_writeback_error: bool,
     pub(super) map_count: u32,
     pub(super) handle_count: u32,
-    /// Until when earlier operations keep the file busy.
+    /// The time until which earlier operations keep the file busy.
     pub(super) busy_until: u64,
 }
 
@@ -118,7 +118,7 @@ impl FileState {
         &mut self.pages[page_index]
     }
 
-    /// Stores bytes within the length.
+    /// Writes bytes to the cache. They must lie within the file's length.
     pub(super) fn write_at(&mut self, offset: u64, bytes: &[u8]) {
         let mut position = offset as usize;
         let mut remaining = bytes;
@@ -128,8 +128,8 @@ impl FileState {
             let page = self.page_mut(page_index);
             let was_dirty = page.dirty != 0;
             page.cache_mut()[start..start + chunk_len].copy_from_slice(&remaining[..chunk_len]);
-            // The kernel writes whole pages, so sectors that wrongly count as clean are written
-            // too.
+            // The kernel writes whole pages, so sectors that are wrongly marked as clean are
+            // written too.
             page.dirty |= sector_mask(start, start + chunk_len) | page.stale;
             page.stale = 0;
             if !was_dirty {
@@ -140,7 +140,8 @@ impl FileState {
         }
     }
 
-    /// Reads what programs see, or what the device holds, within the length.
+    /// Reads the bytes that programs see, or the bytes on the device. They must lie within the
+    /// file's length.
     pub(super) fn read_at(&self, offset: u64, buffer: &mut [u8], from_device: bool) {
         let mut position = offset as usize;
         let mut remaining = buffer;
@@ -169,7 +170,8 @@ impl FileState {
         self.pending_lengths.push(len);
     }
 
-    /// Makes programs see zeros after `len` if the file grows again.
+    /// Zeroes the cached bytes after `len`, so that programs see zeros there if the file grows
+    /// again.
     fn zero_cache_after(&mut self, len: u64) {
         let (first_page, offset_in_page) = (len as usize / PAGE_SIZE, len as usize % PAGE_SIZE);
         for (page_index, page) in self.pages.iter_mut().enumerate().skip(first_page) {
@@ -181,7 +183,7 @@ impl FileState {
         }
     }
 
-    /// Applies the first `count` changes of the length to the device.
+    /// Applies the first `count` pending length changes to the device, and discards the rest.
     pub(super) fn apply_pending_lengths(&mut self, count: usize) {
         for index in 0..count {
             let len = self.pending_lengths[index];
@@ -193,7 +195,7 @@ impl FileState {
         self.pending_lengths.clear();
     }
 
-    /// The device forgets the bytes after `len`.
+    /// Discards the bytes after `len` on the device.
     pub(super) fn truncate_device(&mut self, len: u64) {
         let (first_page, offset_in_page) = (len as usize / PAGE_SIZE, len as usize % PAGE_SIZE);
         for (page_index, page) in self.pages.iter_mut().enumerate().skip(first_page) {
@@ -207,7 +209,7 @@ impl FileState {
         }
     }
 
-    /// The numbers of the dirty pages in a range of bytes.
+    /// Returns the sorted indexes of the dirty pages in a byte range.
     pub(super) fn dirty_pages_in(&self, start: u64, end: u64) -> Vec<u32> {
         let (first_page, end_page) = (start / PAGE_SIZE as u64, end.div_ceil(PAGE_SIZE as u64));
         let mut page_indexes: Vec<u32> = self
@@ -222,7 +224,7 @@ impl FileState {
         page_indexes
     }
 
-    /// Removes the numbers of pages that are now clean.
+    /// Removes the pages that have become clean from `dirty_pages`.
     pub(super) fn prune_dirty_pages(&mut self) {
         let pages = &self.pages;
         self.dirty_pages.retain(|page_index| pages[*page_index as usize].dirty != 0);

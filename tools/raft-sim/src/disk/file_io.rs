@@ -1,4 +1,4 @@
-//! Operations on the contents of files.
+//! Reads, writes and syncs of simulated files, and the faults that are injected into them.
 
 use std::io;
 
@@ -100,7 +100,7 @@ impl DiskState {
         self.markers.hit(DiskMarker::Writeback);
     }
 
-    /// Fails to write a dirty page to the device, and marks it as clean all the same.
+    /// Fails to write a dirty page to the device, but still marks it as clean.
     fn fail_writeback(&mut self, file_id: u32, span: TimeSpan) {
         let Some(page_index) = self.pick_dirty_page(file_id) else { return };
         self.save_pages_for_undo(file_id, span, &[page_index]);
@@ -203,14 +203,14 @@ impl DiskState {
         }
     }
 
-    /// Chooses the page that is written to a wrong place, if this file is to have one.
+    /// Picks the page to misdirect, if a misdirected write is scheduled for this file.
     fn pick_misdirected_page(&mut self, file_id: u32, page_indexes: &[u32]) -> Option<u32> {
         self.misdirect_target
             .take_if(|target_id| *target_id == file_id && !page_indexes.is_empty())?;
         self.rng.pick(page_indexes).copied()
     }
 
-    /// Writes a page to a wrong place. `before` is its state before the sync.
+    /// Writes a page to the wrong location. `before` is the page's state before the sync.
     fn misdirect(&mut self, file_id: u32, page_index: u32, before: &Page) {
         let page_count = self.files[file_id as usize].device_len / PAGE_SIZE as u64;
         let victim = if page_count > 1 { self.rng.below(page_count) } else { 0 };
@@ -241,8 +241,8 @@ impl DiskState {
         };
         let mut from_device = bypass_cache && self.faults.direct_reads;
         if from_device && file.has_unsynced_changes() {
-            // Such a read first writes out what the cache has of the file. If the device doesn't
-            // know the length yet, the read uses the cache.
+            // A direct read first writes back the dirty pages in its range. If a length change
+            // hasn't reached the device yet, the read uses the cache instead.
             from_device = file.pending_lengths.is_empty();
             if from_device {
                 let page_indexes = file.dirty_pages_in(offset, end);
@@ -260,7 +260,8 @@ impl DiskState {
         Ok(())
     }
 
-    /// Reads the pages of a range into the cache, or past it.
+    /// Marks the pages of a byte range as cached, unless the read bypasses the cache, and records
+    /// whether corrupt sectors were read from the device.
     fn touch_pages(&mut self, file_id: u32, start: u64, end: u64, from_device: bool) {
         let (first_page, end_page) =
             (start as usize / PAGE_SIZE, (end as usize).div_ceil(PAGE_SIZE));
@@ -277,7 +278,7 @@ impl DiskState {
     pub(super) fn drop_cache(&mut self, file_id: u32) -> io::Result<()> {
         let span = self.simulate_file_io(IoKind::ReadMetadata, file_id)?;
         let file = &self.files[file_id as usize];
-        // Mapped pages stay in the cache, and so does whatever the device doesn't have.
+        // Mapped pages stay in the cache, and so does data that hasn't reached the device.
         if file.map_count > 0 || !file.pending_lengths.is_empty() {
             return Ok(());
         }
@@ -297,7 +298,7 @@ impl DiskState {
     }
 }
 
-/// Removes new bytes from the cache.
+/// Replaces the dirty sectors in the cache with their contents on the device.
 fn revert_dirty_sectors(page: &mut Page) {
     let sectors = std::mem::take(&mut page.dirty);
     if let Some(mut cache) = page.cache.take() {

@@ -1,4 +1,4 @@
-//! Implements the storage's disk trait for the simulated disk.
+//! Implements the storage crate's disk, file and memory mapping traits for the simulated disk.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -21,7 +21,7 @@ pub(crate) struct SimulatedFile {
     bypass_cache: bool,
 }
 
-/// A mapping of a file of a simulated disk.
+/// A memory mapping of a simulated file.
 #[derive(Debug)]
 pub(crate) struct SimulatedRegion {
     handle: SimulatedFile,
@@ -37,7 +37,7 @@ pub(crate) struct SimulatedLock {
 }
 
 impl SimulatedFile {
-    /// Locks the disk's state, if the process that opened the file still runs.
+    /// Locks the disk's state. Fails if the process that opened the file has exited.
     fn lock_state(&self) -> io::Result<MutexGuard<'_, DiskState>> {
         let state = Some(self.disk.lock_state())
             .filter(|state| state.process_generation == self.process_generation);
@@ -124,7 +124,7 @@ impl Disk for SimulatedDisk {
             );
             return Ok(());
         }
-        // A power cut may leave the file with both names, but never with none.
+        // A power loss may leave the file with both names, but never with neither.
         state.change_entries(target_dir_id, span, vec![(new_name, Some(file_id))]);
         state.sync_entries(target_dir_id, span);
         state.change_entries(source_dir_id, span, vec![(old_name, None)]);

@@ -1,4 +1,4 @@
-//! Rare states of a disk, and how often each was reached.
+//! Coverage markers, which count how often a simulated disk reached each rare state.
 
 use std::collections::BTreeMap;
 
@@ -23,29 +23,29 @@ macro_rules! marks {
 }
 
 marks! {
-    /// A process ended with bytes in the cache that the device didn't have.
+    /// A process exited with bytes in the cache that hadn't reached the device.
     CacheSurvivedProcess,
     /// A crash interrupted a sync.
     CrashInSync,
-    /// A crash interrupted a store that was partly done.
+    /// A crash interrupted a partially completed write.
     CrashInWrite,
-    /// A crash undid operations that would have ended later.
+    /// A crash undid operations that would have completed later.
     OperationsUndone,
-    /// A power cut lost a whole page.
+    /// A power loss lost a whole page.
     PageLost,
-    /// A power cut kept some sectors of a page and lost others.
+    /// A power loss kept some sectors of a page and lost others.
     PageTorn,
-    /// A power cut left a sector neither old nor new.
+    /// A power loss left a sector with neither the old nor the new content.
     SectorGarbled,
-    /// A power cut kept a page that wasn't synced.
+    /// An unsynced page survived a power loss.
     PageKept,
-    /// A power cut lost a change of a name.
+    /// A power loss lost a directory entry change.
     NameLost,
-    /// A power cut kept a change of a name that wasn't synced.
+    /// An unsynced directory entry change survived a power loss.
     NameKept,
-    /// A power cut kept a new name but lost bytes of its file.
+    /// A power loss kept a new directory entry but lost data of its file.
     NameBeforeData,
-    /// A power cut lost a change of a file's length.
+    /// A power loss lost a change to a file's length.
     LengthLost,
     /// A dirty page reached the device before it was synced.
     Writeback,
@@ -53,11 +53,11 @@ marks! {
     SyncKeptCache,
     /// A sync failed and removed the new bytes from the cache.
     SyncRevertedCache,
-    /// A writeback failed, and nobody was told yet.
+    /// A writeback failed, and the error hasn't been reported yet.
     WritebackFailed,
     /// A sync reported the failure of an earlier writeback.
     LateErrorReported,
-    /// A sync of a directory failed.
+    /// A directory sync failed.
     DirectorySyncFailed,
     /// The file system became read-only.
     BecameReadOnly,
@@ -65,7 +65,7 @@ marks! {
     ReadFailed,
     /// A write failed.
     WriteFailed,
-    /// An operation on names or lengths failed.
+    /// A metadata operation, on directory entries or a file length, failed.
     NameFailed,
     /// There was no space left.
     NoSpace,
@@ -73,19 +73,19 @@ marks! {
     Stalled,
     /// An operation waited for the other thread's operation on the same file or directory.
     Waited,
-    /// A clean page that isn't on the device left the cache.
+    /// A page that was marked as clean but differed from the device was evicted from the cache.
     StalePageDropped,
-    /// A bit flipped.
+    /// Bit rot flipped a bit on the device.
     Rotted,
     /// A bit flipped on the device while the cache had a good copy.
     RotHidden,
-    /// A write went to a wrong place.
+    /// A write went to the wrong location.
     Misdirected,
     /// The device lost data that it had written.
     WriteLost,
-    /// Damaged sectors were read from the device.
+    /// Corrupt sectors were read from the device.
     DamageRead,
-    /// Damaged sectors were overwritten.
+    /// Corrupt sectors were overwritten.
     DamageHealed,
 }
 

@@ -1,17 +1,19 @@
-//! A disk in memory that fails like a real one. It has its own time, and a seed decides everything.
+//! An in-memory disk that fails like a real one. It keeps its own time, and is deterministic for a
+//! given seed.
 //!
-//! The simulation calls [`SimulatedDisk::start_work`] before it carries out some storage work, and
-//! [`SimulatedDisk::completion_time`] afterwards. Each operation has then taken its time, and the end says when
-//! to report the work as done. The work is carried out at once, but a crash undoes all operations
-//! that would have ended after it. So a crash can come between any two operations, and in the
-//! middle of a store. The work of the two threads overlaps: operations on the same file or
-//! directory follow each other in order, and all others run at the same time.
+//! The simulation calls [`SimulatedDisk::start_work`] before it executes some storage work, and
+//! [`SimulatedDisk::completion_time`] afterwards. Each operation advances the disk's time, so the
+//! completion time is when to report the work as done. The work is executed immediately, but a
+//! crash undoes all operations that would have completed after the crash. So a crash can occur
+//! between any two operations, or in the middle of a write. The work of a node's two storage
+//! threads overlaps: operations on the same file or directory run in order, and all others run
+//! concurrently.
 //!
-//! A power cut loses only what the rules of [`ScriptDisk`](raft_storage::ScriptDisk) allow. Of the
-//! sectors written since the last good sync of a file, any subset survives. Of the changes of names
-//! since the last good sync of their directory, any subset survives in which the changes of each
-//! name keep their order. Damage to durable data is a fault of its own, and the disk knows where it
-//! is.
+//! A power loss loses only what the contract of [`ScriptDisk`](raft_storage::ScriptDisk) allows.
+//! Any subset of the sectors written since a file's last successful sync may survive. So may any
+//! subset of the directory entry changes since the directory's last successful sync, provided that
+//! the changes to each name keep their order. Corruption of durable data is a separate fault, and
+//! the disk tracks which sectors are corrupt.
 
 mod corruption;
 mod crash;
@@ -35,10 +37,11 @@ pub(crate) use self::markers::{DiskMarker, DiskMarkerCounts};
 use self::state::DiskState;
 use crate::Random;
 
-/// The disk counts in microseconds. All times of its methods are the world's nanoseconds.
+/// The disk keeps time in microseconds, but its methods take and return the simulation's
+/// nanoseconds.
 const NANOS_PER_MICRO: u64 = 1000;
 
-/// A simulated disk. Clones share it.
+/// A simulated disk. Clones are handles to the same disk.
 #[derive(Clone)]
 pub(crate) struct SimulatedDisk {
     state: Arc<Mutex<DiskState>>,
@@ -63,7 +66,7 @@ impl SimulatedDisk {
         self.lock_state().faults = faults;
     }
 
-    /// Begins operations at `now`. No later crash may have an earlier time.
+    /// Starts a sequence of operations at `now`. No subsequent crash may have an earlier time.
     pub(crate) fn start_work(&self, now: u64) {
         let mut state = self.lock_state();
         state.prune_undo_log(now / NANOS_PER_MICRO);
@@ -71,7 +74,8 @@ impl SimulatedDisk {
         state.has_performed_io = false;
     }
 
-    /// When the operations since the last [`SimulatedDisk::start_work`] are done.
+    /// Returns the time at which the operations since the last [`SimulatedDisk::start_work`]
+    /// complete.
     pub(crate) fn completion_time(&self) -> u64 {
         self.lock_state().now * NANOS_PER_MICRO
     }
@@ -81,8 +85,8 @@ impl SimulatedDisk {
         self.lock_state().has_performed_io
     }
 
-    /// A moment after `now`, at or just before the end of an operation that changes something, if one
-    /// is in progress. Crashes at these moments find the most.
+    /// Picks a time after `now`, at or just before the completion of a mutating operation, if one
+    /// is in progress. Crashes at these times expose the most bugs.
     pub(crate) fn pick_crash_time(&self, now: u64, rng: &mut Random) -> Option<u64> {
         let state = self.lock_state();
         let end_times = state.undo_log.iter().map(|entry| entry.end * NANOS_PER_MICRO);
@@ -92,27 +96,27 @@ impl SimulatedDisk {
         Some((rng.pick(&candidates)? - rng.below(2) * NANOS_PER_MICRO).max(now))
     }
 
-    /// No operation that begins before `until` is done before then.
+    /// Stalls the disk: no operation that starts before `until` completes before then.
     pub(crate) fn stall_until(&self, until: u64) {
         self.lock_state().stalled_until = until / NANOS_PER_MICRO;
     }
 
-    /// The process ends at `now`. The cache stays, but locks and handles don't.
+    /// Crashes the process at `now`. The page cache survives, but locks and handles don't.
     pub(crate) fn crash_process(&self, now: u64) {
         self.lock_state().crash_process(now / NANOS_PER_MICRO);
     }
 
-    /// The power fails at `now`, and returns.
+    /// Simulates a power loss at `now`, after which the disk is usable again.
     pub(crate) fn lose_power(&self, now: u64) {
         self.lock_state().lose_power(now / NANOS_PER_MICRO);
     }
 
-    /// Whether the file system is read-only until a power cut.
+    /// Whether the file system has become read-only, which lasts until the next power loss.
     pub(crate) fn is_read_only(&self) -> bool {
         self.lock_state().read_only
     }
 
-    /// Deletes everything on the disk for good. No process may be using it.
+    /// Permanently deletes everything on the disk. No process may be using the disk.
     pub(crate) fn wipe(&self) {
         let mut state = self.lock_state();
         let fresh = DiskState::new(0, state.faults.clone());
@@ -127,7 +131,7 @@ impl SimulatedDisk {
         state.read_only = false;
     }
 
-    /// Creates a disk with a copy of all files as programs see them at `now`, all of it durable.
+    /// Creates a disk with a fully durable copy of all files as programs see them at `now`.
     pub(crate) fn clone_files(&self, now: u64, seed: u64) -> SimulatedDisk {
         let mut copy = self.lock_state().clone();
         copy.crash_process(now / NANOS_PER_MICRO);
@@ -151,7 +155,7 @@ impl SimulatedDisk {
         SimulatedDisk { state: Arc::new(Mutex::new(copy)) }
     }
 
-    /// Replaces all files by those of `copy`. No process may be using the disk.
+    /// Replaces all files with the files of `copy`. No process may be using the disk.
     pub(crate) fn restore_from(&self, copy: &SimulatedDisk) {
         self.wipe();
         let copy = copy.lock_state().clone();
@@ -161,7 +165,7 @@ impl SimulatedDisk {
         state.directories = copy.directories;
     }
 
-    /// Deletes a file for good. No process may be using the disk.
+    /// Permanently deletes a file. No process may be using the disk.
     pub(crate) fn delete_durably(&self, path: &Path) -> io::Result<()> {
         let mut state = self.lock_state();
         let (directory, name) = state.split_path(path)?;
@@ -175,8 +179,8 @@ impl SimulatedDisk {
         Ok(())
     }
 
-    /// Returns a file that has changes which aren't on the device although nobody was told so, if
-    /// there is one. `name_filter` selects the names that count.
+    /// Returns a file with dirty pages, that is, with writes that have neither reached the device
+    /// nor been reported as failed. Only names for which `name_filter` returns true are considered.
     pub(crate) fn find_unsynced_file(&self, name_filter: impl Fn(&str) -> bool) -> Option<PathBuf> {
         let state = self.lock_state();
         let is_dirty = |file: u32| state.files[file as usize].has_dirty_pages();
@@ -185,8 +189,8 @@ impl SimulatedDisk {
         dirty_file.map(|(directory, name, _)| directory.join(name))
     }
 
-    /// Flips a bit on the device at `now`, in the byte at `offset` of the file that has this
-    /// name on the device then.
+    /// Flips a bit on the device, in the byte at `offset` of the file that `path` durably refers to
+    /// at `now`.
     pub(crate) fn flip_bit(&self, path: &Path, now: u64, offset: u64, bit: u8) -> io::Result<()> {
         let mut state = self.lock_state();
         let file = state.find_on_device(path, now / NANOS_PER_MICRO)?;
@@ -194,8 +198,8 @@ impl SimulatedDisk {
         Ok(())
     }
 
-    /// The device loses a range of a file at `now`, in whole sectors, as if it had never been
-    /// written. The writes were reported as done.
+    /// Makes the device lose a range of a file at `now`, in whole sectors, as if the range had
+    /// never been written. The writes were reported as successful.
     pub(crate) fn lose_range(&self, path: &Path, now: u64, range: Range<u64>) -> io::Result<()> {
         let mut state = self.lock_state();
         let file = state.find_on_device(path, now / NANOS_PER_MICRO)?;
@@ -203,15 +207,15 @@ impl SimulatedDisk {
         Ok(())
     }
 
-    /// Writes one page of the next sync of this file to the place of another one.
+    /// Makes the next sync of this file write one page to the location of another page.
     pub(crate) fn misdirect_next_sync(&self, path: &Path) -> io::Result<()> {
         let mut state = self.lock_state();
         state.misdirect_target = Some(state.find_file(path)?);
         Ok(())
     }
 
-    /// The files that have had a misdirected write since the last call, once for each write. `None` for
-    /// one that no longer has a name.
+    /// Returns the path of the affected file for each misdirected write since the last call, or
+    /// `None` if that file has been unlinked.
     pub(crate) fn take_misdirected(&self) -> Vec<Option<PathBuf>> {
         let mut state = self.lock_state();
         let files = std::mem::take(&mut state.misdirected_files);
@@ -222,7 +226,7 @@ impl SimulatedDisk {
             .collect()
     }
 
-    /// The files as programs see them, with their lengths.
+    /// Returns the files that programs see, with their lengths.
     pub(crate) fn files(&self) -> Vec<(PathBuf, u64)> {
         let state = self.lock_state();
         let file_len = |file: u32| state.files[file as usize].len;
@@ -233,8 +237,9 @@ impl SimulatedDisk {
         sorted
     }
 
-    /// The files that have a name on the device at `now`, with their lengths. `now` must not
-    /// be before the last [`SimulatedDisk::start_work`]. Operations that end later don't count yet.
+    /// Returns the files that have a durable directory entry at `now`, with their lengths on the
+    /// device. Operations that complete later are ignored. `now` must not be before the last
+    /// [`SimulatedDisk::start_work`].
     pub(crate) fn device_files(&self, now: u64) -> Vec<(PathBuf, u64)> {
         let state = self.lock_state();
         let mut files = Vec::new();
@@ -248,8 +253,8 @@ impl SimulatedDisk {
         files
     }
 
-    /// The bytes on the device at `now` of the file that has this name there then. `now` must
-    /// not be before the last [`SimulatedDisk::start_work`].
+    /// Returns the bytes on the device at `now` of the file that `path` durably refers to at that
+    /// time. `now` must not be before the last [`SimulatedDisk::start_work`].
     pub(crate) fn read_device_file(&self, path: &Path, now: u64) -> io::Result<Vec<u8>> {
         let state = self.lock_state();
         let file = state
@@ -263,7 +268,7 @@ impl SimulatedDisk {
         self.lock_state().markers.clone()
     }
 
-    /// A hash of all operations, their times and the faults.
+    /// Returns a hash of all operations, their times and the injected faults.
     pub(crate) fn trace_hash(&self) -> u64 {
         self.lock_state().trace_hash
     }

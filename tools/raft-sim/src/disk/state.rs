@@ -1,4 +1,5 @@
-//! The complete state of one disk, and the duration of its operations.
+//! The complete state of one simulated disk, and the timing of its operations. All times are in
+//! microseconds.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -19,13 +20,13 @@ pub(super) enum IoKind {
     Read,
     Write,
     Sync,
-    /// Reads names or lengths.
+    /// Reads directory entries or a file length.
     ReadMetadata,
-    /// Changes names or lengths.
+    /// Changes directory entries or a file length.
     WriteMetadata,
 }
 
-/// When an operation runs.
+/// The start and completion time of an operation.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct TimeSpan {
     pub(super) start: u64,
@@ -40,20 +41,21 @@ pub(super) struct DiskState {
     pub(super) files: Vec<FileState>,
     pub(super) free_file_ids: Vec<u32>,
     pub(super) directories: Vec<DirState>,
-    /// Who holds the lock on each file, by a unique number.
+    /// The unique id of the lock that is held on each file.
     pub(super) locks: BTreeMap<PathBuf, u64>,
     pub(super) undo_log: VecDeque<UndoEntry>,
-    /// Counts the processes. Handles of earlier ones are invalid.
+    /// Incremented when the process exits, which invalidates its handles.
     pub(super) process_generation: u64,
     pub(super) last_lock_id: u64,
-    /// The time up to which the present work has come.
+    /// The time that the current sequence of operations has reached.
     pub(super) now: u64,
-    /// Whether the present work has done anything.
+    /// Whether the current sequence includes any operation.
     pub(super) has_performed_io: bool,
     pub(super) stalled_until: u64,
     pub(super) read_only: bool,
+    /// The file whose next sync misdirects a page.
     pub(super) misdirect_target: Option<u32>,
-    /// The files that have had a misdirected write, once for each.
+    /// The affected file of each misdirected write.
     pub(super) misdirected_files: Vec<u32>,
     pub(super) trace_hash: u64,
 }
@@ -93,14 +95,14 @@ impl DiskState {
         }
     }
 
-    /// Drops the undo information of operations that are done at `now`.
+    /// Drops the undo entries of the operations that have completed by `now`.
     pub(super) fn prune_undo_log(&mut self, now: u64) {
         while self.undo_log.front().is_some_and(|entry| entry.end <= now) {
             self.undo_log.pop_front();
         }
     }
 
-    /// A file as it is at `now`, without operations that end later.
+    /// Returns the state of a file at `now`, without the operations that complete later.
     pub(super) fn file_at(&self, file_id: u32, now: u64) -> FileState {
         let index = file_id as usize;
         let mut files = vec![FileState::default(); index + 1];
@@ -113,7 +115,7 @@ impl DiskState {
         files.swap_remove(index)
     }
 
-    /// The directories as they are at `now`, without operations that end later.
+    /// Returns the directories at `now`, without the operations that complete later.
     pub(super) fn directories_at(&self, now: u64) -> Vec<DirState> {
         let mut directories = self.directories.clone();
         let completes_later =
@@ -125,7 +127,7 @@ impl DiskState {
         directories
     }
 
-    /// The file that has this path on the device at `now`.
+    /// Returns the id of the file that `path` durably refers to at `now`.
     pub(super) fn find_on_device(&self, path: &Path, now: u64) -> io::Result<u32> {
         let name = path.file_name().and_then(|name| name.to_str());
         let parent = self.directories_at(now);
@@ -134,8 +136,8 @@ impl DiskState {
         file_id.ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
-    /// Lets the time of an operation pass. It can't begin before `ready_at`. An error is a fault of
-    /// the disk.
+    /// Advances the time by the duration of one operation, which can't start before `ready_at`. An
+    /// error is an injected fault. `target_id` only feeds the trace hash.
     pub(super) fn simulate_io(
         &mut self,
         kind: IoKind,
@@ -180,12 +182,13 @@ impl DiskState {
         Ok(TimeSpan { start, end })
     }
 
-    /// The same for an operation on a file, which waits for the earlier ones on that file.
+    /// Like `simulate_io`, for an operation on a file, which waits for the earlier operations on
+    /// that file.
     pub(super) fn simulate_file_io(&mut self, kind: IoKind, file_id: u32) -> io::Result<TimeSpan> {
         self.simulate_io(kind, self.files[file_id as usize].busy_until, u64::from(file_id))
     }
 
-    /// The same for an operation on the directory `dir_id`, and on one of its files if there is one.
+    /// Like `simulate_io`, for an operation on a directory and optionally on one of its files.
     pub(super) fn simulate_dir_io(
         &mut self,
         kind: IoKind,
@@ -200,7 +203,7 @@ impl DiskState {
         )
     }
 
-    /// Adds a number to the hash of everything that happened.
+    /// Mixes a value into the hash of everything that has happened.
     pub(super) fn update_trace_hash(&mut self, value: u64) {
         let mixed = (self.trace_hash ^ value).wrapping_mul(SplitMix64::GAMMA);
         self.trace_hash = mixed ^ (mixed >> 29);
@@ -218,21 +221,21 @@ impl DiskState {
         position.map(|dir_id| dir_id as u32).ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
-    /// Splits a path into its directory and the name.
+    /// Splits a path into the id of its parent directory and its file name.
     pub(super) fn split_path(&self, path: &Path) -> io::Result<(u32, String)> {
         let parent = path.parent().ok_or(io::ErrorKind::InvalidInput)?;
         let name = path.file_name().ok_or(io::ErrorKind::InvalidInput)?;
         Ok((self.find_directory(parent)?, name.to_string_lossy().into_owned()))
     }
 
-    /// The file that has this path for programs.
+    /// Returns the id of the file that programs see at `path`.
     pub(super) fn find_file(&self, path: &Path) -> io::Result<u32> {
         let (dir_id, name) = self.split_path(path)?;
         let file_id = self.directories[dir_id as usize].entries.get(&name).copied();
         file_id.ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
-    /// Changes several names of a directory in one step.
+    /// Changes several entries of a directory atomically.
     pub(super) fn change_entries(&mut self, dir_id: u32, span: TimeSpan, change: DirChange) {
         let dir = &mut self.directories[dir_id as usize];
         dir.busy_until = span.end;
@@ -240,7 +243,7 @@ impl DiskState {
         self.record_undo(span, UndoAction::DirUpdate { dir_id, before });
     }
 
-    /// Makes the names of the directory `dir_id` durable.
+    /// Makes the entries of a directory durable.
     pub(super) fn sync_entries(&mut self, dir_id: u32, span: TimeSpan) {
         let directory = &mut self.directories[dir_id as usize];
         directory.busy_until = span.end;
@@ -261,7 +264,8 @@ impl DiskState {
         file_id
     }
 
-    /// Frees the files that have no name and no handle, and that no crash can bring back.
+    /// Frees the files that have no directory entry and no handle, and that no crash can bring
+    /// back.
     pub(super) fn collect_garbage(&mut self) {
         let mut is_live: Vec<bool> = self.files.iter().map(|file| file.handle_count > 0).collect();
         let mut mark_live = |file: &u32| is_live[*file as usize] = true;
@@ -297,7 +301,8 @@ impl DiskState {
         self.files.iter().map(|file| file.len.next_multiple_of(PAGE_SIZE as u64)).sum()
     }
 
-    /// Whether there is no space for this many more bytes.
+    /// Whether allocating `additional_bytes` fails, either because of the capacity or as an
+    /// injected fault.
     pub(super) fn is_out_of_space(&mut self, additional_bytes: u64) -> bool {
         if self.faults.capacity_bytes < u64::MAX {
             self.collect_garbage();
@@ -310,7 +315,7 @@ impl DiskState {
         is_full
     }
 
-    /// The files that programs see, each with its directory and name.
+    /// Returns the directory, name and id of each file that programs see.
     pub(super) fn visible_files(&self) -> impl Iterator<Item = (&Path, &str, u32)> {
         let directories = self.directories.iter().filter(|directory| directory.exists);
         directories.flat_map(|dir| {

@@ -1,9 +1,9 @@
-//! Undoes operations that would have ended after a crash.
+//! The undo log, with which a crash reverts the disk operations that would have completed after it.
 
 use super::directory::{DirChange, DirEntries, DirState};
 use super::file::{FileState, PAGE_SIZE, Page};
 
-/// An operation that was carried out, and how to undo it.
+/// An executed operation: when it ran, and how to undo it.
 #[derive(Clone, Debug)]
 pub(super) struct UndoEntry {
     pub(super) start: u64,
@@ -13,20 +13,21 @@ pub(super) struct UndoEntry {
 
 #[derive(Clone, Debug)]
 pub(super) enum UndoAction {
-    /// Bytes were stored. `masks` are the masks of each touched page before: dirty, stale.
+    /// Bytes were written to the cache. `masks` holds the previous `(dirty, stale)` masks of each
+    /// touched page.
     Write { file_id: u32, offset: u64, old_bytes: Vec<u8>, masks: Vec<(u8, u8)>, grew: bool },
     /// Dirty sectors were written to the device, or pages were changed in another way.
     PageUpdate { file_id: u32, before: Vec<(u32, Page)>, had_writeback_error: bool },
-    /// The same for the fast case: the masks of each page before (dirty, bad), and the
-    /// device's bytes in the dirty sectors.
+    /// A cheaper form of `PageUpdate` for an ordinary sync. It saves only the previous
+    /// `[dirty, corrupt]` masks of each page, and the device's bytes in the dirty sectors.
     FileSync { file_id: u32, masks: Vec<(u32, [u8; 2])>, device_bytes: Vec<u8> },
-    /// The length of a file changed, or something rare happened to it.
+    /// The whole file was saved, because its length changed or a rare fault hit it.
     FileUpdate { file_id: u32, before: Box<FileState> },
-    /// Names were changed.
+    /// Directory entries were changed.
     DirUpdate { dir_id: u32, before: DirChange },
     /// A directory was synced.
     DirSync { dir_id: u32, durable: DirEntries, pending: Vec<DirChange> },
-    /// A directory was made.
+    /// A directory was created.
     CreateDir { dir_id: u32 },
 }
 
@@ -50,7 +51,8 @@ impl UndoAction {
         )
     }
 
-    /// Undoes the operation. Of a plain store, the first `keep_len` bytes stay.
+    /// Undoes the operation. If it is a write that didn't extend the file, its first `keep_len`
+    /// bytes are kept.
     pub(super) fn apply(
         self,
         files: &mut [FileState],
@@ -111,7 +113,7 @@ impl UndoAction {
     }
 }
 
-/// Restores what was there before a store, except for its first `keep_len` bytes.
+/// Restores the bytes that a write replaced, except for the first `keep_len` bytes.
 fn undo_write(
     file: &mut FileState,
     offset: u64,

@@ -1,4 +1,4 @@
-//! What can happen to a node.
+//! The events that the model checker can apply to a node.
 
 use std::rc::Rc;
 
@@ -7,73 +7,76 @@ use raft_model::{Member, MemberRole, Message, MessageBody, NodeId};
 
 use crate::script::{ScriptHost, member_info};
 
-/// Messages from one node to another that arrive together, in one turn of the receiver.
+/// Messages from one node to another that arrive together, in one event loop iteration of the
+/// receiver.
 pub(super) type Packet = Rc<[Message]>;
 
-/// Something that can happen to a node in one step.
+/// An event that happens to one node in one step of the search.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) enum ModelEvent {
     /// A packet arrives.
     Deliver {
-        /// Its number among all packets.
+        /// The id of the interned packet.
         packet_id: u32,
-        /// Whether the node has heard no leader for an election timeout by then.
+        /// Whether an election timeout passes without leader contact before the packet arrives.
         after_leader_timeout: bool,
         /// How the packet arrives.
         mode: DeliveryMode,
     },
-    /// A packet is lost.
+    /// The packet with this id is lost.
     Lose(u32),
-    /// The next deadline of the node has come.
+    /// The node's next deadline expires.
     Timeout,
-    /// The connection to the node's leader ends and its port refuses, whether or not it runs.
+    /// The connection to the node's leader closes and the leader's port rejects connections,
+    /// whether or not the leader is running.
     PortClosed,
-    /// The first writes that wait are durable.
+    /// This many of the oldest pending writes become durable.
     Persist(u8),
-    /// Term and vote of all writes are durable, but there is no room on the disk for entries yet.
+    /// The term and vote of all pending writes become durable, but the disk has no space for
+    /// entries yet.
     PersistHardState,
-    /// The node crashes and starts again.
+    /// The node crashes and restarts.
     Restart {
-        /// How many of the writes that wait were durable.
+        /// The number of pending writes that became durable before the crash.
         durable_writes: u8,
-        /// Whether term and vote of the next one were durable too.
+        /// Whether the term and vote of the next pending write also became durable.
         keeps_next_hard_state: bool,
     },
     /// Entries that a member needs were read from disk.
     ReadLog,
     /// A client proposes an entry.
     Propose,
-    /// A client asks for the read with this number.
+    /// A client requests the read with this id.
     Read(u8),
-    /// Leadership is to be transferred to this node.
+    /// A leadership transfer to this node is requested.
     TransferLeadership(u8),
-    /// The members are to be those of this set: bit 0 stands for node 1.
+    /// A membership change to this bit mask of voters is requested. Bit 0 is node 1.
     ChangeMembers(u8),
     /// The disk has been busy for an election timeout.
     DiskStall,
     /// The node takes a snapshot.
     TakeSnapshot,
-    /// The log is removed as far as the snapshots allow.
+    /// The log is compacted as far as the snapshots allow.
     Compact,
-    /// A chunk of a snapshot was read for a member.
+    /// A snapshot chunk was read for a member.
     ReadChunk,
-    /// A chunk of a snapshot that has arrived is stored.
+    /// A received snapshot chunk is stored.
     StoreChunk,
-    /// A snapshot that has arrived is verified and loaded.
+    /// A received snapshot is verified and loaded.
     LoadSnapshot,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) enum DeliveryMode {
-    /// As the next one of its sender.
+    /// The packet is the oldest one in flight from its sender.
     InOrder,
-    /// The same, and it will arrive once more.
+    /// Like `InOrder`, but the packet stays in flight and can arrive again.
     Duplicated,
-    /// Before the others that its sender has sent earlier.
+    /// The packet overtakes earlier packets from its sender.
     Reordered,
 }
 
-/// The events of which a scope allows only so many.
+/// The kinds of events whose number a scope limits.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum LimitKind {
     Loss,
@@ -92,11 +95,10 @@ pub(super) enum LimitKind {
     Snapshot,
 }
 
-/// How many kinds of limited events there are.
 pub(super) const LIMIT_KIND_COUNT: usize = LimitKind::Snapshot as usize + 1;
 
 impl ModelEvent {
-    /// Which limit the event counts towards at this node.
+    /// Returns the limit that the event counts towards when it happens to `host`, if any.
     pub(super) fn limit_kind(self, host: &ScriptHost) -> Option<LimitKind> {
         Some(match self {
             ModelEvent::Deliver { mode: DeliveryMode::Duplicated, .. } => LimitKind::Duplicate,
@@ -123,7 +125,8 @@ impl ModelEvent {
         })
     }
 
-    /// The event as far as the node can tell, which knows nothing of other packets in flight.
+    /// Removes the details that the node can't observe, since it knows nothing of other packets in
+    /// flight.
     pub(super) const fn normalize(self) -> ModelEvent {
         match self {
             ModelEvent::Deliver { packet_id, after_leader_timeout, .. } => {
@@ -134,7 +137,7 @@ impl ModelEvent {
         }
     }
 
-    /// Gives the event to the node. Its outputs must still be carried out.
+    /// Applies the event to the node. The caller must then process the node's outputs.
     pub(super) fn apply(self, host: &mut ScriptHost, packets: &[Packet]) {
         let token = RequestToken(0);
         match self {
@@ -187,17 +190,18 @@ impl ModelEvent {
     }
 }
 
-/// The leader that a node follows.
+/// Returns the leader that the node follows, if any.
 pub(super) fn followed_leader(host: &ScriptHost) -> Option<Member> {
     host.raft().term_and_leader().1.filter(|leader| *leader != host.local_member())
 }
 
-/// The node ids of a set.
+/// Returns the node ids in a bit mask, in which bit 0 is node 1.
 pub(super) fn node_ids_in_mask(mask: u8) -> impl Iterator<Item = u16> {
     (0..8).filter(move |bit| mask >> bit & 1 == 1).map(|bit| bit + 1)
 }
 
-/// Whether a message may be answered differently once the node has heard no leader for a while.
+/// Whether the node may respond differently to a message after an election timeout without leader
+/// contact.
 pub(super) fn depends_on_leader_timeout(host: &ScriptHost, message: &Message) -> bool {
     let is_vote_request = matches!(
         message.body,

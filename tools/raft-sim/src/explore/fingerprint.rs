@@ -1,8 +1,10 @@
-//! Recognises nodes and messages that can't be told apart by anything that may follow.
+//! Hashes node states and messages so that those whose future behaviour is the same get the same
+//! fingerprint.
 //!
-//! The `Debug` output of the core names every field of its state, so a field that is added later
-//! counts without a change here. What is left out is listed in [`ALWAYS_IGNORED_FIELDS`]. Times count by their
-//! distance from now.
+//! The hash is computed from the core's `Debug` output, which names every field of its state, so
+//! new fields are covered without a change here. The fields in [`ALWAYS_IGNORED_FIELDS`] are
+//! skipped by name, so that list and the ones below it must follow any rename. Times are hashed
+//! relative to the current time.
 
 use std::fmt::Write;
 use std::iter::Peekable;
@@ -14,7 +16,7 @@ use raft_model::{AppendEntries, Hash128, LogId, Message, MessageBody, Time};
 use super::scope::Scope;
 use crate::script::{PendingWrite, ScriptDisk, ScriptHost, StoredEntry};
 
-/// Fields of the core and of messages that influence nothing but log time, log lines, and the
+/// Fields of the core and of messages that affect only log time, log lines, and the sequence
 /// numbers of later writes and reads.
 const ALWAYS_IGNORED_FIELDS: &[&str] = &[
     "clock",
@@ -33,17 +35,17 @@ const ALWAYS_IGNORED_FIELDS: &[&str] = &[
 /// Fields that only matter with leases.
 const LEASE_FIELDS: &[&str] = &["lease_granted_until", "round_start_times", "node_started_at"];
 
-/// Fields of a leader that only matter if leadership is transferred or members change.
+/// Leader fields that only matter for leadership transfers and membership changes.
 const TRANSFER_AND_MEMBERSHIP_FIELDS: &[&str] =
     &["leadership_readiness", "catch_up_round", "has_responded_in_term"];
 
 /// Fields that only matter if clients read.
 const READ_FIELDS: &[&str] = &["round"];
 
-/// Fields that only matter if time passes while a node leads.
+/// Fields that only matter if time passes while a node is the leader.
 const HEARTBEAT_FIELDS: &[&str] = &["last_advanced_at"];
 
-/// The names of the fields that matter to nothing in this scope.
+/// Returns the names of the fields that have no effect in this scope.
 pub(super) fn ignored_fields(scope: &Scope) -> Vec<&'static str> {
     let has_changes = scope.membership_changes > 0 || scope.setup.contains("members");
     let has_changes = has_changes || scope.transfers > 0 || scope.stalls > 0;
@@ -62,7 +64,7 @@ pub(super) fn ignored_fields(scope: &Scope) -> Vec<&'static str> {
         .collect()
 }
 
-/// The fingerprint of a node, whose outputs were all carried out.
+/// Returns the fingerprint of a node. All of its outputs must have been processed.
 pub(super) fn hash_host(host: &ScriptHost, ignored: &[&str]) -> u128 {
     let ScriptHost {
         disk,
@@ -114,7 +116,7 @@ pub(super) fn hash_host(host: &ScriptHost, ignored: &[&str]) -> u128 {
     hash_normalized(&text, ignored, host.now, host.config.election_timeout)
 }
 
-/// The fingerprint of other `Debug` output, whose times are by the clock of `host`.
+/// Returns the fingerprint of arbitrary `Debug` output whose times are from the clock of `host`.
 pub(super) fn hash_text(text: &str, ignored: &[&str], host: &ScriptHost) -> u128 {
     hash_normalized(text, ignored, host.now, host.config.election_timeout)
 }
@@ -127,7 +129,7 @@ pub(super) fn hash_packet(packet: &[Message], ignored: &[&str]) -> u128 {
 
 fn hash_message(message: &Message, ignored: &[&str]) -> u128 {
     let mut text = format!("{message:?}");
-    // A batch only shows its first and its last entry.
+    // The `Debug` output of a batch includes only its first and last entry.
     if let MessageBody::Append(AppendEntries { batch: Some(batch), .. }) = &message.body {
         for entry in batch.iter() {
             let payload_hash = Hash128::new().bytes(entry.payload()).finish();
@@ -137,7 +139,7 @@ fn hash_message(message: &Message, ignored: &[&str]) -> u128 {
     hash_normalized(&text, ignored, Time::ZERO, Duration::ZERO)
 }
 
-/// The id of each entry, and the hash of its payload.
+/// Returns the id and the payload hash of each entry.
 fn entry_digests(entries: &[StoredEntry]) -> Vec<(LogId, u128)> {
     let hash = |payload: &[u8]| Hash128::new().bytes(payload).finish();
     entries.iter().map(|entry| (entry.header.id, hash(&entry.payload))).collect()
@@ -187,8 +189,8 @@ fn skip_value(input: &mut Peekable<Bytes<'_>>) {
     }
 }
 
-/// Reads a point in time, in nanoseconds. It is shown like a duration in seconds, but one that is
-/// longer than any (see [`ScriptHost::now`]).
+/// Parses a timestamp into nanoseconds. A timestamp is formatted like a duration in seconds, but is
+/// larger than any real duration (see [`ScriptHost::now`]).
 fn parse_timestamp(token: &str) -> Option<u64> {
     let seconds = token.strip_suffix('s')?;
     let (integer, fraction) = seconds.split_once('.').unwrap_or((seconds, ""));
@@ -199,14 +201,14 @@ fn parse_timestamp(token: &str) -> Option<u64> {
     Some(integer.parse::<u64>().ok()? * 1_000_000_000 + nanoseconds)
 }
 
-/// The time from or until now. All times more than an election timeout away are alike, because no
-/// rule of the core distinguishes them, and because later deadlines are drawn at random.
+/// Returns `time - now`, clamped. All times more than an election timeout away are equivalent,
+/// because no rule of the core distinguishes them, and because later deadlines are random.
 fn relative_time(time: u64, now: Time, election_timeout: Duration) -> i64 {
     let bound = i64::try_from(election_timeout.as_nanos()).unwrap_or(i64::MAX - 1) + 1;
     (time as i64 - now.as_nanos() as i64).clamp(-bound + 1, bound)
 }
 
-/// Whether this is a log time, such as `t120`.
+/// Whether `token` is a log time, such as `t120`.
 fn is_log_time(token: &str) -> bool {
     let digits = token.strip_prefix('t');
     digits.is_some_and(|digits| digits.bytes().all(|byte| byte.is_ascii_digit()))

@@ -1,7 +1,8 @@
-//! The states of nodes together with the packets in flight to them.
+//! Interns *local states*, and caches the transitions between them. A local state is the state of
+//! one node together with its *inbox*, the packets in flight to it.
 //!
-//! The packets of one sender are in the order in which they were sent. Packets that can't change
-//! anything any more are forgotten.
+//! The packets of each sender are kept in the order in which they were sent. Packets that can no
+//! longer have any effect are discarded.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -13,10 +14,10 @@ use super::event::{DeliveryMode, LimitKind, ModelEvent};
 use super::node_states::{Interner, NodeStateCache, NodeStateId};
 use super::scope::Scope;
 
-/// The number of a node's state with its messages.
+/// Identifies a local state.
 pub(super) type LocalStateId = u32;
 
-/// Something that can happen at a place.
+/// An event that is possible in a local state, and its effect or the violation that it triggers.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Transition {
     pub(super) event: ModelEvent,
@@ -24,7 +25,8 @@ pub(super) struct Transition {
     pub(super) outcome: Result<TransitionEffect, Rc<str>>,
 }
 
-/// The outcome of a move. `mail` and `answers` are numbers as in [`super::node_states::Step`].
+/// The effect of a transition. `outbox_id` and `reads_id` are ids as in
+/// [`super::node_states::NodeTransition`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct TransitionEffect {
     pub(super) next: LocalStateId,
@@ -41,7 +43,7 @@ pub(super) struct LocalStateCache {
     enqueue_cache: HashMap<(LocalStateId, u32), LocalStateId>,
 }
 
-/// The packets that are still in flight after an event.
+/// Returns the packets that are still in flight after an event.
 fn inbox_after(inbox: &[u32], event: ModelEvent) -> Vec<u32> {
     let removed_id = match event {
         ModelEvent::Deliver {
@@ -75,7 +77,8 @@ impl LocalStateCache {
         self.states[local_id as usize].0
     }
 
-    /// The number of a node with these packets in flight to it, without those that are spent.
+    /// Returns the id of the local state with this node state and inbox, after discarding obsolete
+    /// packets.
     pub(super) fn intern(
         &mut self,
         node_state_id: NodeStateId,
@@ -92,7 +95,8 @@ impl LocalStateCache {
         id
     }
 
-    /// The place once this mail is in flight. Only packets to this node count.
+    /// Adds the packets of an outbox that are addressed to this node to its inbox, and returns the
+    /// new local state.
     pub(super) fn enqueue(&mut self, local_id: LocalStateId, outbox_id: u32) -> LocalStateId {
         if let Some(cached) = self.enqueue_cache.get(&(local_id, outbox_id)) {
             return *cached;
@@ -108,7 +112,7 @@ impl LocalStateCache {
         next
     }
 
-    /// All messages in flight to these places.
+    /// Returns all messages in the inboxes of these local states.
     pub(super) fn in_flight(&self, local_ids: &[LocalStateId]) -> Vec<Message> {
         let inboxes =
             local_ids.iter().map(|local_id| self.inboxes.get(self.states[*local_id as usize].1));
@@ -116,8 +120,8 @@ impl LocalStateCache {
         packets.flat_map(|packet| self.nodes.packet(*packet).iter().cloned()).collect()
     }
 
-    /// Everything that can happen at a place and changes anything. Of several events with the same
-    /// outcome, the first one counts.
+    /// Returns the transitions from a local state that have any effect. If several events have the
+    /// same effect, only the first is kept.
     pub(super) fn transitions(&mut self, local_id: LocalStateId) -> Rc<[Transition]> {
         if let Some(cached) = &self.transitions[local_id as usize] {
             return Rc::clone(cached);

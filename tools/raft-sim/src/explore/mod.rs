@@ -1,8 +1,10 @@
-//! Explores every state that a small cluster of consensus cores can reach.
+//! A model checker that explores every state that a small cluster of consensus cores can reach.
 //!
-//! The nodes are those of the [scripts](crate::script): the core itself, on a disk and a network
-//! that are plain data. Instead of drawing what happens next, the explorer tries everything that
-//! can happen, and visits each state once. So what it doesn't find within a [`Scope`] isn't there.
+//! The nodes are the same as in [scripts](crate::script): the real core (the Raft state machine),
+//! with a disk and a network that are plain data. Instead of choosing the next event at random, the
+//! model checker tries every possible event, and visits each state once. So the search is
+//! exhaustive within a [`Scope`], which defines the initial cluster and limits the number of
+//! events.
 
 mod event;
 mod fingerprint;
@@ -21,26 +23,26 @@ pub use self::named_scopes::{NamedScope, predefined_scopes};
 pub use self::scope::Scope;
 use crate::script;
 
-/// How long to explore.
+/// The state limit and the progress callback of an exploration.
 pub struct ExploreOptions<'a> {
-    /// The most states to visit.
+    /// The maximum number of states to visit.
     pub max_states: usize,
-    /// Called once for each million visited states.
+    /// Called once per million visited states.
     pub on_progress: &'a dyn Fn(&ExploreReport),
 }
 
-/// What was explored.
+/// The statistics of an exploration.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ExploreReport {
-    /// How many states of the cluster were reached.
+    /// The number of cluster states that were reached.
     pub states: usize,
-    /// How many of them were visited, so that everything was tried that can happen there.
+    /// The number of reached states in which every possible event was tried.
     pub visited: usize,
-    /// How many steps between them were taken.
+    /// The number of transitions taken between cluster states.
     pub steps: u64,
-    /// How many states single nodes had.
+    /// The number of distinct states of individual nodes.
     pub node_states: usize,
-    /// How often the core ran.
+    /// The number of times that the core was run.
     pub core_runs: usize,
 }
 
@@ -52,20 +54,21 @@ impl ExploreReport {
     }
 }
 
-/// A check that has failed.
+/// A violation, and the trace that leads to it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Counterexample {
-    /// What is wrong.
+    /// A description of the violation.
     pub message: String,
-    /// The shortest way there, as a script for `tests/data/scripts`. After a rollback it has only comments.
+    /// The shortest trace, as a script for `tests/data/scripts`. For a rollback scope, the script
+    /// contains only comments.
     pub script: String,
 }
 
-/// Explores a scope. Stops at the first finding.
+/// Explores a scope, and stops at the first violation.
 ///
 /// # Panics
 ///
-/// If the scope has a [problem](Scope::validation_error).
+/// If the scope is [invalid](Scope::validation_error).
 pub fn explore(
     scope: &Scope,
     options: &ExploreOptions<'_>,
@@ -83,8 +86,8 @@ pub fn explore(
     }
 }
 
-/// Runs a script and returns it with the output of its commands. The error says which command can't
-/// be carried out.
+/// Runs a script and returns it together with the output of its commands. The error identifies the
+/// command that failed.
 pub fn run_script(text: &str) -> Result<String, String> {
     panics::catch_panic(|| script::run(text))
 }

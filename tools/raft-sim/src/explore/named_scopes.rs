@@ -1,26 +1,27 @@
-//! The scopes that have names.
+//! The predefined scopes of `raft-sim explore`. Each defines an initial cluster and limits the
+//! events to explore.
 
 use super::scope::Scope;
 
-/// A scope that `raft-sim explore` knows by its name.
+/// A scope that can be selected by name in `raft-sim explore`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NamedScope {
-    /// Its name.
+    /// The name used on the command line.
     pub name: &'static str,
-    /// What it is about.
+    /// A one-line description, printed by `--list`.
     pub description: &'static str,
     /// The scope itself.
     pub scope: Scope,
 }
 
-/// A leader of term 1 whose first entry all nodes have committed.
+/// Node 1 becomes the leader of term 1, and all nodes commit its first entry.
 const ELECT_LEADER: &[&str] =
     &["quietly campaign 1", "quietly stabilize", "quietly tick 1 20ms", "quietly stabilize"];
 
-/// The same, and two more entries that only the leader has.
+/// The leader appends two entries that no other node receives.
 const APPEND_UNREPLICATED: &[&str] = &["cut 1", "quietly propose 1 x y", "persist 1", "heal 1"];
 
-/// Node 3 lacks entries that the leader's log no longer holds.
+/// Node 3 lacks entries that the leader has compacted.
 const COMPACT_PAST_FOLLOWER: &[&str] = &[
     "cut 3",
     "quietly propose 1 a",
@@ -34,22 +35,23 @@ const COMPACT_PAST_FOLLOWER: &[&str] = &[
     "connect 1 3",
 ];
 
-/// The leader replaces itself by node 4.
+/// The leader replaces itself with node 4.
 const REPLACE_LEADER: &[&str] = &["quietly members 1 voters=2,3,4", "quietly stabilize 1 4"];
 
-/// Node 1 leads four nodes, and has begun to remove node 4 when it is cut off. From then on it only
-/// reaches node 2, and node 3 only node 4.
+/// Node 1 leads four nodes, and has started to remove node 4 when it is partitioned. From then on
+/// it reaches only node 2, and node 3 reaches only node 4.
 const PARTITION_DURING_REMOVAL: &[&str] =
     &["cut 1", "quietly members 1 voters=1,2,3", "persist 1", "heal 1", "cut 1-3 1-4 2-3"];
 
-/// The leader replaces node 3 by node 4, which has caught up. Nodes 2 and 3 know nothing of it yet.
+/// The leader replaces node 3 with node 4, which has caught up. Nodes 2 and 3 haven't received the
+/// change yet.
 const REPLACE_FOLLOWER: &[&str] = &["quietly members 1 voters=1,2,4", "quietly stabilize 1 4"];
 
 fn setup_script(cluster_args: &str, commands: &[&[&str]]) -> String {
     format!("cluster {cluster_args} election=40ms\n\n{}", commands.concat().join("\n\n"))
 }
 
-/// All scopes with names.
+/// Returns all predefined scopes.
 #[must_use]
 pub fn predefined_scopes() -> Vec<NamedScope> {
     let fresh = Scope::two_elections();
@@ -69,7 +71,7 @@ pub fn predefined_scopes() -> Vec<NamedScope> {
     .concat()
 }
 
-/// An old image of a node, with the rules that protect against it.
+/// Scopes in which a node restarts from an old disk image, to test the rollback protocol.
 fn rollback_scopes() -> Vec<NamedScope> {
     let base =
         Scope { elections: 1, crashes: 1, recovery_interval: 5, ..Scope::with_setup("cluster 3") };
@@ -92,7 +94,7 @@ fn rollback_scopes() -> Vec<NamedScope> {
     ]
 }
 
-/// Elections, crashes and logs that differ.
+/// Scopes for elections, crashes and diverging logs.
 fn election_scopes(fresh: &Scope, with_leader: &Scope) -> Vec<NamedScope> {
     vec![
         NamedScope {
@@ -138,7 +140,8 @@ fn election_scopes(fresh: &Scope, with_leader: &Scope) -> Vec<NamedScope> {
     ]
 }
 
-/// Followers that don't wait for the timeout, although their leader may still run.
+/// Scopes in which followers don't wait for the election timeout, although their leader may still
+/// be running.
 fn closed_port_scopes() -> Vec<NamedScope> {
     let connect_followers: &[&str] = &["connect 2 3", "connect 3 2"];
     let scope = |cluster_args| Scope {
@@ -160,7 +163,7 @@ fn closed_port_scopes() -> Vec<NamedScope> {
     ]
 }
 
-/// What clients and disks do to a leader.
+/// Scopes for client requests and disk faults.
 fn request_scopes(with_leader: &Scope) -> Vec<NamedScope> {
     vec![
         NamedScope {
@@ -194,7 +197,7 @@ fn request_scopes(with_leader: &Scope) -> Vec<NamedScope> {
     ]
 }
 
-/// Changes of members.
+/// Scopes for membership changes.
 fn membership_scopes(fresh: &Scope, with_leader: &Scope) -> Vec<NamedScope> {
     vec![
         NamedScope {
@@ -269,7 +272,7 @@ fn membership_scopes(fresh: &Scope, with_leader: &Scope) -> Vec<NamedScope> {
     ]
 }
 
-/// Snapshots and removed entries.
+/// Scopes for snapshots and log compaction.
 fn snapshot_scopes(with_leader: &Scope) -> Vec<NamedScope> {
     vec![
         NamedScope {

@@ -1,8 +1,8 @@
-//! The states that single nodes reach, and what each event makes of them.
+//! Interns the states that individual nodes reach, and caches the transitions between them.
 //!
-//! A step of a cluster changes one node, and what the core does depends on that node alone. So the
-//! core runs once for each state of a node and each event, however many states of the cluster
-//! contain them.
+//! A step of the cluster changes one node, and the core's behaviour depends only on that node. So
+//! the core runs once per node state and event, no matter how many cluster states contain that node
+//! state.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -22,35 +22,35 @@ use super::panics::catch_panic;
 use super::scope::Scope;
 use crate::script::{ScriptHost, StoredEntry, find_durability_violation};
 
-/// The number of a node's state, across all nodes.
+/// Identifies a node state. Ids are unique across all nodes.
 pub(super) type NodeStateId = u32;
 
-/// What the checks need to know of a node.
+/// The parts of a node's state that the safety checks need.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct NodeView {
-    /// The number of the node, from 0.
+    /// The zero-based index of the node.
     pub(super) node_index: u8,
     pub(super) term: Term,
     pub(super) is_leader: bool,
     pub(super) log: PackedLog,
-    /// The log that is durable.
     pub(super) durable_log: PackedLog,
     pub(super) commit: Index,
-    /// The outgoing and the incoming voters of the configuration in force. Bit 0 is node 1.
+    /// Bit masks of the outgoing and the incoming voters of the active configuration. Bit 0 is
+    /// node 1.
     pub(super) voters: [u8; 2],
 }
 
-/// The outcome of an event.
+/// The result of applying an event to a node state.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) struct NodeTransition {
     pub(super) next: NodeStateId,
-    /// The packets that were sent, as a number for [`NodeStateCache::outbox`].
+    /// The packets that were sent, as an id for [`NodeStateCache::outbox`].
     pub(super) outbox_id: u32,
-    /// The reads that were answered, as a number for [`NodeStateCache::read_outcomes`].
+    /// The reads that completed, as an id for [`NodeStateCache::read_outcomes`].
     pub(super) reads_id: u32,
 }
 
-/// A read that was answered: its number and the index, or `None` if it was refused.
+/// A completed read: its id, and its read index or `None` if it was rejected.
 pub(super) type ReadOutcome = (u8, Option<Index>);
 
 struct NodeState {
@@ -58,12 +58,12 @@ struct NodeState {
     view: NodeView,
 }
 
-/// All states of nodes and all packets that were reached so far.
+/// All node states, packets and transitions that have been reached so far.
 pub(super) struct NodeStateCache {
     scope: Scope,
     /// Links that lose all messages.
     cut_links: BTreeSet<(u16, u16)>,
-    /// Fields that make no difference.
+    /// The fields that fingerprints leave out.
     ignored_fields: Vec<&'static str>,
     states: Vec<NodeState>,
     state_ids: HashMap<u128, NodeStateId>,
@@ -74,7 +74,7 @@ pub(super) struct NodeStateCache {
     read_outcomes: Interner<Vec<ReadOutcome>>,
 }
 
-/// Values with numbers. The default value has the number 0.
+/// Assigns an id to each distinct value. The default value has id 0.
 pub(super) struct Interner<T> {
     values: Vec<Rc<T>>,
     ids: HashMap<Rc<T>, u32>,
@@ -124,7 +124,7 @@ impl NodeStateCache {
         self.states.len()
     }
 
-    /// How often the core ran.
+    /// Returns the number of times that the core was run.
     pub(super) fn core_runs(&self) -> usize {
         self.transitions.len()
     }
@@ -149,7 +149,7 @@ impl NodeStateCache {
         self.read_outcomes.get(id)
     }
 
-    /// The number of a node's state. All outputs must have been carried out.
+    /// Returns the id of a node's state. All of the node's outputs must have been processed.
     pub(super) fn intern_state(&mut self, host: ScriptHost) -> NodeStateId {
         let fingerprint = fingerprint::hash_host(&host, &self.ignored_fields);
         let next_id = self.states.len() as NodeStateId;
@@ -160,7 +160,8 @@ impl NodeStateCache {
         id
     }
 
-    /// The number of these messages of one node, as packets. Zero if there are none.
+    /// Groups the messages that one node sent into packets, and returns the id of the packet list,
+    /// which is 0 if it is empty.
     pub(super) fn intern_outbox(&mut self, sent: Vec<Message>) -> u32 {
         let mut packets: Vec<Vec<Message>> = Vec::new();
         let is_cut =
@@ -186,7 +187,7 @@ impl NodeStateCache {
         id
     }
 
-    /// What the event makes of the node, or the reason why that is a finding.
+    /// Returns the transition that an event causes, or the violation that it triggers.
     pub(super) fn transition(
         &mut self,
         state_id: NodeStateId,
@@ -209,7 +210,7 @@ impl NodeStateCache {
         transition
     }
 
-    /// Whether a packet can be forgotten, because it changes nothing at this node and never will: it
+    /// Whether a packet can be discarded because it has no effect on this node and never will: it
     /// belongs to an earlier term, or to an election that is over.
     pub(super) fn is_obsolete(&mut self, state_id: NodeStateId, packet_id: u32) -> bool {
         let term = self.view(state_id).term;
@@ -231,7 +232,7 @@ impl NodeStateCache {
         })
     }
 
-    /// The events that are possible at a node with these packets in flight to it.
+    /// Returns the events that are possible at a node with the packets in `inbox` in flight to it.
     pub(super) fn enabled_events(&self, state_id: NodeStateId, inbox: &[u32]) -> Vec<ModelEvent> {
         let host = self.host(state_id);
         let mut events = Vec::new();
@@ -297,7 +298,7 @@ impl NodeStateCache {
 
 type EventEffects = (ScriptHost, Vec<Message>, Vec<ReadOutcome>);
 
-/// Gives an event to a copy of the node, and carries out all outputs.
+/// Applies an event to a copy of the node, and processes all outputs.
 fn apply_event(
     before: &ScriptHost,
     event: ModelEvent,
@@ -343,7 +344,7 @@ fn apply_event(
     })
 }
 
-/// The last configuration in the log is in force.
+/// Checks that the active configuration is the last one in the log.
 fn check_configuration(host: &ScriptHost) {
     let is_configuration = |entry: &&StoredEntry| {
         matches!(entry.header.kind, EntryKind::BOOTSTRAP | EntryKind::CONFIGURATION)
@@ -357,7 +358,8 @@ fn check_configuration(host: &ScriptHost) {
     );
 }
 
-/// A node that hears a leader doesn't let a candidate change its term.
+/// Checks that a vote request doesn't change the term of a node that has recent contact with a
+/// leader.
 fn check_leader_stickiness(before: &ScriptHost, after: &ScriptHost, packet: &Packet) {
     let [message] = &packet[..] else { return };
     let (old_term, new_term) = (before.raft().hard_state().term, after.raft().hard_state().term);
@@ -372,7 +374,8 @@ fn check_leader_stickiness(before: &ScriptHost, after: &ScriptHost, packet: &Pac
     }
 }
 
-/// A closed port proves nothing: it neither ends the leader's term nor a lease grant.
+/// Checks that a closed port, which proves nothing about the leader, ends neither the leader's term
+/// nor a lease grant.
 fn check_closed_port(before: &ScriptHost, after: &ScriptHost) {
     let (old_term, new_term) = (before.raft().hard_state().term, after.raft().hard_state().term);
     assert!(
@@ -389,7 +392,8 @@ fn check_closed_port(before: &ScriptHost, after: &ScriptHost) {
     );
 }
 
-/// A member gets a vote once it has the log up to the configuration that let it join.
+/// Checks that a member becomes a voter only after it has replicated the log up to the
+/// configuration that added it.
 fn check_new_voters(leader: &ScriptHost, next: &Configuration) {
     let status = leader.raft().status();
     let join_index = leader.raft().committed_configuration().0;
@@ -400,7 +404,8 @@ fn check_new_voters(leader: &ScriptHost, next: &Configuration) {
     }
 }
 
-/// Whether a leader leads on although a majority of the others has more on its disks.
+/// Whether a leader has not started a transfer, although a majority of its peers have more durable
+/// entries than it has.
 fn should_transfer_leadership(host: &ScriptHost) -> bool {
     let status = host.raft().status();
     let peers_ahead =

@@ -1,17 +1,17 @@
-//! Logs as single numbers, which are quick to compare.
+//! Packs the terms of a short Raft log into one integer, so that logs are cheap to compare.
 
 use raft_model::{Index, LogId, Term};
 
-/// The longest log that an exploration can reach.
+/// The maximum length of a log in an exploration.
 pub(super) const MAX_ENTRIES: u64 = 16;
 
-/// The terms of a log's entries from the first one on, a byte for each: the term plus one, or 0
-/// after the end.
+/// The terms of a log's entries, starting at index 1, with one byte per entry. Each byte is
+/// `term + 1`, or 0 past the end of the log.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default, Debug)]
 pub(super) struct PackedLog(u128);
 
 impl PackedLog {
-    /// The log with these entries, which must begin with the first one.
+    /// Packs the given entry ids, which must start at index 1.
     ///
     /// # Panics
     ///
@@ -25,7 +25,7 @@ impl PackedLog {
         PackedLog(packed)
     }
 
-    /// The log without the entries above `last_index`.
+    /// Returns the log up to and including the entry at `last_index`.
     pub(super) fn prefix(self, last_index: Index) -> PackedLog {
         let end_bit = 1_u128.checked_shl(last_index.0 as u32 * 8);
         PackedLog(self.0 & end_bit.map_or(u128::MAX, |bit| bit - 1))
@@ -42,13 +42,13 @@ impl PackedLog {
         (byte as u64).checked_sub(1).map(Term)
     }
 
-    /// Whether this log begins with the entries of the other one.
+    /// Whether `other` is a prefix of this log.
     pub(super) fn starts_with(self, other: PackedLog) -> bool {
         self.prefix(other.last_index()) == other
     }
 
-    /// Whether both logs are the same up to the last entry that they have in common (log matching:
-    /// paper, figure 3).
+    /// Whether both logs are identical up to the last entry that they have in common (the Log
+    /// Matching property: Raft paper, figure 3).
     pub(super) fn satisfies_log_matching(self, other: PackedLog) -> bool {
         let min_last_index = self.last_index().min(other.last_index());
         let common = (1..=min_last_index.0)

@@ -1,17 +1,17 @@
-//! Turns a panic of the core into a finding.
+//! Catches panics of the consensus core, so that they can be reported as violations.
 
 use std::cell::RefCell;
 use std::panic::{self, AssertUnwindSafe};
 use std::sync::Once;
 
 thread_local! {
-    /// The message of the panic in the present attempt. `None` outside of attempts.
+    /// Receives the panic message during a call of `catch_panic`, and is `None` otherwise.
     static PANIC_MESSAGE: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
-/// Does something that may panic. Returns the panic's message in that case, without printing it.
+/// Runs `action`. If it panics, returns the panic message without printing it.
 ///
-/// This needs a build in which panics unwind. The release profile doesn't.
+/// This requires a build in which panics unwind, which they don't in the release profile.
 pub(crate) fn catch_panic<T>(action: impl FnOnce() -> T) -> Result<T, String> {
     static INSTALL_HOOK: Once = Once::new();
     INSTALL_HOOK.call_once(|| {

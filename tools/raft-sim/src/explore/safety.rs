@@ -1,4 +1,5 @@
-//! What has happened in a cluster, as far as the checks need it, and the checks.
+//! Checks Raft's safety properties after each step of an exploration, and tracks the history that
+//! these checks need.
 
 use raft_model::Index;
 
@@ -9,19 +10,19 @@ use super::packed_log::PackedLog;
 /// The highest term that an exploration can reach.
 pub(super) const MAX_TERM: usize = 7;
 
-/// The most reads.
+/// The maximum number of reads in an exploration.
 pub(super) const MAX_READS: usize = 2;
 
-/// What has happened on the way to a state of the cluster.
+/// A summary of the path that led to a cluster state.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default, Debug)]
 pub(super) struct SafetyHistory {
     /// All entries that were ever committed.
     committed: PackedLog,
-    /// The last one of them that was committed by then in each term.
+    /// For each term, the highest index that was newly committed in that term.
     commit_index_by_term: [u8; MAX_TERM + 1],
-    /// The number of the node that led each term, from 1. Zero if none did.
+    /// The id of each term's leader, or 0 if the term had none.
     leader_by_term: [u8; MAX_TERM + 1],
-    /// How many of the limited events have happened.
+    /// The number of events so far, for each kind that the scope limits.
     event_counts: [u8; LIMIT_KIND_COUNT],
     reads: [ReadStatus; MAX_READS],
 }
@@ -30,13 +31,13 @@ pub(super) struct SafetyHistory {
 enum ReadStatus {
     #[default]
     NotRequested,
-    /// The last entry that was committed when the client asked. The answer must include it.
+    /// Holds the commit index at the time of the request. The read must include that entry.
     Pending(u8),
     Completed,
 }
 
 impl SafetyHistory {
-    /// What these nodes know of the time before the exploration.
+    /// Derives the history before the exploration from the initial node states.
     pub(super) fn from_nodes(nodes: &[&NodeView]) -> SafetyHistory {
         let mut history = SafetyHistory::default();
         for node in nodes {
@@ -52,12 +53,13 @@ impl SafetyHistory {
         history
     }
 
-    /// How many events of this kind have happened.
+    /// Returns the number of events of this kind so far.
     pub(super) const fn event_count(&self, kind: LimitKind) -> u8 {
         self.event_counts[kind as usize]
     }
 
-    /// Counts an event. A read is asked for when all entries up to now are committed.
+    /// Counts an event. For a read, also records the current commit index, which the read must
+    /// include.
     pub(super) fn record_event(&mut self, kind: LimitKind) {
         if kind == LimitKind::Read {
             self.reads[usize::from(self.event_count(kind))] =
@@ -66,7 +68,8 @@ impl SafetyHistory {
         self.event_counts[kind as usize] += 1;
     }
 
-    /// Checks the answers to reads.
+    /// Checks that each completed read includes all entries that were committed before it was
+    /// requested.
     pub(super) fn check_read_results(&mut self, results: &[ReadOutcome]) -> Result<(), String> {
         for (read_id, index) in results {
             let read = &mut self.reads[usize::from(*read_id) - 1];
@@ -83,8 +86,8 @@ impl SafetyHistory {
         Ok(())
     }
 
-    /// Checks a cluster after a step of the node `after`, which was in the state `before`. `nodes` are
-    /// the nodes after the step.
+    /// Checks the cluster after one node has stepped from the state `before` to `after`. `nodes`
+    /// holds all nodes after the step.
     pub(super) fn check_step(
         &mut self,
         before: &NodeView,
@@ -119,7 +122,7 @@ impl SafetyHistory {
         if after.commit > before.commit { self.check_commit(before, after, nodes) } else { Ok(()) }
     }
 
-    /// The node has learned that more entries are committed.
+    /// Checks and records that a node's commit index has advanced.
     fn check_commit(
         &mut self,
         before: &NodeView,

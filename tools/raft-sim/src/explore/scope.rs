@@ -1,4 +1,4 @@
-//! How far an exploration goes.
+//! The scope of an exploration: its initial cluster, and the limits on each kind of event.
 
 use raft_consensus::Raft;
 
@@ -8,63 +8,67 @@ use super::panics::catch_panic;
 use super::safety::MAX_TERM;
 use crate::script::ScriptRunner;
 
-/// What an exploration begins with, and how much may happen. Within these limits, everything
-/// happens in every order.
+/// The initial cluster of an exploration, and the maximum number of events of each kind. Within
+/// these limits, every order of events is explored.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Scope {
-    /// The script that makes the cluster and brings it to where the exploration begins. Links that
-    /// it cuts stay cut.
+    /// The script that creates the cluster and brings it into its initial state. Links that the
+    /// script cuts stay cut.
     pub setup: String,
-    /// How often a node that doesn't lead waits in vain for a leader. In each term there is an
-    /// election at most, so this also limits the terms.
+    /// The maximum number of election timeouts. Each term has at most one election, so this also
+    /// limits the terms.
     pub elections: u8,
-    /// How often a follower loses the connection to its leader and finds its port closed.
+    /// The maximum number of times that a follower loses the connection to its leader and finds the
+    /// leader's port closed.
     pub closed_ports: u8,
-    /// Whether messages that a node sends to another one in the same turn arrive in one turn too, or
-    /// are lost together. They then count as one.
+    /// Whether the messages that one node sends to another in one event loop iteration are
+    /// delivered or lost together. They then count as one message.
     pub batch_messages: bool,
-    /// How many messages are lost. A link that stands still from some moment on costs nothing.
+    /// The maximum number of lost messages. A link that stalls forever doesn't count towards it.
     pub losses: u8,
-    /// How many messages arrive twice.
+    /// The maximum number of duplicated messages.
     pub duplicates: u8,
-    /// How many messages overtake earlier ones of the same sender.
+    /// The maximum number of messages that overtake earlier ones from the same sender.
     pub reorderings: u8,
-    /// How many entries clients propose.
+    /// The maximum number of entries that clients propose.
     pub entries: u8,
-    /// How many heartbeats leaders send, beyond the first one of each leader.
+    /// The maximum number of heartbeats, not counting each leader's first.
     pub heartbeats: u8,
-    /// How often a node crashes and starts again.
+    /// The maximum number of crashes, each followed by a restart.
     pub crashes: u8,
-    /// How many reads clients ask for.
+    /// The maximum number of client reads.
     pub reads: u8,
-    /// How often a leader is asked to transfer leadership.
+    /// The maximum number of leadership transfer requests.
     pub transfers: u8,
-    /// How often a leader is asked for one of the sets of members in `members`.
+    /// The maximum number of requests to change the membership to one of `voter_sets`.
     pub membership_changes: u8,
-    /// Sets of voters that may be asked for. Bit 0 stands for node 1.
+    /// The voter sets that may be requested, as bit masks. Bit 0 is node 1.
     pub voter_sets: Vec<u8>,
-    /// How often the disk of a leader stands still for an election timeout.
+    /// The maximum number of times that a leader's disk stalls for an election timeout.
     pub stalls: u8,
-    /// How often a disk has room for term and vote, but not for entries.
+    /// The maximum number of times that a disk has space for the term and vote, but not for
+    /// entries.
     pub full_disks: u8,
-    /// How many snapshots are taken.
+    /// The maximum number of snapshots.
     pub snapshots: u8,
-    /// Every how many states it is tried whether the cluster recovers from there, with and without
-    /// one of the nodes. Zero: never.
+    /// The interval, in states, at which to check that the cluster recovers, both with all nodes
+    /// and with one node down. Zero disables the check.
     pub recovery_interval: u32,
-    /// In place of the setup, a node returns on an image that lacks a write and this many terms. Only `elections`,
-    /// `entries`, `heartbeats`, `crashes` and `recovery` apply then.
+    /// If set, the setup is not used. Instead, a node restarts from an old disk image that lacks
+    /// one write and this many terms. Only `elections`, `entries`, `heartbeats`, `crashes` and
+    /// `recovery_interval` apply then.
     pub rollback_terms: Option<u8>,
 }
 
 impl Scope {
-    /// A scope in which nothing happens after these commands, except what they have led to.
+    /// Creates a scope with all limits at zero, so that only the consequences of `setup` are
+    /// explored.
     #[must_use]
     pub fn with_setup(setup: &str) -> Scope {
         Scope { setup: setup.to_owned(), ..Scope::default() }
     }
 
-    /// Two elections in a new cluster of three nodes.
+    /// Creates a scope with two elections in a new three-node cluster.
     #[must_use]
     pub fn two_elections() -> Scope {
         Scope { elections: 2, ..Scope::with_setup("cluster 3 election=40ms pre-vote=off") }
@@ -89,7 +93,8 @@ impl Scope {
         }
     }
 
-    /// The cluster as the setup leaves it. The error says why an exploration can't begin with it.
+    /// Runs the setup script and returns the runner with the resulting cluster, or the reason why
+    /// that cluster can't be explored.
     pub(super) fn run_setup(&self) -> Result<ScriptRunner, String> {
         let mut runner = ScriptRunner::default();
         catch_panic(|| {
@@ -119,19 +124,20 @@ impl Scope {
         Ok(runner)
     }
 
-    /// Why this scope can't be explored, if there is a reason.
+    /// Returns the reason why this scope can't be explored, if any.
     #[must_use]
     pub fn validation_error(&self) -> Option<String> {
         self.run_setup().err()
     }
 
-    /// The commands of the setup.
+    /// Returns the commands of the setup script.
     pub(super) fn setup_commands(&self) -> impl Iterator<Item = &str> {
         let is_command = |line: &&str| !line.is_empty() && !line.starts_with('#');
         self.setup.split("\n\n").filter_map(move |block| block.lines().find(is_command))
     }
 
-    /// Whether all nodes are alike at the start, because the setup is nothing but a new cluster.
+    /// Whether all nodes are initially interchangeable, because the setup only creates a new
+    /// cluster.
     pub(super) fn is_symmetric(&self) -> bool {
         let has_distinct_roles =
             ["spare", "vacant", "learner"].iter().any(|keyword| self.setup.contains(keyword));

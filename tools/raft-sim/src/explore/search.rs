@@ -1,4 +1,4 @@
-//! The search through all states of a cluster, nearest first.
+//! The model checker's breadth-first search through all states of a cluster.
 
 use std::hash::BuildHasher;
 use std::rc::Rc;
@@ -19,17 +19,18 @@ use super::trace::{TraceStep, trace_to_script};
 use super::{Counterexample, ExploreOptions, ExploreReport};
 use crate::script::{ScriptHost, ScriptRunner, stays_leader_when_isolated, try_recover};
 
-/// A state of a cluster with `N` nodes: the number of each node's place, and that of its history.
+/// The state of a cluster of `N` nodes: the id of each node's local state (its state and inbox),
+/// and the id of the history.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 struct ClusterState<const N: usize> {
     local_ids: [LocalStateId; N],
     history_id: u32,
 }
 
-/// What made a finding.
+/// The step that triggered a violation.
 enum FailingStep {
     Event(usize, ModelEvent),
-    /// A command for the end of the script.
+    /// A script command to append to the trace.
     Command(String),
 }
 
@@ -37,20 +38,19 @@ struct StateSearch<const N: usize> {
     scope: Scope,
     local_states: LocalStateCache,
     histories: Interner<SafetyHistory>,
-    /// All states that were reached, in the order in which they were. So those that take fewer
-    /// steps come first.
+    /// All reached states in order of discovery, so states with shorter paths come first.
     reached: Vec<ClusterState<N>>,
-    /// The state from which each one was reached first.
+    /// For each state, the index of the state from which it was first reached.
     parents: Vec<u32>,
-    /// Positions in `reached`.
+    /// A hash set of the reached states, stored as indexes into `reached`.
     index: HashTable<u32>,
     hasher: RandomState,
     steps: u64,
-    /// The nodes from which the cluster was seen to recover.
+    /// The combinations of node states from which recovery has already been checked.
     recovered: HashSet<[NodeStateId; N]>,
 }
 
-/// Searches all states that follow from this one.
+/// Searches all states that are reachable from `initial`.
 pub(super) fn search<const N: usize>(
     scope: &Scope,
     initial: ScriptRunner,
@@ -84,7 +84,7 @@ pub(super) fn search<const N: usize>(
     Ok(search.report(state_index))
 }
 
-/// Whether this node leads, and isn't a quorum by itself.
+/// Whether this node is the leader, and isn't a quorum by itself.
 fn leads_other_voters(host: &ScriptHost) -> bool {
     let (_, configuration) = host.raft().configuration();
     let mut voters = configuration.members().iter().filter(|info| info.standing.votes());
@@ -93,7 +93,6 @@ fn leads_other_voters(host: &ScriptHost) -> bool {
 }
 
 impl<const N: usize> StateSearch<N> {
-    /// Adds the first state.
     fn add_initial_state(&mut self, initial: ScriptRunner) {
         let outbox_id = self.local_states.nodes.intern_outbox(initial.network);
         let local_ids: Vec<LocalStateId> = initial
@@ -126,7 +125,7 @@ impl<const N: usize> StateSearch<N> {
         }
     }
 
-    /// Takes every possible step from a state.
+    /// Takes every possible transition from a state.
     fn expand(&mut self, state_index: u32) -> Result<(), Counterexample> {
         let cluster = self.reached[state_index as usize];
         for node in self.nodes_to_step(state_index) {
@@ -144,13 +143,14 @@ impl<const N: usize> StateSearch<N> {
         Ok(())
     }
 
-    /// The nodes to which something may happen. At the start all nodes are alike, so whatever comes
-    /// first may as well happen to the first one.
+    /// Returns the nodes to apply events to. If all nodes are initially interchangeable, the first
+    /// event only needs to be tried on the first node.
     fn nodes_to_step(&self, state_index: u32) -> std::ops::Range<usize> {
         if state_index == 0 && self.scope.is_symmetric() { 0..1 } else { 0..N }
     }
 
-    /// The state after a move of one node. `None` if the scope doesn't allow the move now.
+    /// Returns the state after one node takes a transition, or `None` if the scope doesn't allow
+    /// the transition now.
     fn successor(
         &mut self,
         cluster: &ClusterState<N>,
@@ -189,9 +189,9 @@ impl<const N: usize> StateSearch<N> {
         Ok(Some(ClusterState { local_ids, history_id: history }))
     }
 
-    /// Tries whether a leader that is left alone notices it, and whether the cluster works again if
-    /// nothing more goes wrong: with all nodes; without one of them; and without one of them and
-    /// what it has sent.
+    /// Checks that an isolated leader notices its isolation, and that the cluster recovers if no
+    /// more faults occur. Recovery is checked with all nodes, with one node down, and with one node
+    /// down and its in-flight messages lost.
     fn check_liveness(&mut self, state_index: u32) -> Result<(), Counterexample> {
         let local_ids = self.reached[state_index as usize].local_ids;
         let nodes = local_ids.map(|local_id| self.local_states.node_state_id(local_id));

@@ -1,4 +1,4 @@
-//! Writes what has happened in a cluster as a script.
+//! Converts a trace of the model checker into a script that `raft-sim script` can replay.
 
 use raft_model::Message;
 
@@ -8,17 +8,17 @@ use super::panics::catch_panic;
 use super::scope::Scope;
 use crate::script::{ScriptRunner, run};
 
-/// An event at a node.
+/// An event at one node.
 #[derive(Clone, Debug)]
 pub(super) struct TraceStep {
     pub(super) node_id: u16,
     pub(super) event: ModelEvent,
-    /// The packet that arrives or is lost, if one does.
+    /// The packet that is delivered or lost, if any.
     pub(super) packet: Option<Packet>,
 }
 
-/// The script in which this happens, and then the command `last_command`, with the output of its commands. If
-/// the last command ends in a panic, it is there without output.
+/// Returns the script for `steps` followed by `last_command`, including the output of each command.
+/// If a step panics, the script ends with that command, without output.
 pub(super) fn trace_to_script(
     scope: &Scope,
     steps: &[TraceStep],
@@ -40,8 +40,8 @@ pub(super) fn trace_to_script(
     run(&writer.commands.join("\n\n"))
 }
 
-/// Carries out the commands as it writes them, because they name messages by their place in the
-/// network.
+/// Builds a script. It executes each command as it writes it, because commands identify messages by
+/// their position in the network.
 struct ScriptWriter {
     commands: Vec<String>,
     runner: ScriptRunner,
@@ -54,7 +54,7 @@ impl ScriptWriter {
         self.runner.execute(&self.commands[self.commands.len() - 1]);
     }
 
-    /// Writes an event. `later` are those after it.
+    /// Writes the commands for one step. `later` holds the steps that follow it.
     fn write_step(&mut self, step: &TraceStep, later: &[TraceStep]) {
         let TraceStep { node_id, event, packet } = step;
         let command = match event {
@@ -111,7 +111,7 @@ impl ScriptWriter {
         self.emit(command);
     }
 
-    /// The arguments that name a packet in flight.
+    /// Returns the command arguments that select a packet in flight.
     fn packet_selector(&self, packet: &Packet) -> String {
         let (link, count) = ((packet[0].from, packet[0].to), packet.len());
         let on_link =

@@ -1,4 +1,4 @@
-//! Remembers the results of planted bugs from earlier runs with the same sources.
+//! Caches the results of mutants across runs with the same sources.
 
 use std::fs::{self, OpenOptions};
 use std::io::{ErrorKind, Write as _};
@@ -9,17 +9,17 @@ use serde_json::{Value, json};
 
 use super::{Mutant, MutantError, MutantLimits, MutantReport, MutantResult};
 
-/// A file with one line for each planted bug that was judged.
+/// A file with one line of JSON for each evaluated mutant.
 #[derive(Debug)]
 pub struct ResultCache {
     path: PathBuf,
-    /// The tag of the simulator's sources.
+    /// The hash that identifies the simulator's sources.
     source_tag: String,
     records: Vec<Value>,
 }
 
 impl ResultCache {
-    /// Reads the file, if there is one.
+    /// Opens the cache. A missing file counts as empty.
     pub fn open(path: PathBuf, source_tag: String) -> Result<ResultCache, MutantError> {
         let text = match fs::read_to_string(&path) {
             Ok(text) => text,
@@ -31,8 +31,8 @@ impl ResultCache {
         Ok(ResultCache { path, source_tag, records })
     }
 
-    /// Returns the result of a planted bug if the same sources and patch were already judged within
-    /// these limits.
+    /// Returns the cached result of a mutant, if the same sources and patch were already evaluated
+    /// with compatible limits.
     pub fn get(
         &self,
         mutant: &Mutant,
@@ -58,12 +58,12 @@ impl ResultCache {
         Ok(reports.into_iter().next())
     }
 
-    /// Stores the result of a planted bug.
+    /// Appends the result of a mutant to the cache file.
     pub fn insert(&self, report: &MutantReport) -> Result<(), MutantError> {
         let mut line = report.to_json();
         line["key"] = json!(self.key(&report.mutant)?);
         let file = OpenOptions::new().create(true).append(true).open(&self.path);
-        // One write, so that the lines of several processes don't mix.
+        // Use a single write, so that lines from concurrent processes don't interleave.
         let result = file.and_then(|mut file| file.write_all(format!("{line}\n").as_bytes()));
         result.map_err(MutantError::with_path(&self.path))
     }

@@ -1,4 +1,5 @@
-//! Judges planted bugs with a simulator that has all of them, each behind a switch.
+//! Evaluates mutants with a simulator build that contains all of them, each behind a runtime
+//! switch.
 
 use std::fs;
 use std::ops::Range;
@@ -11,48 +12,48 @@ use super::required_markers::required_marker;
 use super::subprocess::{command_error, run_command};
 use super::{ExplorationResult, Mutant, MutantError, PatchError, SourceTree, read_mutants, switch};
 
-/// The result of a planted bug.
+/// The result of evaluating a mutant.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum MutantResult {
-    /// A seed finds something with the bug that it doesn't find without it.
+    /// A seed fails with the mutant and passes without it.
     Found {
-        /// The seed.
+        /// The failing seed.
         seed: u64,
         /// How many seeds were tried.
         seeds_tried: u64,
-        /// The finding.
+        /// The violation that the seed reported.
         violation: String,
     },
-    /// A scope of the explorer has a finding with the bug, and none without it.
+    /// A scope of the model checker fails with the mutant and passes without it.
     FoundInScope {
         /// The name of the scope.
         scope: String,
-        /// The finding.
+        /// The violation that the model checker reported.
         violation: String,
     },
-    /// No seed has found the bug.
+    /// No seed found the mutant.
     NotFound {
         /// How many seeds were tried.
         seeds_tried: u64,
     },
-    /// The patch doesn't fit the tree.
+    /// The patch doesn't apply to the source tree.
     NotApplied(String),
     /// The patch can't be put behind a switch.
     NotBuilt(String),
 }
 
 impl MutantResult {
-    /// Whether it was found.
+    /// Whether the mutant was found.
     #[must_use]
     pub const fn is_found(&self) -> bool {
         matches!(self, MutantResult::Found { .. } | MutantResult::FoundInScope { .. })
     }
 }
 
-/// The commands that build the simulator, and the program that they build.
+/// How to build the simulator, and where to find the resulting binary.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BuildConfig {
-    /// The command that builds in a tree, program and arguments.
+    /// The program and arguments of the build command, which runs in the source tree.
     pub build_command: Vec<String>,
     /// The path of the simulator in the target directory.
     pub simulator_path: PathBuf,
@@ -69,26 +70,26 @@ impl Default for BuildConfig {
     }
 }
 
-/// How long to look for a planted bug.
+/// Limits on the search for a mutant.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct MutantLimits {
-    /// The number of seeds, from 0 on.
+    /// The number of seeds to try, starting at 0.
     pub seeds: u64,
     /// The number of parallel processes.
     pub jobs: u16,
 }
 
-/// A simulator that was built with all planted bugs.
+/// A simulator build that contains all mutants.
 #[derive(Debug)]
 pub struct MutantHarness {
-    /// The source without them.
+    /// The source tree without mutants.
     pub(super) original_tree: SourceTree,
     simulator_path: PathBuf,
 }
 
 impl MutantHarness {
-    /// Copies the tree at `root` into `work_dir`, plants its bugs there and builds the copy, unless an
-    /// earlier run has done so.
+    /// Copies the source tree at `root` into `work_dir`, inserts the mutants and builds the copy,
+    /// unless an earlier run has already done so.
     pub fn prepare(
         root: &Path,
         work_dir: &Path,
@@ -105,7 +106,8 @@ impl MutantHarness {
         let fingerprint = original_tree.fingerprint(&mutants)?.to_string();
         let is_current = fs::read_to_string(&stamp_path).is_ok_and(|stored| stored == fingerprint);
         if !is_current || !simulator_path.exists() {
-            // After an interruption, the stamp must not vouch for another simulator.
+            // Clear the stamp first, so that an interrupted build can't leave it describing the
+            // wrong binary.
             fs::write(&stamp_path, "").map_err(MutantError::with_path(&stamp_path))?;
             original_tree.with_mutants(&mutants)?.write_to(&tree_dir)?;
             build_simulator(&config, &tree_dir, &target_dir)?;
@@ -114,7 +116,7 @@ impl MutantHarness {
         Ok(MutantHarness { original_tree, simulator_path })
     }
 
-    /// The tag of the simulator's sources.
+    /// Returns the hash that identifies the simulator's sources.
     pub fn source_tag(&self) -> Result<String, MutantError> {
         let sweep_output =
             self.run_simulator(None, &["sweep", "--seeds", "0..1", "--time", "1ms", "--json"])?;
@@ -123,7 +125,8 @@ impl MutantHarness {
         tag.ok_or_else(|| command_error("a sweep without bugs", &sweep_output))
     }
 
-    /// Looks for a bug: first where its patch says, and then with all seeds within the limit.
+    /// Searches for a mutant, first with the scope or seed recorded in its patch, then with all
+    /// seeds up to the limit.
     pub fn evaluate(
         &self,
         mutant: &Mutant,
@@ -155,7 +158,7 @@ impl MutantHarness {
         })
     }
 
-    /// Sweeps until a seed finds something that it doesn't find without the bug.
+    /// Sweeps until a seed fails with the mutant and passes without it.
     fn find_failing_seed(
         &self,
         mutant: &Mutant,
@@ -188,7 +191,7 @@ impl MutantHarness {
         )
     }
 
-    /// Runs the simulator with one bug switched on, or with none.
+    /// Runs the simulator with one mutant enabled, or with none.
     pub(super) fn run_simulator(
         &self,
         mutant: Option<&Mutant>,
@@ -226,8 +229,9 @@ fn build_simulator(config: &BuildConfig, tree: &Path, target: &Path) -> Result<(
     Err(MutantError::new(tree.display(), format!("the build has failed:\n{messages}")))
 }
 
-/// Checks that a seed which has found the bug reaches the state that the bug is said to need.
-/// Until then the bug changes nothing, so the seed also reaches the state without it.
+/// Checks that a seed that found the mutant reaches the marker that the mutant is declared to
+/// require. The mutant has no effect before that point, so the baseline run must reach the marker
+/// too.
 fn check_required_marker(
     mutant: &Mutant,
     seed: u64,
@@ -243,8 +247,8 @@ fn check_required_marker(
     Err(MutantError::new(mutant.path.display(), message))
 }
 
-/// The lowest seed with a finding in a sweep. A simulation that died or timed out is an error: no check has
-/// judged it, and the machine may be the cause.
+/// Returns the lowest failing seed of a sweep, and its violation. A simulation that died or timed
+/// out is an error, because no check evaluated it and the host may be at fault.
 fn first_violation(sweep_output: &Output) -> Result<Option<(u64, String)>, MutantError> {
     if sweep_output.status.success() {
         return Ok(None);

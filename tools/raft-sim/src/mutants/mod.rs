@@ -1,8 +1,9 @@
-//! Planted bugs: they show how good the simulator is at its job.
+//! Mutation testing, which measures how well the simulator detects bugs.
 //!
-//! Each bug is a patch in `tools/raft-sim/mutants/`, so the product's code has no trace of it. The
-//! simulator builds a copy of the tree with all bugs, and sweeps with one switched on. The bug counts
-//! as found if a seed finds something that the same seed doesn't find without it.
+//! A *mutant* is a deliberate bug, stored as a patch in `tools/raft-sim/mutants/` so that the
+//! product code contains no trace of it. The simulator builds a copy of the source tree with all
+//! mutants, and runs a range of seeds (a *sweep*) with one mutant enabled. The mutant counts as
+//! found if a seed fails with it and passes without it.
 
 mod cache;
 mod harness;

@@ -1,37 +1,37 @@
-//! Judges planted bugs of the consensus core by exploring small clusters.
+//! Evaluates mutants of the consensus core by model-checking small clusters.
 
 use serde_json::Value;
 
 use super::subprocess::command_error;
 use super::{Mutant, MutantError, MutantHarness, PatchError};
 
-/// What an exploration has made of a planted bug.
+/// The result of model-checking a mutant.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ExplorationResult {
-    /// A scope has shown it.
+    /// A scope found the mutant.
     Found {
         /// The name of the scope.
         scope: String,
-        /// The finding.
+        /// The violation that the model checker reported.
         violation: String,
-        /// The shortest way there.
+        /// The shortest trace that leads to the violation.
         script: String,
     },
-    /// No scope has shown it.
+    /// No scope found the mutant.
     NotFound,
-    /// The patch doesn't fit the tree, or can't be put behind a switch.
+    /// The patch doesn't apply to the source tree, or can't be put behind a switch.
     Inapplicable(String),
 }
 
 impl Mutant {
-    /// Whether the bug is in the consensus core.
+    /// Whether the mutant changes the consensus core.
     pub fn is_in_core(&self) -> Result<bool, MutantError> {
         Ok(self.changed_files()?.iter().any(|file| file.starts_with("src/consensus")))
     }
 }
 
 impl MutantHarness {
-    /// Explores all scopes that have names, with the bug switched on.
+    /// Explores all named scopes with the mutant enabled.
     pub fn explore(&self, mutant: &Mutant) -> Result<ExplorationResult, MutantError> {
         if let Some(PatchError::NotApplied(reason) | PatchError::NotBuilt(reason)) =
             self.original_tree.find_patch_error(mutant)?
@@ -41,7 +41,7 @@ impl MutantHarness {
         self.explore_scopes(Some(mutant), &[])
     }
 
-    /// Explores the scopes with these names. Without names, it explores all.
+    /// Explores the scopes in `names`, or all scopes if `names` is empty.
     pub(super) fn explore_scopes(
         &self,
         mutant: Option<&Mutant>,
@@ -55,7 +55,8 @@ impl MutantHarness {
     }
 }
 
-/// The finding is in the last scope, because an exploration ends with it.
+/// Parses the violation from the last scope of the report, since exploration stops at the first
+/// violation.
 fn parse_violation(report: &[u8]) -> Option<ExplorationResult> {
     let report: Value = serde_json::from_slice(report).ok()?;
     let last_scope = report["scopes"].as_array()?.last()?;

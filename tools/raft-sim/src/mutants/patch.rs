@@ -1,54 +1,55 @@
-//! Reads the patches and their headers.
+//! Reads the patch files that define the mutants, and parses their headers.
 
 use std::fmt::Display;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// The folder of the patches, relative to the root of the tree.
+/// The directory of the patches, relative to the root of the source tree.
 pub const PATCH_DIRECTORY: &str = "tools/raft-sim/mutants";
 
-/// These begin the optional lines of a patch's head.
+/// The prefixes of the optional lines in a patch header.
 const SCOPE_FIELD: &str = "Scope: ";
 const SEED_FIELD: &str = "Seed: ";
 
-/// A planted bug.
+/// A deliberate bug, defined by a patch.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Mutant {
-    /// The row of the failure catalogue that the bug belongs to, for example C1 or S13.
+    /// The mutant's row in the failure catalogue, for example C1 or S13.
     pub catalogue_id: String,
-    /// The name of the bug. In the file's name it follows the row.
+    /// The name of the mutant, which follows the catalogue id in the file name.
     pub name: String,
     /// What the bug breaks.
     pub broken_behavior: String,
     /// What a user would lose because of it.
     pub user_impact: String,
-    /// The scope of the explorer that finds the bug, if it is too rare for seeds.
+    /// The model checker scope that finds the mutant, if it is too rare for random seeds.
     pub scope: Option<String>,
-    /// A seed that has found the bug. A later change of the source may have given it another world.
+    /// A seed that found the mutant. After a source change, the seed may produce a different
+    /// simulation.
     pub seed: Option<u64>,
     /// The path of the patch.
     pub path: PathBuf,
 }
 
-/// Why planted bugs can't be read or judged.
+/// An error while reading or evaluating mutants.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct MutantError(String);
 
 impl MutantError {
-    /// Says what is wrong with a file or a program.
+    /// Creates an error about `subject`, which is a file or a program.
     pub fn new(subject: impl Display, message: impl Display) -> MutantError {
         MutantError(format!("{subject}: {message}"))
     }
 
-    /// Adds the path to an error of the system.
+    /// Returns a function that adds `path` to an I/O error.
     pub fn with_path(path: &Path) -> impl FnOnce(io::Error) -> MutantError {
         move |error| MutantError::new(path.display(), error)
     }
 }
 
-/// Reads the planted bugs of a tree, in the order of their rows.
+/// Reads all mutants of a source tree, sorted by catalogue id.
 pub fn read_mutants(root: &Path) -> Result<Vec<Mutant>, MutantError> {
     let directory = root.join(PATCH_DIRECTORY);
     let mut mutants = Vec::new();
@@ -63,7 +64,7 @@ pub fn read_mutants(root: &Path) -> Result<Vec<Mutant>, MutantError> {
 }
 
 impl Mutant {
-    /// Row and name, as in the file's name.
+    /// Returns the catalogue id and the name, joined as in the file name.
     #[must_use]
     pub fn full_name(&self) -> String {
         format!("{}-{}", self.catalogue_id, self.name)
@@ -73,14 +74,13 @@ impl Mutant {
         fs::read_to_string(&self.path).map_err(MutantError::with_path(&self.path))
     }
 
-    /// The files that the patch changes.
     pub(super) fn changed_files(&self) -> Result<Vec<PathBuf>, MutantError> {
         let patch = self.read_patch()?;
         let names = patch.lines().filter_map(|line| line.strip_prefix("+++ b/"));
         Ok(names.map(PathBuf::from).collect())
     }
 
-    /// Writes a seed into the head of the patch, in place of the former one.
+    /// Writes `seed` into the patch header, replacing any previous seed.
     pub fn record_seed(&self, seed: u64) -> Result<(), MutantError> {
         let patch = self.read_patch()?;
         let Some((header, diff)) = patch.split_once("\n\n") else {
@@ -127,7 +127,7 @@ impl Mutant {
     }
 }
 
-/// Rows in the order of their numbers.
+/// Orders catalogue ids by letter, then by number.
 fn sort_key(catalogue_id: &str) -> (char, u32) {
     let number = catalogue_id.get(1..).and_then(|digits| digits.parse().ok());
     (catalogue_id.chars().next().unwrap_or_default(), number.unwrap_or(u32::MAX))

@@ -1,5 +1,5 @@
-//! Updates patches when the source has changed. The lines around a planted bug may be reworded, and
-//! its code may move within the file or to another one.
+//! Updates patches after the source has changed. The lines around a mutant may have been reworded,
+//! and its code may have moved within the file or to another file.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -9,24 +9,24 @@ use std::process::Command;
 use super::subprocess::{command_error, run_command, tracked_files};
 use super::{Mutant, MutantError};
 
-/// The most lines of context on each side of a change.
+/// The maximum number of context lines on each side of an edit.
 const MAX_CONTEXT_LINES: usize = 3;
 
-/// The result for one patch.
+/// The result of refreshing one patch.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RefreshResult {
-    /// The patch fits the tree.
+    /// The patch still applies.
     UpToDate,
-    /// The patch was rewritten with the present lines around its changes.
+    /// The patch was rewritten with the current context lines.
     Rewritten,
-    /// A change no longer has an unambiguous place. The text says which.
+    /// An edit can no longer be located unambiguously. The string identifies the edit.
     Conflict(String),
 }
 
 /// One run of changed lines, with the lines before and after it.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 struct PatchEdit {
-    /// The number of the first old line, counted from 0.
+    /// The zero-based line number of the first old line.
     start_line: usize,
     context_before: Vec<String>,
     old_lines: Vec<String>,
@@ -34,7 +34,7 @@ struct PatchEdit {
     context_after: Vec<String>,
 }
 
-/// Rewrites a patch if it no longer fits the tree at `root`.
+/// Rewrites a patch if it no longer applies to the source tree at `root`.
 pub fn refresh(root: &Path, mutant: &Mutant) -> Result<RefreshResult, MutantError> {
     let patch = mutant.read_patch()?;
     if applies_cleanly(root, mutant)? {
@@ -54,7 +54,7 @@ pub fn refresh(root: &Path, mutant: &Mutant) -> Result<RefreshResult, MutantErro
         let path = root.join(&file);
         let text = fs::read_to_string(&path).map_err(MutantError::with_path(&path))?;
         let mut lines: Vec<&str> = text.lines().collect();
-        // From last to first, so that no change moves the place of another.
+        // Apply the edits from last to first, so that none shifts the position of another.
         edits.sort_by_key(|(line, _)| std::cmp::Reverse(*line));
         for (line, edit) in &edits {
             lines.splice(
@@ -77,7 +77,7 @@ fn applies_cleanly(root: &Path, mutant: &Mutant) -> Result<bool, MutantError> {
     Ok(run_command(&mut command)?.status.success())
 }
 
-/// The changes of a patch, each with its file.
+/// Returns the edits of a patch, each with its file.
 fn parse_edits(patch: &str) -> Vec<(PathBuf, PatchEdit)> {
     let mut edits = Vec::new();
     for file_diff in patch.split("\ndiff --git ").skip(1) {
@@ -94,7 +94,7 @@ fn parse_edits(patch: &str) -> Vec<(PathBuf, PatchEdit)> {
     edits
 }
 
-/// The changes in the lines of a hunk. `first_line` is the number of the first line.
+/// Returns the edits in a hunk that starts at line `first_line`.
 fn parse_hunk(lines: &[&str], first_line: usize) -> Vec<PatchEdit> {
     let is_change = |line: &&str| line.starts_with(['+', '-']);
     let lines_with_prefix = |lines: &[&str], prefix: char| -> Vec<String> {
@@ -123,8 +123,8 @@ fn parse_hunk(lines: &[&str], first_line: usize) -> Vec<PatchEdit> {
     edits
 }
 
-/// The file and line to which a change now belongs: in its own file, or else in the only other file
-/// of its crate that has its lines.
+/// Returns the file and line where an edit now belongs: in its original file, or else in the only
+/// other file of the same crate that contains its lines.
 fn locate_edit(
     root: &Path,
     file: &Path,
@@ -136,7 +136,7 @@ fn locate_edit(
         return Ok(Some((file.to_owned(), line)));
     }
     let mut candidates = Vec::new();
-    // Code moves within its crate: that of the node, or that of the gate.
+    // Code only moves within its own `src` directory: the node's or the gate's.
     let directory = file.ancestors().find(|directory| directory.ends_with("src"));
     let sources = tracked_files(root, directory.unwrap_or(Path::new("src")))?.into_iter();
     for other_file in
@@ -150,8 +150,8 @@ fn locate_edit(
 }
 
 impl PatchEdit {
-    /// The line to which this change belongs in a text: the only place that has its old lines and
-    /// matches as much of the context as any place does.
+    /// Returns the line of `text` where this edit belongs: the only position that matches the old
+    /// lines and the most context.
     fn find_position(&self, text: &str) -> Option<usize> {
         let lines: Vec<&str> = text.lines().collect();
         let mut contexts: Vec<(usize, usize)> = (0..=self.context_before.len())
@@ -190,7 +190,7 @@ impl PatchEdit {
     }
 }
 
-/// Makes the patch from the first text of each file to the second.
+/// Creates a patch from (path, original text, patched text) triples.
 fn create_diff(changed_files: &[(PathBuf, String, String)]) -> Result<String, MutantError> {
     let directory = tempfile::tempdir().map_err(MutantError::with_path(&std::env::temp_dir()))?;
     for (file, original, patched) in changed_files {

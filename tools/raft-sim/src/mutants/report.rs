@@ -1,4 +1,4 @@
-//! Shows the results of the planted bugs as text and JSON.
+//! Formats the results of mutants as text and as JSON.
 
 use std::time::Duration;
 
@@ -6,25 +6,25 @@ use serde_json::{Value, json};
 
 use super::{Mutant, MutantResult};
 
-/// The longest line, in characters.
+/// The maximum length of a line, in characters.
 const MAX_LINE_WIDTH: usize = 80;
 
-/// The width of the column of names, in characters. Longer names take more.
+/// The width of the name column, in characters. Longer names overflow it.
 const NAME_COLUMN_WIDTH: usize = 52;
 
-/// A planted bug and its result.
+/// A mutant and its result.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MutantReport {
-    /// The bug.
+    /// The evaluated mutant.
     pub mutant: Mutant,
-    /// The result.
+    /// Whether and how the mutant was found.
     pub result: MutantResult,
     /// How long the search took.
     pub elapsed: Duration,
 }
 
 impl MutantReport {
-    /// Two lines: first the name, the number of seeds and the time, then the finding.
+    /// Formats two lines: the name, the number of seeds and the elapsed time, then the violation.
     #[must_use]
     pub fn to_text(&self) -> String {
         let (seeds_tried, detail) = match &self.result {
@@ -47,7 +47,7 @@ impl MutantReport {
         )
     }
 
-    /// One JSON value.
+    /// Converts the report to a JSON object.
     #[must_use]
     pub fn to_json(&self) -> Value {
         let (verdict, seed, seeds_tried, text) = match &self.result {
@@ -77,7 +77,7 @@ impl MutantReport {
     }
 }
 
-/// The first `width` characters.
+/// Joins `text` into one line of at most `width` characters.
 fn truncate(text: &str, width: usize) -> String {
     let line = text.replace('\n', "; ");
     if line.chars().count() > width {
@@ -87,7 +87,7 @@ fn truncate(text: &str, width: usize) -> String {
     }
 }
 
-/// All results, and how many bugs were found.
+/// Formats all reports as text, followed by the number of mutants found.
 #[must_use]
 pub fn format_text(reports: &[MutantReport]) -> String {
     let text: String = reports.iter().map(|report| report.to_text() + "\n").collect();
@@ -95,7 +95,7 @@ pub fn format_text(reports: &[MutantReport]) -> String {
     text + &format!("{found} of {} found", reports.len())
 }
 
-/// One JSON object.
+/// Formats all reports as one JSON object.
 #[must_use]
 pub fn format_json(reports: &[MutantReport]) -> String {
     let mutants: Vec<Value> = reports.iter().map(MutantReport::to_json).collect();

@@ -1,7 +1,7 @@
-//! The rare states that planted bugs need.
+//! The rare states that a simulation must reach before certain mutants have any effect.
 
-/// Planted bugs that change nothing before a node or disk is in a rare state, each with the marker of
-/// that state. A seed that doesn't reach it can't find the bug.
+/// Pairs of a mutant and the marker (coverage counter) of the node or disk state that triggers it.
+/// A seed that doesn't reach the marker can't find the mutant.
 const REQUIRED_MARKERS: &[(&str, &str)] = &[
     ("C33-start-makes-no-reset", "begins its log anew at its start"),
     ("C34-transfer-jumps-to-the-newest", "sends a snapshot"),
@@ -32,12 +32,12 @@ const REQUIRED_MARKERS: &[(&str, &str)] = &[
     ("S29-what-a-member-had-is-not-compared", "refuses a node that has lost state"),
 ];
 
-/// The planted bugs that need a rare state, each with its marker.
+/// Returns the mutants that require a rare state, each with the marker of that state.
 pub fn required_markers() -> impl Iterator<Item = (&'static str, &'static str)> {
     REQUIRED_MARKERS.iter().copied()
 }
 
-/// The marker of the state that this planted bug needs, if it needs one.
+/// Returns the marker that this mutant requires, if any.
 pub(super) fn required_marker(full_name: &str) -> Option<&'static str> {
     required_markers().find(|(name, _)| *name == full_name).map(|(_, marker)| marker)
 }

@@ -6,7 +6,7 @@ use std::process::{Command, Output, Stdio};
 
 use super::MutantError;
 
-/// The files in a folder of the tree that git tracks.
+/// Lists the files that git tracks in a directory of the source tree.
 pub(super) fn tracked_files(
     root: &Path,
     directory: &Path,
@@ -30,7 +30,7 @@ fn require_success(program: &str, output: Output) -> Result<Output, MutantError>
     if output.status.success() { Ok(output) } else { Err(command_error(program, &output)) }
 }
 
-/// The first line of a program's error output.
+/// Returns the first line of standard error that starts with "error", or else its first line.
 pub(super) fn first_error_line(output: &Output) -> String {
     let text = String::from_utf8_lossy(&output.stderr);
     let is_error = |line: &&str| line.starts_with("error");

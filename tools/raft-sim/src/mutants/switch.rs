@@ -1,30 +1,33 @@
-//! Puts all planted bugs into one source, each behind a switch, so that one build serves them all.
+//! Merges all mutants into one source tree, each behind a runtime switch, so that one build serves
+//! them all.
 //!
-//! A function that a patch changes gets both bodies: `if is_planted(7) { patched } else { original }`.
-//! The technique is known as *mutant schemata*. It limits a patch to changing the bodies of functions,
-//! and adding functions after others.
+//! A patched function gets both bodies: `if is_mutant_enabled(7) { patched } else { original }`.
+//! The technique is known as *mutant schemata*. It limits a patch to changing function bodies and
+//! adding functions after existing ones.
 
 use std::ops::Range;
 use std::path::Path;
 
 use syn::visit::Visit;
 
-/// The variable of the environment that names the bugs to switch on, separated by commas.
+/// The environment variable that lists the mutants to enable, separated by commas.
 pub(super) const MUTANT_ENV_VAR: &str = "RAFT_SIM_BUG";
 
-/// The file that gets the function `is_planted`. Every other crate depends on this one.
+/// The file to which `is_mutant_enabled` is appended. Every other crate depends on its crate.
 pub(super) const LIBRARY_ROOT: &str = "src/model/lib.rs";
 
-/// What a patch does to a file. `function` counts the functions of the original, from 0.
+/// A change that a patch makes to a file. `function_index` is the zero-based position of a function
+/// in the original file.
 #[derive(Debug)]
 pub(super) enum FunctionChange {
-    /// The function has another body.
+    /// Replaces the body of the function.
     ReplaceBody { function_index: usize, body: String },
-    /// A new function comes before this one. It has no switch, so it must not override or shadow another.
+    /// Inserts a new function before this one. The new function has no switch, so it must not
+    /// override or shadow another.
     Insert { function_index: usize, text: String },
 }
 
-/// A source file, cut at the bodies of its functions.
+/// A source file, split at its function bodies.
 struct SourceFile<'a> {
     functions: Vec<FunctionText<'a>>,
     /// Everything after the last body.
@@ -34,7 +37,7 @@ struct SourceFile<'a> {
 struct FunctionText<'a> {
     /// Everything since the previous body. It ends with the signature.
     head: &'a str,
-    /// With its braces.
+    /// The body, including its braces.
     body: &'a str,
 }
 
@@ -98,7 +101,8 @@ pub(super) fn diff_functions(original: &str, patched: &str) -> Result<Vec<Functi
     Ok(changes)
 }
 
-/// Returns a file with all its changes. Each comes with the number of its bug.
+/// Returns the text of a file with all changes applied. Each change is paired with the index of its
+/// mutant.
 pub(super) fn apply_changes(
     file: &Path,
     original: &str,
@@ -134,7 +138,7 @@ pub(super) fn apply_changes(
     Ok(text + &additions[count] + source.tail)
 }
 
-/// The source of the switch. A bug's number is its position in `names`.
+/// Generates the source of `is_mutant_enabled`. A mutant's index is its position in `names`.
 pub(super) fn switch_source(names: &[String]) -> String {
     format!(
         r#"

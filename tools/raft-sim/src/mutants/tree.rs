@@ -1,4 +1,4 @@
-//! The files of a source tree in memory, where the bugs are planted.
+//! An in-memory copy of the source tree, into which the mutants are inserted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -10,19 +10,19 @@ use super::subprocess::{first_error_line, run_command, tracked_files};
 use super::switch::{self, FunctionChange, LIBRARY_ROOT};
 use super::{Mutant, MutantError};
 
-/// Why a bug can't be planted.
+/// The reason why a mutant can't be inserted.
 #[derive(Debug)]
 pub enum PatchError {
-    /// The patch doesn't fit the tree.
+    /// The patch doesn't apply to the source tree.
     NotApplied(String),
     /// The patch can't be put behind a switch.
     NotBuilt(String),
 }
 
-/// What a patch does, with the name of the file for each change.
+/// The changes that a patch makes, each with the path of its file.
 type PatchChanges = Vec<(PathBuf, FunctionChange)>;
 
-/// The content of each file that git tracks, by its name within the tree.
+/// The content of each file that git tracks, keyed by relative path.
 #[derive(Clone, Debug)]
 pub struct SourceTree(BTreeMap<PathBuf, Vec<u8>>);
 
@@ -37,7 +37,8 @@ impl SourceTree {
         Ok(SourceTree(files))
     }
 
-    /// A hash of everything that [`SourceTree::with_mutants`] uses. Git may not track a new patch yet.
+    /// Hashes all inputs of [`SourceTree::with_mutants`]. The patches are hashed separately,
+    /// because git may not track a new one yet.
     pub(super) fn fingerprint(&self, mutants: &[Mutant]) -> Result<u64, MutantError> {
         let mut patches = Vec::new();
         for mutant in mutants {
@@ -46,12 +47,12 @@ impl SourceTree {
         Ok(BuildHasherDefault::<DefaultHasher>::new().hash_one((&self.0, patches)))
     }
 
-    /// Says why a bug can't be planted in this tree, unless it can.
+    /// Returns the reason why a mutant can't be inserted into this tree, if there is one.
     pub fn find_patch_error(&self, mutant: &Mutant) -> Result<Option<PatchError>, MutantError> {
         Ok(self.patch_changes(mutant)?.err())
     }
 
-    /// This tree with all bugs that fit it, each behind its switch.
+    /// Returns a copy of this tree with all applicable mutants, each behind its switch.
     pub(super) fn with_mutants(&self, mutants: &[Mutant]) -> Result<SourceTree, MutantError> {
         let mut names = Vec::new();
         let mut by_file: BTreeMap<PathBuf, Vec<(usize, FunctionChange)>> = BTreeMap::new();
@@ -74,7 +75,7 @@ impl SourceTree {
         Ok(SourceTree(files))
     }
 
-    /// Makes a directory hold exactly these files.
+    /// Writes the tree to `directory`, and removes all other files there.
     pub(super) fn write_to(&self, directory: &Path) -> Result<(), MutantError> {
         for name in list_files(directory, Path::new(""))? {
             if !self.0.contains_key(&name) {
@@ -84,7 +85,7 @@ impl SourceTree {
         }
         for (name, content) in &self.0 {
             let path = directory.join(name);
-            // A file that is the same already isn't touched, so that it isn't compiled again.
+            // Leave unchanged files untouched, so that they aren't recompiled.
             if !fs::read(&path).is_ok_and(|existing| existing == *content) {
                 write_file(&path, content)?;
             }
@@ -105,7 +106,7 @@ impl SourceTree {
         }
         let mut apply = Command::new("git");
         apply.arg("apply").arg(&mutant.path).current_dir(&copy_dir);
-        // The copies may be inside a working tree. Git must not use that one.
+        // The temporary directory may be inside a git working tree, which git must not use.
         apply.env("GIT_CEILING_DIRECTORIES", scratch.path());
         let apply_output = run_command(&mut apply)?;
         if !apply_output.status.success() {
@@ -127,7 +128,7 @@ impl SourceTree {
         Ok(Ok(all_changes))
     }
 
-    /// A missing file is empty.
+    /// Returns the content of a file. A missing file counts as empty.
     fn file_text(&self, file: &Path) -> String {
         let content = self.0.get(file).map(Vec::as_slice).unwrap_or_default();
         String::from_utf8_lossy(content).into_owned()
@@ -140,7 +141,7 @@ fn write_file(path: &Path, content: &[u8]) -> Result<(), MutantError> {
     fs::write(path, content).map_err(MutantError::with_path(path))
 }
 
-/// All files below a directory of a tree, by their names within the tree.
+/// Lists the files under `directory` recursively, as paths relative to `tree`.
 fn list_files(tree: &Path, directory: &Path) -> Result<BTreeSet<PathBuf>, MutantError> {
     let path = tree.join(directory);
     let mut names = BTreeSet::new();

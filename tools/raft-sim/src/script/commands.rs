@@ -1,9 +1,9 @@
-//! The commands of the scripts.
+//! Parses and executes script commands.
 //!
-//! A script is a sequence of commands. Each is followed by `----`, what the command printed, and an
-//! empty line. Lines that begin with `#` are comments. After each command that gives a node inputs,
-//! all its outputs are carried out and printed. Disks, clocks and the network only advance by
-//! commands.
+//! A script is a sequence of commands. Each is followed by `----`, the command's output, and an
+//! empty line. Lines that start with `#` are comments. After a command has given inputs to a node,
+//! all outputs of that node are processed and printed. Disks, clocks and the network advance only
+//! through commands.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
@@ -40,20 +40,20 @@ pub fn run(text: &str) -> String {
     result
 }
 
-/// The nodes of a script, and what is under way between them.
+/// Executes script commands. It holds the nodes and the messages in flight between them.
 #[derive(Default)]
 pub(crate) struct ScriptRunner {
     pub(crate) hosts: BTreeMap<u16, ScriptHost>,
     /// Messages in flight, in order for each pair of nodes.
     pub(crate) network: Vec<Message>,
-    /// Links that lose all messages.
+    /// Links that drop all messages.
     pub(crate) cut_links: BTreeSet<(u16, u16)>,
     next_token: u64,
     output: String,
     is_quiet: bool,
 }
 
-/// The arguments of a command: those of the form `name=value`, and the others in order.
+/// The arguments of a command: named (`name=value`) and positional.
 pub(super) struct CommandArgs<'a> {
     pub(super) positional: Vec<&'a str>,
     pub(super) named: BTreeMap<&'a str, &'a str>,
@@ -98,7 +98,7 @@ pub(super) fn parse_log_id(text: &str) -> LogId {
 }
 
 impl ScriptRunner {
-    /// Carries out a command and returns what it prints.
+    /// Executes a command and returns its output.
     pub(crate) fn execute(&mut self, line: &str) -> String {
         let mut tokens: Vec<&str> = line.split_whitespace().collect();
         self.is_quiet = tokens[0] == "quietly";
@@ -182,8 +182,8 @@ impl ScriptRunner {
         writeln!(self.output, "{line}").expect("into a string");
     }
 
-    /// `cluster 3 [vacant=N] [learner=N] [spare=2] [option=value ...]`: begins a new cluster. Nodes
-    /// 1 to 3 are running and hold the bootstrap entry, nodes 4 and 5 hold nothing.
+    /// `cluster 3 [vacant=N] [learner=N] [spare=2] [option=value ...]`: starts a new cluster. Nodes
+    /// 1 to 3 hold the bootstrap entry, and the spare nodes 4 and 5 start with empty disks.
     fn create_cluster(&mut self, args: &CommandArgs<'_>) {
         *self = ScriptRunner::default();
         let count: u16 = args.node_id();
@@ -250,7 +250,7 @@ impl ScriptRunner {
         self.drain_outputs(id);
     }
 
-    /// `start 2 [leases=off]`: restarts a node, perhaps with other settings.
+    /// `start 2 [leases=off]`: restarts a node, optionally with different settings.
     fn restart(&mut self, args: &CommandArgs<'_>) {
         for id in args.node_ids() {
             let config = &mut self.host_mut(id).config;
@@ -259,10 +259,10 @@ impl ScriptRunner {
         }
     }
 
-    /// `crash 2 [survived=1] [then=vote] [part=100] [late=on]`: crashes a node. Pending writes are
-    /// lost, except for the first `survived`, and for term and vote of the next one with
-    /// `then=vote`. Of a partly received snapshot, only the first `part` bytes remain. With
-    /// `late=on`, messages in flight to the node may arrive after its next start.
+    /// `crash 2 [survived=1] [then=vote] [part=100] [late=on]`: crashes a node. All pending writes
+    /// but the first `survived` are lost. With `then=vote`, the term and vote of the next write
+    /// survive too. A partly received snapshot is truncated to `part` bytes. With `late=on`,
+    /// messages in flight to the node may arrive after its restart.
     fn crash(&mut self, args: &CommandArgs<'_>) {
         let id = args.node_id();
         let host = self.host_mut(id);
@@ -279,7 +279,7 @@ impl ScriptRunner {
         self.hosts.get_mut(&id).expect("a node")
     }
 
-    /// The nodes that a command names, or else all.
+    /// Returns the nodes that a command lists, or all nodes if it lists none.
     fn selected_node_ids(&self, args: &CommandArgs<'_>) -> Vec<u16> {
         if args.positional.is_empty() {
             self.hosts.keys().copied().collect()
@@ -304,7 +304,7 @@ impl ScriptRunner {
         self.drain_outputs(id);
     }
 
-    /// `snapshot 1`: node 1 takes a snapshot of what it has applied.
+    /// `snapshot 1`: node 1 takes a snapshot of its applied state.
     fn take_snapshot(&mut self, id: u16) {
         let new_snapshot = self.host_mut(id).take_snapshot();
         match new_snapshot {
@@ -328,7 +328,7 @@ impl ScriptRunner {
         }
     }
 
-    /// `propose 1 a b [bytes=100] [count=5]`: proposes these entries in one turn.
+    /// `propose 1 a b [bytes=100] [count=5]`: proposes these entries in one event loop iteration.
     fn propose(&mut self, args: &CommandArgs<'_>) {
         let id = args.node_id();
         let bytes: usize = args.number_or("bytes", 0);
@@ -349,7 +349,7 @@ impl ScriptRunner {
         RequestToken(self.next_token)
     }
 
-    /// `read 1 [count=3]`: a client reads at node 1. `read 1 lease` accepts an answer by lease.
+    /// `read 1 [count=3]`: a client reads from node 1. `read 1 lease` allows a lease read.
     fn read(&mut self, args: &CommandArgs<'_>) {
         for _ in 0..args.number_or("count", 1) {
             let token = self.allocate_token();
@@ -359,7 +359,8 @@ impl ScriptRunner {
         self.drain_outputs(args.node_id());
     }
 
-    /// `transfer 1 [3]`: asks node 1 to transfer leadership, to node 3 or to any.
+    /// `transfer 1 [3]`: asks node 1 to transfer leadership to node 3, or to any node if none is
+    /// given.
     fn transfer(&mut self, args: &CommandArgs<'_>) {
         let to = args.positional.get(1).map(|arg| NodeId::new(parse_number(arg)).expect("not 0"));
         let token = self.allocate_token();
@@ -369,7 +370,7 @@ impl ScriptRunner {
         );
     }
 
-    /// `seat 1 3`: node 1 fills the vacancy of node 3.
+    /// `seat 1 3`: node 1 fills the vacancy reserved for node 3 in the configuration.
     fn fill_vacancy(&mut self, args: &CommandArgs<'_>) {
         let joiner = parse_number(args.positional[1]);
         let incarnation = Incarnation(args.number_or("incarnation", u128::from(joiner)));
@@ -379,9 +380,9 @@ impl ScriptRunner {
         self.handle_input(args.node_id(), Input::FillVacancy { token, member: joiner, address });
     }
 
-    /// `members 1 voters=1,2,4 [learners=5] [expect=7] [incarnation=3:13] [address=4:host4:9]`: asks node
-    /// 1 to change the members. `incarnation` sets a node's incarnation. Without `expect`, the caller
-    /// knows the present configuration.
+    /// `members 1 voters=1,2,4 [learners=5] [expect=7] [incarnation=3:13]
+    /// [address=4:host4:9]`: requests a membership change from node 1. `incarnation` sets a node's incarnation. `expect`
+    /// defaults to the index of the current configuration.
     fn change_members(&mut self, args: &CommandArgs<'_>) {
         let id = args.node_id();
         let option = |name| args.named.get(name).copied().unwrap_or_default();
@@ -465,9 +466,9 @@ impl ScriptRunner {
         self.print("it never ends");
     }
 
-    /// `recover [down_id=2] [lost=on]`: lets the nodes, except for one, work without faults. With
-    /// `lost=on`, what that one has sent is lost. Prints whether the cluster then has a leader and
-    /// commits.
+    /// `recover [down_id=2] [lost=on]`: crashes the node `down_id` and runs the other nodes without
+    /// faults. With `lost=on`, the messages sent by the crashed node are dropped. Prints whether
+    /// the cluster then has a leader and commits.
     fn recover(&mut self, args: &CommandArgs<'_>) {
         let down_id = args.number_or("down", 0);
         let (ids, mut hosts): (Vec<u16>, Vec<ScriptHost>) =

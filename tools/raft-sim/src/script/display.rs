@@ -1,4 +1,4 @@
-//! Messages, outputs and states as one line of text each.
+//! Formats messages, core outputs and node states as single lines of script output.
 
 use std::fmt::Write;
 
@@ -10,7 +10,6 @@ use raft_model::{
 
 use super::host::{ScriptHost, StoredEntry};
 
-/// A message as a line of text.
 pub(crate) fn format_message(message: &Message) -> String {
     let Message { from, to, term, body } = message;
     format!("{from}->{to} t{term} {}", self::format_body(body))
@@ -101,8 +100,8 @@ fn format_range(range: IndexRange) -> String {
     format!("{}..{}", range.first, range.last)
 }
 
-/// An output as a line of text, without the node's name. `None` for a message, which is shown when
-/// it is in the network.
+/// Formats an output without the node id. Returns `None` for a message, which is printed once it is
+/// in the network.
 pub(crate) fn format_output(host: &ScriptHost, output: &Output) -> Option<String> {
     Some(match output {
         Output::Proposed { token, header, configuration } => {
@@ -255,7 +254,6 @@ fn format_event(event: &Event) -> String {
     }
 }
 
-/// The name of a role.
 pub(crate) fn role_name(role: RoleKind) -> &'static str {
     match role {
         RoleKind::Follower => "follower",
@@ -265,7 +263,7 @@ pub(crate) fn role_name(role: RoleKind) -> &'static str {
     }
 }
 
-/// The members and their roles.
+/// Formats the members and their roles.
 pub(crate) fn format_configuration(configuration: &Configuration) -> String {
     let members = configuration.members().iter().map(|info| {
         let vacant = if info.incarnation.is_none() { "?" } else { "" };
@@ -296,7 +294,7 @@ pub(crate) fn format_configuration(configuration: &Configuration) -> String {
     format!("({}){removed}", members.collect::<Vec<_>>().join(", "))
 }
 
-/// The node's incarnation, unless it is the first one.
+/// Formats a node's incarnation as a suffix, which is empty for the first incarnation.
 fn format_incarnation(id: u16, incarnation: Option<Incarnation>) -> String {
     let later_incarnation = incarnation.filter(|incarnation| incarnation.0 != id.into());
     later_incarnation.map_or(String::new(), |incarnation| format!("'{}", incarnation.0))
@@ -311,7 +309,7 @@ fn format_entry(stored: &StoredEntry) -> String {
     }
 }
 
-/// The whole log, as runs of entries with the same term.
+/// Formats the whole log as runs of entries with the same term.
 pub(crate) fn format_log(host: &ScriptHost) -> String {
     let ids: Vec<LogId> = host.entries.iter().map(|stored| stored.header.id).collect();
     let runs = ids.chunk_by(|a, b| a.term == b.term).map(|run| match run {
@@ -322,7 +320,7 @@ pub(crate) fn format_log(host: &ScriptHost) -> String {
     base + &runs.collect::<Vec<_>>().join(" ")
 }
 
-/// The snapshots on disk, and the partly received one.
+/// Formats the snapshots on disk, including a partly received one.
 pub(crate) fn format_snapshots(host: &ScriptHost) -> String {
     let ids = host.disk.snapshots.iter().map(|snapshot| snapshot.id.to_string());
     let partial = host.disk.partial_snapshot.as_ref();
@@ -332,7 +330,7 @@ pub(crate) fn format_snapshots(host: &ScriptHost) -> String {
     if parts.is_empty() { "none".to_owned() } else { parts.join(", ") }
 }
 
-/// The state of the core, and of each other member as a leader sees it.
+/// Formats the state of the core and, on a leader, the progress of each peer.
 pub fn format_status(status: &Status) -> String {
     let vote = status.voted_for.map_or("-".to_owned(), |vote| vote.to_string());
     let leader = status.leader.map_or("-".to_owned(), |leader| leader.to_string());
@@ -360,7 +358,7 @@ pub fn format_status(status: &Status) -> String {
     line
 }
 
-/// The stage of a change of members, and how far each member is behind.
+/// Formats the stage of the membership change, and how far each member lags.
 pub fn format_membership_change(status: &Status) -> String {
     let (index, configuration) = &status.configuration;
     let stage =

@@ -1,4 +1,4 @@
-//! What a message says about its sender's disk.
+//! Checks that a message depends only on state that is durable on the sender's disk.
 
 use raft_model::{
     AppendEntriesReply, Index, InstallSnapshotReply, Member, Message, MessageBody, SnapshotProgress,
@@ -6,8 +6,8 @@ use raft_model::{
 
 use super::host::ScriptHost;
 
-/// What this message says about the sender's disk and isn't true. `host` is the sender, at the
-/// moment when the message leaves.
+/// Returns a violation if `message` claims a term, vote or log entry that isn't durable. `host` is
+/// the sender at the moment of sending.
 #[must_use]
 pub fn find_durability_violation(host: &ScriptHost, message: &Message) -> Option<&'static str> {
     let hard_state = host.disk.hard_state;

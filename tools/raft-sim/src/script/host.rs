@@ -1,5 +1,5 @@
-//! One node under test: the core, and a node around it that carries out its outputs. Its disk and
-//! network are plain data.
+//! A node under test: a Raft core and a minimal host that processes its outputs. The disk and the
+//! network are in-memory data.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -14,10 +14,11 @@ use raft_model::{
 
 use super::snapshots::{PartialSnapshot, PendingFileWork, RecordingMachine, ScriptSnapshot};
 
-/// Where each clock starts. No duration comes near it, so a time is never mistaken for one.
+/// The initial time of each clock. It is far larger than any duration, so the two can't be
+/// confused.
 pub(crate) const CLOCK_START: Time = Time::from_nanos(1_000_000_000_000_000_000);
 
-/// An entry as the tests store it.
+/// A log entry with an owned payload.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StoredEntry {
     /// Kind, id and log time.
@@ -32,7 +33,7 @@ impl StoredEntry {
     }
 }
 
-/// The durable state, which survives a power cut.
+/// The durable state of a node, which survives a power loss.
 #[derive(Clone, Debug, Default)]
 pub struct ScriptDisk {
     /// Term, vote and lease grant.
@@ -41,7 +42,7 @@ pub struct ScriptDisk {
     pub base: LogId,
     /// The entries after `base`.
     pub entries: Vec<StoredEntry>,
-    /// The newest first.
+    /// The stored snapshots, newest first.
     pub snapshots: Vec<ScriptSnapshot>,
     /// A partly received snapshot.
     pub partial_snapshot: Option<PartialSnapshot>,
@@ -63,14 +64,13 @@ impl ScriptDisk {
         })
     }
 
-    /// Empties the disk, except for a snapshot that ends with `base`.
+    /// Replaces the log and all snapshots with one snapshot that ends at `base`.
     pub fn reset_to_snapshot(&mut self, base: LogId, configuration: Configuration) {
         let snapshot =
             ScriptSnapshot::new(&RecordingMachine::new(base), (base.index, configuration));
         (self.base, self.entries, self.snapshots) = (base, Vec::new(), vec![snapshot]);
     }
 
-    /// Adds a snapshot.
     pub(crate) fn add_snapshot(&mut self, snapshot: ScriptSnapshot) {
         self.snapshots.retain(|stored| stored.id.last != snapshot.id.last);
         let is_newer = |stored: &ScriptSnapshot| stored.id.last.index > snapshot.id.last.index;
@@ -78,8 +78,8 @@ impl ScriptDisk {
         self.snapshots.insert(position, snapshot);
     }
 
-    /// The first step of a start: if the log lacks the last entry of the newest snapshot, it
-    /// restarts after that entry.
+    /// Runs first at startup. If the log lacks the last entry of the newest snapshot, resets the
+    /// log to start after that entry.
     fn recover(&mut self) {
         if let Some(newest) = self.snapshots.first().map(|newest| newest.id.last)
             && !self.contains(newest)
@@ -143,7 +143,7 @@ impl ScriptDisk {
     }
 }
 
-/// A write that was issued and isn't complete.
+/// A write that was issued but hasn't completed yet.
 #[derive(Clone, Debug)]
 pub struct PendingWrite {
     pub(crate) request: WriteRequest,
@@ -160,16 +160,16 @@ pub(crate) struct PendingRead {
     max_bytes: u64,
 }
 
-/// A node: the core, its disk, and the work that it has asked for.
+/// A node: the core, its disk, and its pending I/O.
 #[derive(Clone)]
 pub struct ScriptHost {
     /// The settings of the core.
     pub config: Config,
-    /// What survives a crash.
+    /// The state that survives a crash.
     pub disk: ScriptDisk,
     /// The core. `None` while the node is down.
     pub raft: Option<Raft>,
-    /// The node's own clock.
+    /// The current time on the node's clock.
     pub now: Time,
     /// Writes that aren't complete, in order.
     pub pending_writes: VecDeque<PendingWrite>,
@@ -191,13 +191,13 @@ pub struct ScriptHost {
     pub(crate) released_through: Index,
     /// The entries that were last read for each peer.
     pub(crate) last_read: BTreeMap<Member, IndexRange>,
-    /// The configuration that was in force when the outputs were last carried out. The node commits
-    /// under it what the next outputs report as committed.
+    /// The configuration that was in effect when the outputs were last processed. Entries that the
+    /// next outputs report as committed were committed under it.
     pub active_configuration: Configuration,
 }
 
 impl ScriptHost {
-    /// A node that isn't running.
+    /// Creates a node that isn't running yet.
     pub fn new(config: Config, disk: ScriptDisk) -> ScriptHost {
         ScriptHost {
             config,
@@ -218,12 +218,12 @@ impl ScriptHost {
         }
     }
 
-    /// The member that this node is.
+    /// Returns the identity of this node.
     pub fn local_member(&self) -> Member {
         self.config.local_member
     }
 
-    /// Starts the node with what is on its disk. All random numbers of the core follow from `seed`.
+    /// Starts the node from its disk. `seed` determines all random numbers of the core.
     pub fn start(&mut self, seed: u64) {
         assert!(self.raft.is_none(), "it runs already");
         self.disk.boot = self.disk.boot.next();
@@ -239,13 +239,13 @@ impl ScriptHost {
         self.raft = Some(raft);
     }
 
-    /// Starts the node with a seed that follows from its id and from how often it was started.
+    /// Starts the node with a seed derived from its id and boot count.
     pub(crate) fn start_with_default_seed(&mut self) {
         self.start(u64::from(self.local_member().id.number()) * 1000 + self.disk.boot.0);
     }
 
-    /// The process crashes. Of the pending writes, the first `surviving_writes` had reached the disk, and
-    /// perhaps the hard state of the next one.
+    /// Crashes the process. The first `surviving_writes` pending writes reach the disk. With
+    /// `keep_next_hard_state`, so does the hard state of the next write.
     pub fn crash(&mut self, surviving_writes: usize, keep_next_hard_state: bool) {
         self.raft = None;
         for write in self.pending_writes.drain(..surviving_writes.min(self.pending_writes.len())) {
@@ -262,7 +262,7 @@ impl ScriptHost {
         self.last_read.clear();
     }
 
-    /// The core.
+    /// Returns the Raft core.
     ///
     /// # Panics
     ///
@@ -280,37 +280,36 @@ impl ScriptHost {
         self.raft.as_mut().expect("it runs").handle(self.now, input);
     }
 
-    /// A client proposes an entry with this payload.
+    /// Proposes an entry with this payload on behalf of a client.
     pub fn propose(&mut self, token: RequestToken, payload: Vec<u8>) {
         let bytes = (ENTRY_HEADER_BYTES + payload.len()) as u64;
         self.proposals.insert(token, payload);
         self.handle(Input::Propose { token, kind: EntryKind::COMMAND, bytes });
     }
 
-    /// Advances the node's clock, and tells the core.
+    /// Advances the node's clock and ticks the core.
     pub fn advance(&mut self, duration: Duration) {
         self.now = self.now + duration;
         self.handle(Input::Tick);
     }
 
-    /// The time until the next deadline of the core.
     fn time_until_deadline(&self) -> Duration {
         self.raft().deadline().expect("a node always waits for something").since(self.now)
     }
 
-    /// Advances the node's clock to its next deadline, and tells the core.
+    /// Advances the node's clock to its next deadline and ticks the core.
     pub(crate) fn time_out(&mut self) {
         self.advance(self.time_until_deadline());
     }
 
-    /// The connection to this node ends, and its port refuses the next one.
+    /// Reports that the connection to `peer` was lost and that its port is closed.
     pub(crate) fn handle_port_closed(&mut self, peer: Member) {
         self.handle(Input::Disconnected(peer));
         self.handle(Input::PortClosed(peer.id));
     }
 
-    /// Advances the node's clock to its next deadline, without a tick. The core learns of it with
-    /// the next input.
+    /// Advances the node's clock to its next deadline without a tick. The core sees the new time
+    /// with the next input.
     pub(crate) fn skip_to_deadline(&mut self) {
         self.now = self.now + self.time_until_deadline();
     }
@@ -325,8 +324,8 @@ impl ScriptHost {
         self.handle(Input::Persisted(seq));
     }
 
-    /// Completes term and vote of all writes, and reports that. Their entries still wait, because the
-    /// disk has no room for them.
+    /// Persists the term and vote of all pending writes, and notifies the core. The entries stay
+    /// pending, as if the disk were full.
     pub(crate) fn persist_votes(&mut self) {
         let Some(last) = self.pending_writes.back().map(|pending| pending.request.seq) else {
             return;
@@ -338,7 +337,7 @@ impl ScriptHost {
         self.handle(Input::HardStatePersisted(last));
     }
 
-    /// Completes all writes, and does one piece of each other kind of work.
+    /// Completes all writes, and one pending operation of each other kind.
     pub fn complete_io(&mut self) {
         if !self.pending_writes.is_empty() {
             self.persist(usize::MAX);
@@ -347,7 +346,7 @@ impl ScriptHost {
         self.complete_file_work();
     }
 
-    /// Answers the oldest read of entries.
+    /// Completes the oldest pending log read.
     pub fn read_log(&mut self) {
         let Some(read) = self.pending_reads.pop_front() else { return };
         let mut entry_sizes = Vec::new();
@@ -369,7 +368,7 @@ impl ScriptHost {
         self.handle(Input::LogRead { peer, ticket, first, entry_sizes });
     }
 
-    /// Carries out all outputs. `inspect` sees each of them first, to print or check it.
+    /// Processes all outputs of the core. `inspect` sees each output first, to print or check it.
     pub fn drain_outputs(&mut self, mut inspect: impl FnMut(&ScriptHost, &Output)) {
         while let Some(output) = self.raft.as_mut().and_then(Raft::poll) {
             inspect(self, &output);
@@ -462,11 +461,11 @@ impl ScriptHost {
     }
 }
 
-/// The entries as one batch.
+/// Encodes the entries as one batch.
 ///
 /// # Panics
 ///
-/// If there is none.
+/// Panics if `entries` is empty.
 pub fn build_batch(entries: &[StoredEntry]) -> Batch {
     let mut builder = BatchBuilder::default();
     for entry in entries {
@@ -488,19 +487,19 @@ fn decode_configuration(entry: &StoredEntry) -> Option<Configuration> {
     }
 }
 
-/// The payload of a configuration entry.
+/// Encodes the payload of a configuration entry.
 pub fn encode_configuration(configuration: &Configuration) -> Vec<u8> {
     let mut payload = Vec::new();
     configuration.encode(&mut payload);
     payload
 }
 
-/// Member `id` with its first incarnation.
+/// Returns member `id` with its first incarnation.
 pub fn member(id: u16) -> Member {
     Member { id: NodeId::new(id).expect("ids begin at 1"), incarnation: Incarnation(id.into()) }
 }
 
-/// Node `id` as a member with this role.
+/// Returns the member record of node `id` with this role.
 pub fn member_info(id: u16, role: MemberRole) -> MemberInfo {
     let Member { id, incarnation } = member(id);
     MemberInfo {
@@ -511,7 +510,7 @@ pub fn member_info(id: u16, role: MemberRole) -> MemberInfo {
     }
 }
 
-/// The nodes from 1 to `count` as voters.
+/// Returns a configuration in which nodes 1 to `count` are voters.
 pub fn voters(count: u16) -> Configuration {
     Configuration::new((1..=count).map(|id| member_info(id, MemberRole::Voter)).collect())
 }

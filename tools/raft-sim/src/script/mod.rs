@@ -1,8 +1,8 @@
-//! Clusters of consensus cores without a node around them, driven by text scripts.
+//! Clusters of bare Raft cores, driven by text scripts.
 //!
-//! A [`ScriptHost`] carries out what its core asks for, on a disk and a network that are plain data.
-//! Nothing happens by itself: the caller decides when a message arrives, a write completes or time
-//! passes. The scripts in `tests/data/scripts` and the random tests beside them use it.
+//! A [`ScriptHost`] processes the outputs of its core on an in-memory disk and network. Nothing
+//! happens by itself: the caller decides when a message arrives, a write completes or time passes.
+//! The scripts in `tests/data/scripts` and the randomized consensus tests use this module.
 
 mod commands;
 pub mod display;

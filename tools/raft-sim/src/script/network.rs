@@ -1,4 +1,4 @@
-//! The commands about messages and links.
+//! The script commands that act on messages and links.
 
 use std::time::Duration;
 
@@ -13,9 +13,9 @@ use super::display;
 use super::host::{StoredEntry, build_batch, member};
 
 impl ScriptRunner {
-    /// `deliver 1->2 [skip=2] [count=1]`: delivers messages from node 1 to node 2. `drop` loses and
-    /// `double` duplicates them instead. `deliver 2` delivers all messages to node 2, and `deliver
-    /// 2 turn=one` does so in one turn.
+    /// `deliver 1->2 [skip=2] [count=1]`: delivers messages from node 1 to node 2. `drop` discards
+    /// the messages instead, and `double` duplicates them. `deliver 2` delivers all messages to
+    /// node 2, and `deliver 2 turn=one` does so in one event loop iteration.
     pub(super) fn process_messages(&mut self, name: &str, args: &CommandArgs<'_>) {
         for arg in &args.positional {
             let (from, to) = match arg.split_once("->") {
@@ -30,7 +30,7 @@ impl ScriptRunner {
             let count = args.number_or("count", usize::MAX).min(total.saturating_sub(skip));
             for processed in 0..count {
                 let mut messages = self.network.iter().enumerate();
-                // The next message moves to the place of one that was delivered or lost.
+                // Delivering or dropping a message shifts the next one into its position.
                 let skip = if name == "double" { skip + processed } else { skip };
                 let position = messages.by_ref().filter(|(_, message)| is_match(message)).nth(skip);
                 let Some((position, _)) = position else { break };
@@ -115,7 +115,7 @@ impl ScriptRunner {
         self.deliver(Message { from, to, term, body }, true);
     }
 
-    /// Delivers a message. The outputs are carried out at the end of the node's turn.
+    /// Delivers a message. The node's outputs are processed only if `ends_iteration` is set.
     pub(super) fn deliver(&mut self, message: Message, ends_iteration: bool) {
         let link = (message.from.id.number(), message.to.id.number());
         let is_running = self.hosts.get(&link.1).is_some_and(|host| host.raft.is_some());

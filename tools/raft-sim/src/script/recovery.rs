@@ -1,19 +1,19 @@
-//! Whether a cluster works again once nothing goes wrong any more.
+//! Liveness checks: whether a cluster recovers once the faults have stopped.
 
 use raft_consensus::{Input, RequestToken};
 use raft_model::{Index, Member, MemberInfo, Message};
 
 use super::host::ScriptHost;
 
-/// How many election timeouts a cluster gets.
+/// The number of election timeouts within which a cluster must recover.
 const MAX_ELECTION_TIMEOUTS: u32 = 40;
 
 /// How often the clocks are advanced in an election timeout.
 const TICKS_PER_TIMEOUT: u32 = 14;
 
-/// Delivers all messages, completes all work of the disks and lets time pass, until the nodes have
-/// a leader and all members commit a new entry. Returns whether they do. Nodes that are down stay
-/// down. If no member is, a change of members must be over too.
+/// Delivers all messages, completes all disk I/O and advances time until there is a leader and all
+/// members commit a new entry. Returns whether that happens in time. Nodes that are down stay down.
+/// If all members are running, any membership change must complete too.
 pub(crate) fn try_recover(hosts: &mut [ScriptHost], network: &mut Vec<Message>) -> bool {
     let last_indexes =
         hosts.iter().filter_map(|host| host.raft.as_ref()).map(|raft| raft.last_log_id().index);
@@ -45,7 +45,7 @@ pub(crate) fn try_recover(hosts: &mut [ScriptHost], network: &mut Vec<Message>) 
     false
 }
 
-/// Lets time pass at a leader to which no message arrives. Returns whether it still leads.
+/// Advances time on a leader that receives no messages. Returns whether it is still the leader.
 pub(crate) fn stays_leader_when_isolated(leader: &mut ScriptHost) -> bool {
     for _ in 0..3 * TICKS_PER_TIMEOUT {
         leader.advance(leader.config.election_timeout / TICKS_PER_TIMEOUT);
@@ -59,7 +59,7 @@ fn running_hosts(hosts: &mut [ScriptHost]) -> impl Iterator<Item = &mut ScriptHo
     hosts.iter_mut().filter(|host| host.raft.is_some())
 }
 
-/// Whether all members that run have committed the same log, up to `target_index` at least.
+/// Whether all running members have committed the same log, at least up to `target_index`.
 fn has_converged(hosts: &[ScriptHost], target_index: Index) -> bool {
     let running = || hosts.iter().filter(|host| host.raft.is_some());
     let Some(leader) = running().find(|host| host.raft().status().has_committed_in_term) else {

@@ -1,4 +1,5 @@
-//! Snapshots in tests: files of bytes, on a disk or in transfer between two nodes.
+//! Snapshots for scripted nodes: in-memory files that are stored on a disk or transferred between
+//! nodes.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -11,19 +12,19 @@ use raft_model::{
 
 use super::host::ScriptHost;
 
-/// A state machine that remembers everything it was given.
+/// A state machine that records every entry that it applies.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RecordingMachine {
     /// The last entry that was applied.
     pub last: LogId,
-    /// Its log time.
+    /// The log time of the last applied entry.
     pub time: LogTime,
     /// The id and payload of each entry.
     pub applied: Vec<(LogId, Vec<u8>)>,
 }
 
 impl RecordingMachine {
-    /// A state that counts as the result of all entries up to `last`.
+    /// Creates a state that stands for the result of applying all entries up to `last`.
     pub const fn new(last: LogId) -> RecordingMachine {
         RecordingMachine { last, time: LogTime(0), applied: Vec::new() }
     }
@@ -36,13 +37,13 @@ pub struct ScriptSnapshot {
     pub id: SnapshotId,
     /// The configuration as of the last entry, and its log index.
     pub configuration: (Index, Configuration),
-    /// The state.
+    /// The captured state.
     pub state_machine: RecordingMachine,
     bytes: Bytes,
 }
 
 impl ScriptSnapshot {
-    /// The snapshot of this state.
+    /// Takes a snapshot of `state_machine`.
     pub fn new(
         machine: &RecordingMachine,
         configuration: (Index, Configuration),
@@ -67,14 +68,14 @@ impl ScriptSnapshot {
         ScriptSnapshot { id, configuration, state_machine: machine.clone(), bytes: bytes.into() }
     }
 
-    /// A chunk of the file, with at most `bytes` bytes.
+    /// Returns at most `bytes` bytes of the file, starting at `offset`.
     pub(crate) fn chunk(&self, offset: u64, bytes: u64) -> InstallSnapshot {
         let end = (offset + bytes).min(self.id.bytes);
         let bytes = self.bytes.slice(offset as usize..end as usize);
         InstallSnapshot { snapshot: self.id, offset, bytes }
     }
 
-    /// Decodes a file, if it matches this id.
+    /// Decodes a snapshot file. Returns `None` if its size or hash doesn't match `id`.
     fn decode(id: SnapshotId, file: &[u8]) -> Option<ScriptSnapshot> {
         if file.len() as u64 != id.bytes || Hash128::new().bytes(file).finish() != id.hash {
             return None;
@@ -99,7 +100,7 @@ impl ScriptSnapshot {
     }
 }
 
-/// A partly received file.
+/// A partly received snapshot file.
 #[derive(Clone, Debug)]
 pub struct PartialSnapshot {
     /// The snapshot that the bytes belong to.
@@ -108,7 +109,6 @@ pub struct PartialSnapshot {
     pub bytes: Vec<u8>,
 }
 
-/// A pending read of a chunk.
 #[derive(Clone, Debug)]
 pub(crate) struct PendingChunkRead {
     peer: Member,
@@ -118,7 +118,7 @@ pub(crate) struct PendingChunkRead {
     max_bytes: u64,
 }
 
-/// The pending work of the file thread, in order for each kind, and its last results.
+/// The pending work of the simulated file thread, queued by kind, and its latest results.
 #[derive(Clone, Default, Debug)]
 pub struct PendingFileWork {
     /// Chunks to read for other members.
@@ -127,7 +127,8 @@ pub struct PendingFileWork {
     pub(crate) stores: VecDeque<InstallSnapshot>,
     /// The received snapshot to verify and load.
     pub(crate) loading: Option<SnapshotId>,
-    /// How far the log may be removed, and how far no other member needs it.
+    /// Compaction requests: the last index that may be removed, and the last index that no other
+    /// member needs.
     pub(crate) compactions: VecDeque<(Index, Index)>,
     /// The last snapshot that was loaded, until it is installed.
     pub loaded: Option<ScriptSnapshot>,
@@ -135,14 +136,14 @@ pub struct PendingFileWork {
 }
 
 impl PendingFileWork {
-    /// Whether anything but compaction is to do.
+    /// Whether any work other than compaction is pending.
     pub(crate) fn has_work(&self) -> bool {
         !self.reads.is_empty() || !self.stores.is_empty() || self.loading.is_some()
     }
 }
 
 impl ScriptHost {
-    /// Carries out what the core asks for about snapshots. Other outputs need nothing.
+    /// Processes the core's outputs that concern snapshots, and ignores all others.
     pub(super) fn process_snapshot_output(&mut self, output: Output) {
         match output {
             Output::ReadChunk { peer, ticket, snapshot, offset, max_bytes } => {
@@ -189,8 +190,8 @@ impl ScriptHost {
         }
     }
 
-    /// Takes a snapshot of what is applied. `None` if there is nothing new, or if the last applied
-    /// entry isn't durable in the log yet.
+    /// Takes a snapshot of the applied state. Returns `None` if nothing was applied since the last
+    /// snapshot, or if the last applied entry isn't durable in the log yet.
     pub fn take_snapshot(&mut self) -> Option<SnapshotId> {
         let last = self.state_machine.last;
         let is_covered = self.disk.snapshots.first().is_some_and(|newest| newest.id.last >= last);
@@ -206,7 +207,8 @@ impl ScriptHost {
         Some(id)
     }
 
-    /// Answers the oldest read of a chunk. `is_lost`: the file turns out to be damaged.
+    /// Completes the oldest pending chunk read. With `is_lost`, the read fails as if the file were
+    /// corrupt.
     pub fn read_chunk(&mut self, is_lost: bool) {
         let Some(read) = self.file_work.reads.pop_front() else { return };
         let PendingChunkRead { peer, ticket, snapshot, offset, max_bytes } = read;
@@ -238,8 +240,8 @@ impl ScriptHost {
         self.handle(Input::ChunkStored { snapshot, stored_bytes: received_bytes });
     }
 
-    /// Verifies a received file and gives it its final name. `corrupt_offset`: the file turns out to be
-    /// damaged from this offset on.
+    /// Verifies a received file and adds it to the stored snapshots. `corrupt_offset` simulates
+    /// corruption from that offset on.
     pub fn load_snapshot(&mut self, corrupt_offset: Option<u64>) {
         let Some(snapshot) = self.file_work.loading.take() else { return };
         let mut partial = self.disk.partial_snapshot.take().expect("all of it was stored");
@@ -275,14 +277,14 @@ impl ScriptHost {
         });
     }
 
-    /// Does one piece of work of each kind.
+    /// Completes one pending operation of each kind.
     pub(super) fn complete_file_work(&mut self) {
         self.read_chunk(false);
         self.store_chunk();
         self.load_snapshot(None);
     }
 
-    /// Replaces the state machine's state by the loaded one, which must be newer.
+    /// Replaces the state machine's state with the loaded snapshot, which must be newer.
     pub(crate) fn install_snapshot(&mut self, snapshot: SnapshotId, resets_log: bool) {
         let loaded = self.file_work.loaded.take().expect("it was loaded");
         assert_eq!(loaded.id, snapshot);

@@ -1,5 +1,6 @@
-//! The fault `Accidents`: one mishap with disks or names hits three healthy nodes with `AutoJoin`. They are restarted
-//! after every exit, and nobody else helps them. The network is calm, so the simulator knows what each could prevent.
+//! The fault `Accidents`: a single operational accident with disks or host names hits three healthy
+//! nodes that use `AutoJoin`. The nodes are restarted after every exit, but no operator intervenes.
+//! The network is reliable, so the simulator knows which damage each node could have prevented.
 
 use raft_model::{ClusterId, Index, Member};
 use raft_storage::Quarantine;
@@ -13,28 +14,31 @@ use crate::disk::SimulatedDisk;
 
 pub(super) const SECOND: u64 = 1_000_000_000;
 
-/// How long each step may take. Clients of quiet worlds seldom write.
+/// The timeout for each step. It is long because clients in low-traffic simulations rarely write.
 const STEP_TIMEOUT_NANOS: u64 = 600 * SECOND;
 
-/// How long it is watched that nothing happens. That exceeds an election, and the silence before a replacement.
+/// How long to observe the cluster to confirm that nothing changes. It exceeds both an election and
+/// the silence after which a member is replaced.
 pub(super) const OBSERVATION_NANOS: u64 = 10 * SECOND;
 
-/// How many entries are at stake.
+/// The number of committed entries that an accident puts at risk.
 const ENTRIES_AT_RISK: u64 = 10;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Accident {
-    /// A node returns on an old copy, and the only other one with the latest entries can tell.
+    /// A node restarts from an old copy of its directory, and the only other node with the latest
+    /// entries (the witness) can detect that.
     Rollback,
-    /// The same, but that one was restarted, and knows only what is committed.
+    /// Like `Rollback`, but the witness was restarted and knows only what is committed.
     RollbackAfterRestart,
-    /// The same, but that one is down or cut off until the others have a leader.
+    /// Like `Rollback`, but the witness is down or partitioned until the other nodes have elected a
+    /// leader.
     Fork,
     /// A node joins without its volume, and gets it back afterwards.
     LateVolume,
-    /// A copy of an idle node runs beside it.
+    /// A clone of an idle node runs alongside the original.
     Clone,
-    /// An empty node of a second cluster reaches this one, while the member with its number is down.
+    /// An empty node of another cluster connects while the member with the same node id is down.
     ForeignNode,
     /// A node has the directory of a second cluster with the same `ClusterId`.
     ForeignHistory,
@@ -42,12 +46,14 @@ pub(super) enum Accident {
     Mixed,
 }
 
-/// The three machines.
+/// The host id for each role in an accident.
 #[derive(Clone, Copy)]
 struct AccidentRoles {
+    /// The node that the accident hits.
     victim: usize,
+    /// The only other node that has the latest entries.
     witness: usize,
-    /// It misses the latest entries.
+    /// The node that misses the latest entries.
     absentee: usize,
 }
 
@@ -63,14 +69,14 @@ impl Scenario {
         Random::stream(self.seed, "accident").pick(&accidents).copied()
     }
 
-    /// The `ClusterId` of raft.ini.
+    /// Returns the `ClusterId` to set in raft.ini.
     pub(super) fn cluster_id(&self) -> Option<ClusterId> {
         (self.accident() == Some(Accident::ForeignHistory)).then_some(ClusterId(7))
     }
 }
 
 impl Simulation {
-    /// Runs the whole world.
+    /// Runs the whole simulation for this accident.
     pub(super) fn run_accident(&mut self, accident: Accident) {
         let victim = self.faults.rng.below(3) as usize;
         let witness = (victim + 1 + self.faults.rng.below(2) as usize) % 3;
@@ -98,7 +104,7 @@ impl Simulation {
         self.roll_back_victim(roles)?;
         self.start_process(victim);
         if self.faults.rng.flip_coin() {
-            // One meeting must be enough, also after a restart.
+            // One contact with the witness must be enough, even if the victim restarts afterwards.
             self.run_for(SECOND);
             self.kill_if_alive(witness, CrashKind::ProcessKill);
             self.kill_if_alive(victim, CrashKind::PowerLoss);
@@ -106,7 +112,7 @@ impl Simulation {
             self.start_process(absentee);
             self.run_for(OBSERVATION_NANOS);
         } else {
-            // The other two could elect a leader sooner than this one answers.
+            // The other two nodes could elect a leader before the witness responds.
             self.hosts[witness].paused_until = self.now + self.faults.rng.below(SECOND);
         }
         self.start_process(absentee);
@@ -196,7 +202,7 @@ impl Simulation {
             &SimulatedDisk::for_host(&self.scenario, victim),
         );
         for node in &mut self.hosts[clone_host].config.nodes {
-            // The network ignores this part of an address, as a stale name would.
+            // The simulated network ignores this octet, so the address acts like a stale host name.
             node.host = node.host.replace("10.0.0.", "10.0.1.");
         }
         self.start_process(clone_host);
@@ -236,7 +242,7 @@ impl Simulation {
         self.start_process(roles.victim);
         self.kill_if_alive(roles.absentee, CrashKind::ProcessKill);
         self.commit_entries()?;
-        // The witness hears of the commit with the next heartbeat.
+        // The witness learns of the commit from the next heartbeat.
         self.run_for(SECOND);
         self.kill_if_alive(roles.victim, CrashKind::ProcessKill);
         self.restore_directory(roles.victim, &copy);
@@ -245,7 +251,7 @@ impl Simulation {
         Ok(())
     }
 
-    /// Readies the spare machine to run as the victim's node, outside the usual checks.
+    /// Prepares `clone_host` to run under the victim's node id, exempt from the usual checks.
     pub(super) fn install_intruder(
         &mut self,
         clone_host: usize,
@@ -271,7 +277,8 @@ impl Simulation {
         Ok(())
     }
 
-    /// Whether a committed change has made the machine's node a voter in place of `old_member`.
+    /// Whether a committed membership change has made the host's node a voter in place of
+    /// `old_member`.
     fn has_replaced_member(&self, host_id: usize, old_member: Option<Member>) -> bool {
         let Some(raft) = self.hosts[host_id].raft() else { return false };
         let (_, members) = raft.committed_configuration();
@@ -288,7 +295,7 @@ impl Simulation {
         self.quarantines_on(&disk, host_id)
     }
 
-    /// Cuts the power, in half of the cases, while a start sets data aside.
+    /// In half of the cases, schedules a power loss for when a starting node is quarantining data.
     pub(super) fn maybe_interrupt_quarantine(&mut self, host_id: usize, starts_at: u64) {
         if (self.is_fault_active(Fault::Accidents) || self.is_fault_active(Fault::Copies))
             && self.faults.rng.flip_coin()
@@ -299,7 +306,8 @@ impl Simulation {
         }
     }
 
-    /// Starts all nodes, and lets the clients finish. Then the usual checks judge what they were told.
+    /// Starts all nodes and lets the clients finish. The usual checks then verify the clients'
+    /// responses.
     pub(super) fn heal_and_finish(&mut self) {
         self.heal();
         self.process_network_events();
@@ -340,7 +348,7 @@ impl Simulation {
         self.run_until(duration, |_| false);
     }
 
-    /// Returns whether the condition has come true within this time.
+    /// Runs until `condition` holds or `duration` has passed. Returns whether the condition holds.
     pub(super) fn run_until(
         &mut self,
         duration: u64,

@@ -1,21 +1,20 @@
-//! Nodes that return at another address. A known address is only a hint: a call there fails, or
-//! another node answers. The others find a moved node again because it calls them itself.
+//! The fault `Moves`: nodes restart at a different address. A known address is only a hint: dialing
+//! it may fail or reach another node. Peers find a moved node again because it dials them.
 
 use super::event_queue::SimEvent;
 use super::host::build_config;
 use super::process::CrashKind;
 use super::{Fault, Simulation, recorder};
 
-/// How many addresses are free at first if nodes move.
+/// The number of initially unused addresses in a simulation where nodes move.
 pub(super) const FREE_ADDRESSES: usize = 2;
 
 impl Simulation {
-    /// Moves a machine to a free address, or exchanges its address with that of another machine.
-    /// The raft.ini files of these machines then have all present addresses, and the other files
-    /// stay as they are.
+    /// Moves a host to a free address, or swaps its address with another host's. Only the raft.ini
+    /// files of the moved hosts are updated with the current addresses.
     pub(super) fn move_host(&mut self, host_id: usize) {
-        // While a cluster forms, all files must be equal. A node that can't be called must find all
-        // others, so these stay where they are.
+        // During the bootstrap, all raft.ini files must be equal. A node that accepts no inbound
+        // connections must be able to dial all its peers, so only that node may move.
         let firewalled =
             self.network.borrow().hosts.iter().position(|host_id| host_id.is_firewalled);
         let host_id = firewalled.unwrap_or(host_id);
@@ -48,7 +47,7 @@ impl Simulation {
         self.update_addresses(host_id);
     }
 
-    /// Whether the machine runs a node, at the node's own address.
+    /// Whether the host runs an original node that still owns its address.
     fn can_move(&self, host_id: usize) -> bool {
         let Some(host) = self.hosts.get(host_id).filter(|_| host_id < self.node_count()) else {
             return false;
@@ -66,7 +65,7 @@ impl Simulation {
         });
     }
 
-    /// The raft.ini of a machine now names all nodes, at their present addresses.
+    /// Updates a host's raft.ini to list all nodes at their current addresses.
     pub(super) fn update_addresses(&mut self, host_id: usize) {
         let address_indexes: Vec<usize> =
             self.hosts[..self.node_count()].iter().map(|peer| peer.address_index).collect();
@@ -74,8 +73,8 @@ impl Simulation {
         host.config = build_config(&self.scenario, host.node_index(), &address_indexes);
     }
 
-    /// An empty node can't apply if its raft.ini has the present address of no member. After the faults, somebody
-    /// corrects such a file and restarts the node.
+    /// Fixes the raft.ini of each empty node that lacks the current address of any member, and
+    /// restarts the node, as an operator would after the faults. Such a node couldn't ask to join.
     pub(super) fn fix_joiner_configs(&mut self) {
         for host_id in 0..self.node_count() {
             let is_empty = self.is_up(host_id) && self.hosts[host_id].driver().is_none();
@@ -99,7 +98,6 @@ impl Simulation {
         })
     }
 
-    /// Adds free addresses after the present ones.
     pub(super) fn add_free_addresses(&mut self) {
         if self.scenario.has_fault(Fault::Moves) {
             let mut network = self.network.borrow_mut();

@@ -1,18 +1,18 @@
-//! What each process must know of the other nodes, from what it was told and has heard. A process
-//! that admits a node although it could have recognised it as a copy or an old version of a
-//! directory is reported. All this is derived from the traffic on the connections, independently of
-//! the nodes' own checks.
+//! Tracks what each process must know about its peers from the messages that it has sent and
+//! received. It is a violation to admit a peer that the process could have recognised as a clone or
+//! as rolled back. This knowledge is derived from the network traffic, independently of the nodes'
+//! own checks.
 
 use std::collections::BTreeMap;
 
 use raft_model::{Boot, Configuration, Index, Member, PeerMatch, StartNumber, Term};
 use raft_wire::PeerInfo;
 
-/// What one process knows of the others.
+/// What one process knows about its peers.
 #[derive(Debug, Default)]
 pub(crate) struct AdmissionChecker {
     matches: BTreeMap<Member, ReportedMatch>,
-    /// The latest start of each member that it admitted.
+    /// The latest start of each member that the process has admitted.
     latest_starts: BTreeMap<Member, (Boot, StartNumber)>,
 }
 
@@ -24,7 +24,7 @@ pub(crate) struct MatchReport<'a> {
     pub(crate) matches: &'a [PeerMatch],
 }
 
-/// What a leader has sent about one member.
+/// The progress that a leader has reported for one member.
 #[derive(Clone, Copy, Debug, Default)]
 struct ReportedMatch {
     term: Term,
@@ -35,8 +35,8 @@ struct ReportedMatch {
 }
 
 impl AdmissionChecker {
-    /// Members that the leader doesn't mention and that aren't in the configuration, as far as the
-    /// process knows, may be forgotten.
+    /// Removes the members that are in neither the leader's report nor the process's configuration,
+    /// since the process needn't remember them.
     pub(crate) fn remove_former_members(
         &mut self,
         report: &MatchReport<'_>,
@@ -53,7 +53,7 @@ impl AdmissionChecker {
         self.matches.retain(|member, _| is_reported(member) || is_listed(*member));
     }
 
-    /// A leader sends the match indexes of the members.
+    /// Records the match indexes that a leader has sent.
     pub(crate) fn record_matches(
         &mut self,
         report: &MatchReport<'_>,
@@ -75,24 +75,26 @@ impl AdmissionChecker {
         }
     }
 
-    /// The process admits a node. Returns why it shouldn't have.
+    /// Records that the process admitted `peer`. Returns the reason if it should have rejected the
+    /// peer.
     pub(crate) fn record_admission(&mut self, peer: &PeerInfo) -> Option<String> {
         let reason = self.rejection_reason(peer);
         self.latest_starts.insert(peer.member?, (peer.boot, peer.start));
         reason
     }
 
-    /// `member` knows of its loss, and may be admitted without what it had acknowledged.
+    /// Clears the match index of a member that knows of its data loss, and so may be admitted
+    /// without the entries that it had acknowledged.
     pub(crate) fn remove_match(&mut self, member: Member) {
         self.matches.remove(&member);
     }
 
-    /// The nodes that the process has admitted.
     pub(crate) fn admitted_members(&self) -> impl Iterator<Item = Member> {
         self.latest_starts.keys().copied()
     }
 
-    /// Whether the process knows that a member in `term`, with a log up to `last`, has lost something.
+    /// Whether the process can prove that a member in `term`, with a log up to `last`, has lost
+    /// state.
     pub(crate) fn proves_loss(&self, member: Member, term: Term, last: Index) -> bool {
         let known = self.matches.get(&member).filter(|known| known.matched > Index::ZERO);
         known.is_some_and(|known| {
@@ -102,10 +104,10 @@ impl AdmissionChecker {
         })
     }
 
-    /// What would be wrong if the process admitted this node.
+    /// Returns the reason why the process must reject `peer`, if any.
     ///
-    /// Match indexes about the very same start may be newer than its handshake. That is no reason
-    /// to refuse it.
+    /// Match indexes from the peer's current boot may be newer than its handshake, which is no
+    /// reason to reject it.
     fn rejection_reason(&self, peer: &PeerInfo) -> Option<String> {
         let member = peer.member?;
         let description = format!(
@@ -153,7 +155,7 @@ mod tests {
         }
     }
 
-    /// The process was told that start 4 had entry 20 in term 5, with entry 10 committed.
+    /// Returns a checker that knows that boot 4 had entry 20 in term 5, with entry 10 committed.
     fn checker_with_match() -> AdmissionChecker {
         let mut checker = AdmissionChecker::default();
         let peer = PeerMatch { member: member(), matched: Index(20), boot: Boot(4) };

@@ -1,7 +1,8 @@
-//! Permissions: an admin who changes all the time what a guest may do, and the guest, who tries it.
+//! Tests permissions with two clients: an admin that keeps changing a guest's roles, and the guest,
+//! which keeps trying to read and write.
 //!
-//! In these worlds, all other clients are admins. Entries and answers have indexes, so the log says
-//! exactly which requests of the guest were permitted.
+//! All other clients in these simulations are admins. Entries and responses have log indexes, so
+//! the log determines exactly which of the guest's requests were permitted.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -30,16 +31,17 @@ const GUEST_TOKEN: &[u8] = b"the token of guest";
 /// The key that the guest reads and writes. Keys from "t" on have checks of their own.
 const GUEST_KEY: &[u8] = b"visited";
 
-/// How long a visitor waits for an answer.
+/// How long an auth client waits for a response.
 const TIMEOUT_NANOS: u64 = 2_000_000_000;
 
-/// Whether there are users in this world. Where committed data may be lost, so may permissions.
+/// Whether this simulation has users. It has none if committed data may be lost, since permissions
+/// could be lost too.
 pub(super) fn has_users(scenario: &Scenario) -> bool {
     let is_allowed = scenario.limits_data_loss && scenario.runs_store();
     is_allowed && Random::stream(scenario.seed, "users").permille(250)
 }
 
-/// What the clients of this world prove. In a cluster with users they are admins.
+/// Returns the credentials of the ordinary clients, which are admins in a cluster with users.
 pub(super) fn client_auth(scenario: &Scenario) -> ClientAuth {
     if has_users(scenario) { token_auth(ADMIN_TOKEN) } else { ClientAuth::new() }
 }
@@ -48,7 +50,7 @@ fn token_auth(token: &[u8]) -> ClientAuth {
     ClientAuth::new().token(token).expect("it has a token's length")
 }
 
-/// The changes before permissions are in force.
+/// Returns the changes that create the users and roles and then enable permissions.
 fn setup_changes() -> [PermissionChange<'static>; 8] {
     let role = |rights: &[AccessRight]| {
         let mut role = Role::default();
@@ -70,31 +72,30 @@ fn setup_changes() -> [PermissionChange<'static>; 8] {
     ]
 }
 
-/// What the guest was told, and the changes that it depends on.
+/// The responses that the guest received, and the permission changes on which they depend.
 #[derive(Debug, Default)]
 pub(super) struct AuthHistory {
-    /// The changes of users and roles that any node had in its log, by their index and term.
+    /// The user and role changes that any node had in its log, keyed by index and term.
     changes: BTreeMap<(Index, Term), Vec<u8>>,
     /// The last entry that any node had in its log.
     last_index: Index,
-    /// The last change whose answer has arrived.
+    /// The index of the last acknowledged permission change.
     acknowledged: Index,
     responses: Vec<GuestResponse>,
 }
 
-/// An answer to the guest.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum GuestResponse {
-    /// It saw the state after this entry.
+    /// The guest read the state after this entry.
     Read(Index),
-    /// This entry is its write.
+    /// The guest's write became this entry.
     Write(Index),
-    /// A confirmed read was refused, by a state between these two.
+    /// A linearizable or lease read was denied, based on a state between these two indexes.
     Denied { min_index: Index, max_index: Index },
 }
 
 impl AuthHistory {
-    /// A node writes to its log.
+    /// Records the entries that a node writes to its log.
     pub(super) fn record_batches(&mut self, batches: &[Batch]) {
         for batch in batches {
             self.last_index = self.last_index.max(batch.last().index);
@@ -106,10 +107,11 @@ impl AuthHistory {
         }
     }
 
-    /// Finds an answer that the guest must not have got. `is_committed` says whether an entry is.
+    /// Returns a violation if the guest received a response that contradicts the committed
+    /// permissions.
     pub(super) fn check(&self, is_committed: impl Fn(Index, Term) -> bool) -> Option<String> {
         let mut state_machine = Machine::new();
-        // What the guest may do from each index on.
+        // The guest's rights over time, as (first index, may read, may write).
         let mut states = vec![(Index::ZERO, true, true)];
         for ((index, term), payload) in &self.changes {
             if !is_committed(*index, *term) {
@@ -151,16 +153,14 @@ fn guest_has_right(permissions: &Permissions, right: AccessRight) -> bool {
     !permissions.is_enabled() || roles.iter().any(|role| role.permits_key(right, GUEST_KEY))
 }
 
-/// A request in progress.
 #[derive(Debug)]
 struct PendingRequest {
     connection: ClientConnection,
     kind: AuthRequestKind,
-    /// The last change of permissions that was acknowledged before the request.
+    /// The last permission change that was acknowledged before the request.
     min_index: Index,
 }
 
-/// What a visitor asks for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum AuthRequestKind {
     ChangePermissions,
@@ -168,25 +168,25 @@ enum AuthRequestKind {
     Read(Consistency),
 }
 
-/// The admin or the guest. Each request has a connection of its own, to any node.
+/// The admin or the guest. Each request uses a new connection, which may go to any node.
 pub(crate) struct AuthClient {
     client_index: usize,
     is_admin: bool,
     node_count: u64,
     rng: Random,
-    /// The leader, as far as the last answer has named it.
+    /// The most recent leader hint from a response.
     leader: Option<u16>,
-    /// How many of the first changes are done.
+    /// The number of acknowledged changes, which selects the next setup change.
     completed_changes: usize,
     pending: Option<PendingRequest>,
     pub(super) timer: Timer,
-    /// Whether it sends no more requests.
+    /// Whether the client has stopped sending requests.
     pub(crate) is_done: bool,
 }
 
 impl AuthClient {
-    /// The visitors of a world: none, or an admin and a guest. For the network they are the clients
-    /// from `first_index` on.
+    /// Creates the admin and the guest, if the simulation has users. Their client indexes in the
+    /// network start at `first_index`.
     pub(super) fn create_all(scenario: &Scenario, first_index: usize) -> Vec<AuthClient> {
         let count = if has_users(scenario) { 2 } else { 0 };
         let new_client = |offset| AuthClient {
@@ -203,7 +203,7 @@ impl AuthClient {
         (0..count).map(new_client).collect()
     }
 
-    /// Its time has come: sends a request, or gives up the present one.
+    /// Handles the timer: sends a request, or abandons the pending one.
     pub(super) fn handle_timeout(&mut self, network: &SharedNetwork, history: &AuthHistory) {
         if self.pending.take().is_some() {
             self.leader = None;
@@ -256,7 +256,7 @@ impl AuthClient {
         )
     }
 
-    /// Something has happened to the connection with this number.
+    /// Handles a readiness event on a connection.
     pub(super) fn on_readiness(
         &mut self,
         network: &SharedNetwork,

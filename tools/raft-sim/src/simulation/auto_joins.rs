@@ -1,4 +1,5 @@
-//! The fault `AutoJoins`: all nodes have `AutoJoin`, and always start with the same command line.
+//! The fault `AutoJoins`: all nodes enable `AutoJoin` and always start with the same command line,
+//! so a node with an empty directory (a *joiner*) asks the leader to add it.
 
 use std::collections::BTreeSet;
 use std::mem;
@@ -13,20 +14,20 @@ use super::random::Random;
 use super::tap::ObservedEvent;
 use super::{Fault, Scenario, Simulation, SimulationPhase, recorder};
 
-/// How long an empty majority is watched at the end, in nanoseconds. `--form` takes a second.
+/// How long a wiped majority is observed at the end. Bootstrapping with `--form` takes a second.
 const EMPTY_MAJORITY_NANOS: u64 = 5_000_000_000;
 
-/// Of a thousand starts of an empty node, how many come with crashes of followers.
+/// The probability, in permille, that followers crash when an empty node starts.
 const CRASH_PERMILLE: u64 = 300;
 
-/// Who changes the members in a world with this fault.
+/// Who changes the membership in a simulation with `AutoJoin`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum AutoJoinMode {
-    /// Only leaders do.
+    /// Only leaders change it.
     Unattended,
     /// Leaders and operators compete.
     WithOperators,
-    /// Only operators may: the nodes allow TLS, and none shows a certificate.
+    /// Only operators may change it, because the nodes allow TLS but none presents a certificate.
     WithoutCertificates,
 }
 
@@ -50,7 +51,7 @@ impl Scenario {
     }
 }
 
-/// What a leader knew after its last turn.
+/// What a leader knew after its last event loop iteration.
 #[derive(Debug, Default)]
 pub(crate) struct LeaderView {
     configuration: Configuration,
@@ -59,8 +60,9 @@ pub(crate) struct LeaderView {
 }
 
 impl Simulation {
-    /// The time within which a machine has its first start. In half of the worlds with `AutoJoin`, the nodes
-    /// that wait come to a running cluster. Otherwise they compete as soon as it has formed.
+    /// Returns the time window for a host's first start. In half of the simulations with
+    /// `AutoJoin`, the spare nodes join a running cluster. Otherwise they compete to join as soon
+    /// as it is bootstrapped.
     pub(super) fn first_start_window(&self, host_id: usize) -> u64 {
         let scenario = &self.scenario;
         let is_joiner = scenario.has_fault(Fault::AutoJoins) && host_id >= scenario.nodes;
@@ -70,11 +72,12 @@ impl Simulation {
         self.start_window()
     }
 
-    /// A node has started. If it isn't a member, the voters that it needs may fail just now.
+    /// Called when a node has started. If it isn't a member, this may crash the voters that it
+    /// needs to join.
     pub(super) fn maybe_disrupt_join(&mut self, host_id: usize) {
         let is_active = self.is_fault_active(Fault::AutoJoins) && self.is_bootstrapped();
         if is_active && self.is_non_member(host_id) && self.faults.rng.permille(CRASH_PERMILLE) {
-            // It takes several to leave the leader without a majority.
+            // Several followers must crash for the leader to lose its majority.
             for victim in 0..self.node_count() {
                 let is_follower = victim != host_id && Some(victim) != self.leader_host();
                 if is_follower && self.faults.rng.flip_coin() {
@@ -84,7 +87,7 @@ impl Simulation {
         }
     }
 
-    /// Checks what a leader has done to the members in its last turn.
+    /// Checks the membership changes that a leader made in its last iteration.
     pub(super) fn check_auto_join(
         &mut self,
         host_id: usize,
@@ -118,14 +121,15 @@ impl Simulation {
         Some(LeaderView { configuration: status.configuration, reachable })
     }
 
-    /// Whether a running node that must join by itself is no member yet.
+    /// Whether a running node that must join automatically isn't a member yet.
     pub(super) fn has_waiting_joiner(&self) -> bool {
         let is_waiting =
             |host_id: usize| !self.hosts[host_id].is_retired() && !self.is_member(host_id);
         self.scenario.is_unattended() && (0..self.node_count()).any(is_waiting)
     }
 
-    /// After all other checks, the last node goes down and the others return empty. They must wait for it.
+    /// After all other checks, stops the last node and restarts the others with empty directories.
+    /// They must wait for the last node instead of bootstrapping a new cluster.
     pub(super) fn check_wiped_majority(&mut self) {
         if !self.scenario.is_unattended() || self.violation.is_some() {
             return;
@@ -136,7 +140,7 @@ impl Simulation {
             self.kill_if_alive(host_id, CrashKind::ProcessKill);
             self.hosts[host_id].state = HostState::Retired("it stays down".to_owned());
         }
-        // Clients and gates would complain that nobody serves them.
+        // Drop the events of clients and gates, which would report that they aren't served.
         self.queue = Default::default();
         let wiped = 0..self.node_count() - 1;
         wiped.clone().for_each(|host_id| self.wipe_and_restart(host_id));
@@ -154,7 +158,8 @@ impl Simulation {
     }
 }
 
-/// Checks a change that no operator has asked for. `was_logged` says whether the leader has logged one.
+/// Checks a membership change that no operator requested. `was_logged` is whether the leader logged
+/// an automatic join.
 fn check_automatic_change(
     before: &LeaderView,
     after: &LeaderView,

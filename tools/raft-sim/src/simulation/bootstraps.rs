@@ -1,30 +1,30 @@
-//! The fault `Bootstraps`: worlds in which a cluster forms as soon as there is a quorum, with many faults
-//! meanwhile. A node *bootstraps* a cluster by writing the first entry of the log. Here it often crashes or is
-//! cut off before it has told any other node, so the others bootstrap a rival cluster. In the end one
-//! bootstrap entry must remain.
+//! The fault `Bootstraps`: the cluster is bootstrapped as soon as there is a quorum, amid frequent
+//! faults. A node *bootstraps* a cluster by writing the first log entry. Here that node often
+//! crashes or is partitioned before it has notified any peer, so the other nodes bootstrap a rival
+//! cluster. Exactly one bootstrap entry must remain in the end.
 
 use raft_server::BootstrapMode;
 
 use super::event_queue::SimEvent;
 use super::{Fault, Scenario, Simulation, SimulationPhase};
 
-/// The planned faults happen within this time from the start of the world, in nanoseconds. The processes start
-/// within its first half.
+/// The scheduled faults occur within this time after the simulation starts. The processes start
+/// within the first half of it.
 const FAULT_WINDOW_NANOS: u64 = 2_000_000_000;
 
-/// In worlds without this fault, all processes start within this time, in nanoseconds.
+/// Without this fault, all processes start within this time.
 const DEFAULT_START_WINDOW_NANOS: u64 = 50_000_000;
 
-/// Of a thousand nodes that bootstrap a cluster, how many are then cut off from the others.
+/// The probability, in permille, that a node is isolated after it bootstraps a cluster.
 const ISOLATION_PERMILLE: u64 = 800;
 
-/// Of a thousand such absences, how many are a pause of the process. The others are partitions.
+/// The probability, in permille, that the isolation is a process pause rather than a partition.
 const PAUSE_PERMILLE: u64 = 200;
 
-/// The bounds of such an absence, in nanoseconds. The others bootstrap the cluster after a second.
+/// The minimum and maximum duration of the isolation. The other nodes bootstrap the cluster after a
+/// second.
 const ISOLATION_NANOS: (u64, u64) = (2_500_000_000, 8_000_000_000);
 
-/// The kinds of the planned faults.
 const BOOTSTRAP_FAULTS: [Fault; 4] = [Fault::Cuts, Fault::Crashes, Fault::PowerCuts, Fault::Pauses];
 
 /// How an initial member starts with an empty directory.
@@ -46,8 +46,9 @@ impl Simulation {
         }
     }
 
-    /// Whether the cluster has formed without this node, and keeps a place for it. The node must take that place,
-    /// even if it has a rival bootstrap entry. Where nodes move, it may never learn the others' addresses.
+    /// Whether the cluster was bootstrapped without this node and reserves a vacancy for it. The
+    /// node must fill the vacancy even if it has a rival bootstrap entry. This is always false if
+    /// nodes change addresses, because the node may then never find its peers.
     pub(super) fn has_vacancy_for(&self, host_id: usize) -> bool {
         if !self.scenario.has_fault(Fault::Bootstraps) || self.scenario.has_fault(Fault::Moves) {
             return false;
@@ -58,7 +59,7 @@ impl Simulation {
         vacancies.any(|vacancy| vacancy.id == self.hosts[host_id].id)
     }
 
-    /// Schedules up to three faults for the time in which the cluster forms.
+    /// Schedules up to three faults for the time in which the cluster is bootstrapped.
     pub(super) fn schedule_bootstrap_faults(&mut self) {
         if !self.scenario.has_fault(Fault::Bootstraps) {
             return;
@@ -70,7 +71,7 @@ impl Simulation {
         }
     }
 
-    /// Handles an [`SimEvent::BootstrapFault`]: strikes a random node with a fault from [`BOOTSTRAP_FAULTS`].
+    /// Injects one of the [`BOOTSTRAP_FAULTS`] on a random node.
     pub(super) fn inject_bootstrap_fault(&mut self) {
         if self.phase != SimulationPhase::Faulty {
             return;

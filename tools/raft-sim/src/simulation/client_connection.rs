@@ -1,5 +1,5 @@
-//! What all kinds of simulated clients share: the addresses of the nodes, a [`ClientConnection`], which is a connection
-//! to a node, and an [`Timer`], which schedules their next run.
+//! Building blocks for all simulated clients: the addresses of the nodes, a [`ClientConnection`] to
+//! a node, and a [`Timer`] that schedules a client's next run.
 
 use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -20,32 +20,31 @@ use super::sim_io::{SharedNetwork, SimStream};
 /// A client's connection breaks if bytes that it has sent stay unacknowledged for this long.
 const SEND_TIMEOUT_NANOS: u64 = 5_000_000_000;
 
-/// The most bytes of one read.
 const MAX_READ_BYTES: usize = 64 << 10;
 
-/// When to run a client next. Events can't be removed from the world's queue, so each carries the `number`
-/// that the alarm had when it was set. An event with an older number is ignored.
+/// The timer for a client's next run. Events can't be removed from the event queue, so each carries
+/// the timer's `generation` from when it was set. An event with an older generation is ignored.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Timer {
-    /// The time of the planned run, in nanoseconds. `None` if no run is planned.
+    /// The time of the scheduled run in nanoseconds, if any.
     pub(super) deadline: Option<u64>,
-    /// It rises whenever the alarm is set or cleared.
+    /// Incremented whenever the timer is set or cleared.
     pub(super) generation: u64,
 }
 
 impl Timer {
-    /// Replaces the planned run. It happens only once an event with the new number is in the world's queue.
+    /// Replaces the deadline. The caller must then queue an event with the new generation.
     pub(super) const fn set(&mut self, deadline: u64) {
         *self = Timer { deadline: Some(deadline), generation: self.generation + 1 };
     }
 
-    /// Cancels the planned run.
+    /// Cancels the scheduled run.
     pub(super) const fn clear(&mut self) {
         *self = Timer { deadline: None, generation: self.generation + 1 };
     }
 
-    /// Moves the alarm to `deadline` and returns its new number. Returns `None` if it is already set to go off
-    /// by then.
+    /// Sets the timer to `deadline` and returns its new generation. Returns `None` if it already
+    /// fires by then.
     pub(super) fn set_if_earlier(&mut self, deadline: u64) -> Option<u64> {
         if self.deadline.is_some_and(|current| current <= deadline) {
             return None;
@@ -55,14 +54,15 @@ impl Timer {
     }
 }
 
-/// The address at which the node with this number, counted from 1, first runs. A client accepts any node there.
+/// Returns an endpoint for the initial address of this node. A client accepts any node at that
+/// address.
 pub(super) fn endpoint(node_id: usize) -> Endpoint {
     let address = socket_addr(node_id - 1);
     let address = Address { host: address.ip().to_string(), port: address.port() };
     Endpoint { node: None, label: None, address }
 }
 
-/// The same address, at which a client accepts only that node.
+/// Like `endpoint`, but a client accepts only this node.
 fn pinned_endpoint(node_id: usize) -> Endpoint {
     Endpoint { node: NodeId::new(node_id as u16), ..endpoint(node_id) }
 }
@@ -71,38 +71,39 @@ fn pinned_endpoint(node_id: usize) -> Endpoint {
 pub(super) fn endpoints(scenario: &Scenario) -> Vec<Endpoint> {
     let has_moves = scenario.has_fault(Fault::Moves);
     let host_count = scenario.nodes + scenario.spares;
-    // A node may also move to a free address, or to that of the extra machine on which a clone runs.
+    // A node may also move to a free address, or to the address of the clone host.
     let clone_hosts = usize::from(scenario.has_fault(Fault::Clones));
     let address_count = host_count + if has_moves { clone_hosts + FREE_ADDRESSES } else { 0 };
-    // If nodes move, any node may answer at an address.
+    // If nodes move, any node may respond at any address.
     let make_endpoint = if has_moves { endpoint } else { pinned_endpoint };
     (1..=address_count).map(make_endpoint).collect()
 }
 
-/// Begins to connect a socket. The network wakes `owner`, the socket's owner, when something happens on it.
-/// Fails at once if no machine has the address.
+/// Starts connecting a socket. The network wakes `owner` on each socket event. Fails immediately if
+/// no host has the address.
 pub(super) fn dial(
     network: &SharedNetwork,
     owner: SocketOwner,
     target: &Address,
 ) -> io::Result<SimStream> {
     let host = target.host.parse().map_err(|_| ErrorKind::HostUnreachable)?;
-    // The simulated network knows an address by its number, its *place*.
+    // The simulated network identifies addresses by index.
     let address_index = to_address_index(SocketAddr::new(host, target.port));
     SimStream::dial(network, owner, address_index, SEND_TIMEOUT_NANOS)
         .ok_or_else(|| ErrorKind::HostUnreachable.into())
 }
 
-/// What a client is told if no machine has the address that it calls.
+/// Returns the event that a client gets when no host has the address that it dials.
 pub(super) fn unreachable_event() -> CallEvent {
     CallEvent::Unopened(ConnectError::Unreachable(ErrorKind::HostUnreachable.into()))
 }
 
 /// A client's connection to a node.
 ///
-/// The client calls [`ClientConnection::open`], and then [`ClientConnection::poll`] whenever the network wakes it. The first news is
-/// [`ConnectionEvent::Accepted`], unless the connection fails. From then on the client writes requests into `channel`, and
-/// calls [`ClientConnection::flush`]. It closes the connection by dropping the line.
+/// The client calls [`ClientConnection::open`], and then [`ClientConnection::poll`] whenever the
+/// network wakes it. The first event is [`ConnectionEvent::Accepted`], unless the connection fails.
+/// From then on, the client writes requests into `channel` and calls [`ClientConnection::flush`].
+/// Dropping the value closes the connection.
 #[derive(Debug)]
 pub(super) struct ClientConnection {
     /// The simulated socket.
@@ -112,16 +113,16 @@ pub(super) struct ClientConnection {
     pub(super) address: Address,
     /// The node that has accepted the handshake. `None` until one has.
     pub(super) accepted_by: Option<raft_wire::PeerInfo>,
-    /// Why the last read from the socket has stopped. The line acts on that only after it has handed out the
-    /// frames of that read, so that a reply isn't lost to the end of the stream that follows it.
+    /// Why the last socket read stopped. It is acted on only after the frames of that read have
+    /// been returned, so that a reply just before the end of the stream isn't lost.
     last_read: Option<FillStopReason>,
 }
 
-/// What has happened to a line.
+/// An event on a client connection.
 pub(super) enum ConnectionEvent {
     Accepted,
     Reply(Reply),
-    /// The connection has ended, with [`CallEvent::Unopened`] or [`CallEvent::Lost`].
+    /// The connection has closed, with [`CallEvent::Unopened`] or [`CallEvent::Lost`].
     Closed(CallEvent),
 }
 
@@ -134,7 +135,7 @@ enum IoProgress {
 }
 
 impl ClientConnection {
-    /// Begins to connect to a node. Returns `None` if no machine has its address.
+    /// Starts connecting to a node. Returns `None` if no host has its address.
     pub(super) fn open(
         network: &SharedNetwork,
         client: usize,
@@ -156,15 +157,15 @@ impl ClientConnection {
         })
     }
 
-    /// Returns the next news, after the network has woken the client for its `connection_id` of this number. Call
-    /// it until it returns `None` or [`ConnectionEvent::Closed`].
+    /// Returns the next event after the network has woken the client for `connection_id`. Call it
+    /// until it returns `None` or [`ConnectionEvent::Closed`].
     pub(super) fn poll(&mut self, connection_id: usize) -> Option<ConnectionEvent> {
         if self.stream.connection_id != connection_id {
             // The wake-up is for an earlier connection of the same client.
             return None;
         }
         loop {
-            // First hand out what is already buffered, then read more.
+            // Return buffered frames first, then read more.
             match self.channel.next_event() {
                 Ok(None) => {}
                 Ok(Some(event)) => return Some(self.handle_channel_event(event)),
@@ -182,7 +183,8 @@ impl ClientConnection {
         }
     }
 
-    /// Sends the channel's output. Returns how the line has ended if that fails.
+    /// Sends the channel's output. If that fails, returns the event that describes the lost
+    /// connection.
     pub(super) fn flush(&mut self) -> Option<CallEvent> {
         self.channel.write_to(&mut self.stream).err().map(|error| self.error_event(error))
     }
@@ -223,7 +225,8 @@ impl ClientConnection {
         }
     }
 
-    /// The event for an error of the socket. Before the handshake is accepted, the node counts as unreachable.
+    /// Converts a socket error to an event. Until the handshake is accepted, the node counts as
+    /// unreachable.
     fn error_event(&self, error: io::Error) -> CallEvent {
         match self.accepted_by {
             Some(_) => CallEvent::Lost(ConnectionLostError::Cut),

@@ -1,6 +1,6 @@
-//! The clients. Each has one request in progress, and records its requests and their answers. It
-//! follows the client library's own rules: with a `Call` over a connection of its own, or through a
-//! `Dispatcher` that it shares with others.
+//! Simulated clients. Each has at most one request in flight, and records its requests and
+//! responses. A client runs the real logic of the client library, either with a `Call` on its own
+//! connection or through a `Dispatcher` that it shares with other clients.
 
 mod custom_machine;
 mod election;
@@ -54,26 +54,27 @@ use crate::check::{self, History};
 /// The purpose of a client's call.
 #[derive(Debug)]
 enum CallPurpose {
-    /// Ask for the log time at which a session may begin.
+    /// Query the log time at which a session may start.
     OpenSession,
-    /// A call that is in the history.
+    /// A call that is recorded in the history for the linearizability check.
     Recorded(check::CallId),
-    /// The payment with this number, and the time of its call in microseconds.
+    /// A payment, with the start time of its call in microseconds.
     Payment { id: u64, started_us: u64 },
     /// Write or read the key that expires.
     Expiry,
-    /// Take the leader key, or see who has it.
+    /// Acquire the leader key, or read who holds it.
     Election,
-    /// Ask for the outcome of another client's request.
+    /// Query the outcome of another client's request.
     QueryOutcome,
-    /// A command or a query of a program's own machine, and the last entry that a client had been told of.
+    /// A command or query for a custom state machine. `min_index` is the last entry that had been
+    /// reported to any client.
     CustomMachine { query: Option<Vec<u8>>, min_index: Index },
-    /// A request of a worker, and the first entry whose state may answer it.
+    /// A worker's request. The response must reflect at least the entry `min_index`.
     #[cfg(feature = "store")]
     Work { work: WorkerOp, min_index: Index },
     /// Transfer leadership.
     TransferLeadership,
-    /// Read or change the members.
+    /// Read or change the membership.
     Membership,
 }
 
@@ -85,14 +86,14 @@ enum CallState {
     BackingOff,
 }
 
-/// How a client uses a dispatcher.
+/// A client's link to a shared dispatcher.
 #[derive(Debug)]
 struct DispatcherHandle {
-    /// The number of the dispatcher.
+    /// The index of the dispatcher.
     index: usize,
-    /// The purpose of the request that the dispatcher has.
+    /// The purpose of the request that the dispatcher is processing.
     purpose: Option<CallPurpose>,
-    /// The node that the dispatcher had asked last when a request ended.
+    /// The node that the dispatcher was using when the last request finished.
     last_node: Option<NodeId>,
 }
 
@@ -102,25 +103,25 @@ pub(crate) struct SimClient {
     finder: LeaderFinder,
     sequencer: Sequencer,
     session: Option<(Vec<u8>, LogTime)>,
-    /// How many sessions it has had so far.
     session_count: u64,
-    /// The number of its next change.
+    /// The sequence number of the next write.
     next_seq: u64,
     uses_sessions: bool,
-    /// How many of a thousand calls are payments, and the random numbers that decide it.
+    /// The share of calls that are payments, in permille.
     payment_permille: u64,
     payment_rng: Random,
     expiry: ExpiryWorkload,
     election: ElectionWorkload,
     outcomes: OutcomeWorkload,
-    /// How many of a thousand reads go to any node instead of the leader.
+    /// The share of reads that go to a random node instead of the leader, in permille.
     random_node_permille: u64,
     call: Option<(Call, CallPurpose, CallState)>,
-    /// With this, it has no calls and no connection of its own.
+    /// If set, the client has no `Call` and no connection of its own.
     dispatcher: Option<DispatcherHandle>,
-    /// The request that the world is to give to that dispatcher.
+    /// The request that the simulation has yet to pass to the dispatcher.
     pub(super) submission: Option<Submission>,
-    /// When it began its request, unless an earlier call may have made the entry.
+    /// When the current request started. `None` if an earlier call may already have created its
+    /// entry.
     call_started_at: Option<u64>,
     connection: Option<ClientConnection>,
     request_id: u64,
@@ -134,21 +135,22 @@ pub(crate) struct SimClient {
     /// All nodes that exist.
     nodes: Vec<NodeId>,
     pub(super) operator: Option<Operator>,
-    /// The requests for a program's own machine. With them, it asks nothing of the store.
+    /// The workload for a custom state machine. If set, the client sends no requests to the
+    /// key-value store.
     pub(super) workload: Option<Rc<RefCell<CustomWorkload>>>,
-    /// A worker asks nothing else of the store.
+    /// If set, the client sends only the worker's Redis or etcd requests to the store.
     #[cfg(feature = "store")]
     worker: Option<Worker>,
     #[cfg(feature = "store")]
     list_wait: Option<ListWait>,
     pub(super) timer: Timer,
-    /// Whether it begins no new calls.
+    /// Whether the client has stopped starting new calls.
     pub(crate) is_done: bool,
-    /// How many calls of the history were answered.
+    /// The number of calls in the history that received a response.
     pub(crate) response_count: u64,
-    /// When it last got an answer to any request.
+    /// When the client last received a response to any request.
     pub(crate) last_response_at: u64,
-    /// What is wrong with an answer that it got.
+    /// The violation that the client has found in a response, if any.
     pub(crate) violation: Option<String>,
 }
 
@@ -161,9 +163,10 @@ impl SimClient {
         let timeout = Duration::from_millis(rng.log_uniform(500, 10_000));
         let options = Options { timeout, ..Options::new(endpoints.clone()) };
         let outcomes = OutcomeWorkload::new(scenario, index);
-        // A client that seldom calls still believes in the leader of long ago.
+        // A client that rarely sends requests has a stale view of the leader.
         let think_factor = if rng.permille(300) { rng.between(2, 20) } else { 1 };
-        // An older client has another handshake, and a worker of Redis makes its connection a link.
+        // An older client uses a different handshake, and a Redis worker turns its connection into
+        // a gate link, so neither can share a dispatcher.
         let redis_workers =
             scenario.clients..scenario.clients + scenario.worker_count_for(Fault::Executions);
         let may_share = !outcomes.is_old_client && !redis_workers.contains(&index);
@@ -205,7 +208,7 @@ impl SimClient {
             think_nanos: scenario.think_nanos * think_factor,
             transfers_leadership: index == 0 && scenario.has_fault(Fault::Stops),
             nodes: (1..=host_count).filter_map(|id| NodeId::new(id as u16)).collect(),
-            // There are two, so that they get in each other's way.
+            // There are two operators, so that their changes conflict.
             operator: (index < 2 && scenario.has_operators()).then(|| Operator::new(scenario)),
             workload: None,
             #[cfg(feature = "store")]
@@ -222,7 +225,7 @@ impl SimClient {
         }
     }
 
-    /// The longest pause between two of its calls.
+    /// Returns the maximum delay between two calls.
     pub(crate) fn max_think_time(&self) -> Duration {
         Duration::from_nanos(2 * self.think_nanos).max(self.election.max_stall())
     }
@@ -233,7 +236,7 @@ impl SimClient {
         self.call.is_none() && !is_dispatched
     }
 
-    /// Whether it is idle and has a connection to this node.
+    /// Whether the client is idle and connected to `node`.
     pub(crate) fn is_idle_at(&self, node: NodeId) -> bool {
         let member =
             self.connection.as_ref().and_then(|connection| connection.accepted_by.as_ref()?.member);
@@ -244,14 +247,14 @@ impl SimClient {
         self.is_idle() && connected_to == Some(node)
     }
 
-    /// Its time has come: it begins a call, or tells the waiting one that time has passed.
+    /// Handles the timer: starts a new call, or notifies the current call that time has passed.
     pub(crate) fn handle_timeout(&mut self, network: &SharedNetwork, history: &mut History) {
         let now = network.borrow().now;
         #[cfg(feature = "store")]
         self.finish_wait(&mut history.batches);
         if self.call.is_some() {
             if self.call_state() == Some(CallState::AwaitingResponse) {
-                // Nobody will read what arrives for it.
+                // Close the connection, since nobody would read a late response.
                 self.connection = None;
             }
             self.handle_event(network, history, CallEvent::TimePassed);
@@ -275,7 +278,8 @@ impl SimClient {
         }
     }
 
-    /// Makes a request for its dispatcher. If it `use_random_node`, that asks a random node first.
+    /// Prepares a request for the dispatcher. With `use_random_node`, the dispatcher tries a random
+    /// node first.
     fn submit(&mut self, request: ClientRequest, purpose: CallPurpose, use_random_node: bool) {
         let handle = self.dispatcher.as_mut().expect("it has a dispatcher");
         handle.purpose = Some(purpose);
@@ -288,11 +292,12 @@ impl SimClient {
             timeout,
             preferred_endpoint,
         });
-        // The dispatcher keeps the time from now on.
+        // The dispatcher handles timeouts from now on.
         self.timer.clear();
     }
 
-    /// Its dispatcher has ended its request, and has last asked this node.
+    /// Handles the result of a dispatched request. `node` is the node that the dispatcher used
+    /// last.
     pub(super) fn on_dispatch_result(
         &mut self,
         now: u64,
@@ -306,7 +311,7 @@ impl SimClient {
         self.on_call_finished(now, history, purpose, result);
     }
 
-    /// Something has happened to its connection.
+    /// Handles a readiness event on the client's connection.
     pub(crate) fn on_readiness(
         &mut self,
         network: &SharedNetwork,
@@ -342,7 +347,8 @@ impl SimClient {
         self.call.as_ref().map(|(_, _, state)| *state)
     }
 
-    /// The connection has ended. That only concerns a call which waits for it.
+    /// Drops the closed connection, and notifies the current call if it was waiting on that
+    /// connection.
     fn on_connection_lost(
         &mut self,
         network: &SharedNetwork,
@@ -438,14 +444,14 @@ impl SimClient {
         {
             history.expiry.record_ack(*at, started_at);
         }
-        // A client that seldom calls may hear nothing else.
+        // For a client that rarely sends requests, this may be the only kind of response.
         if result.as_ref().is_err_and(ClientError::is_session_ended) && self.workload.is_none() {
             self.last_response_at = now;
             recorder::mark_regression("tells a client that its session has ended");
         }
         match (purpose, result) {
             (CallPurpose::OpenSession, Ok(ReplyBody::Answer { log_time, .. })) => {
-                // A program's own machine makes progress only by its commands.
+                // With a custom state machine, only commands count as progress.
                 if self.workload.is_none() {
                     self.last_response_at = now;
                 }
@@ -533,13 +539,13 @@ impl SimClient {
         }
     }
 
-    /// Notes an answer, for the check that every client makes progress.
+    /// Counts a response, for the check that every client makes progress.
     const fn count_response(&mut self, time_us: u64) {
         self.response_count += 1;
         self.last_response_at = time_us * 1000;
     }
 
-    /// Begins another session now and then.
+    /// Occasionally ends the session, so that the client starts a new one.
     fn maybe_end_session(&mut self) {
         if self.rng.permille(300) {
             self.sequencer.take_session();

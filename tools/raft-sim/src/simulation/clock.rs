@@ -1,19 +1,21 @@
-//! The clock of a node. It runs slightly fast or slow, and its wall time can be anything.
+//! The simulated clock of a node. It runs slightly fast or slow, and its wall time has an arbitrary
+//! offset.
 
 use std::time::Duration;
 
 use raft_model::{LogTime, Time};
 
-/// The wall time at the beginning of the world.
+/// The wall time at the start of the simulation.
 const INITIAL_WALL_TIME_NANOS: u64 = 1_700_000_000_000_000_000;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct SimClock {
-    /// How much faster than the world's time it runs, in millionths. Negative means slower.
+    /// How much faster than simulation time the clock runs, in parts per million. Negative means
+    /// slower.
     pub(crate) drift_ppm: i64,
-    /// The world's time when the process started.
+    /// The simulation time at which the process started.
     pub(crate) origin: u64,
-    /// How far its wall time is ahead of the world's. Negative means behind.
+    /// How far the wall time is ahead of true time, in nanoseconds. Negative means behind.
     pub(crate) wall_offset: i64,
 }
 
@@ -32,7 +34,8 @@ impl SimClock {
         )
     }
 
-    /// The world's time when this duration has passed by this clock, counted from `now`.
+    /// Returns the simulation time at which `duration` will have elapsed on this clock, starting at
+    /// `now`.
     pub(crate) fn deadline_after(&self, now: u64, duration: Duration) -> u64 {
         let nanoseconds = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
         let rate_ppm = i128::from(1_000_000 + self.drift_ppm);

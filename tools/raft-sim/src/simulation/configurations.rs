@@ -1,27 +1,27 @@
-//! The configurations that may be in force, as seen when nodes enter them.
+//! Tracks the cluster configurations that may be in effect, as observed when nodes adopt them.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use raft_model::{Configuration, Index, LogId, Member, Term};
 
-/// The place of a bootstrap entry. At first there may be several.
+/// The id of a bootstrap entry. Initially, several rival entries may share it.
 const BOOTSTRAP_ID: LogId = LogId { term: Term::ZERO, index: Index(1) };
 
-/// The latest committed configuration, and all that were seen after it.
+/// The latest committed configuration, and all configurations observed after it.
 #[derive(Debug, Default)]
 pub(crate) struct ConfigurationTracker {
     committed: Option<(Index, Rc<Configuration>)>,
-    /// Those that may still be committed.
+    /// The configurations that may still be committed.
     uncommitted: BTreeMap<LogId, Rc<Configuration>>,
-    /// All that leaders have created.
+    /// All configurations that leaders have created.
     created: BTreeMap<LogId, Rc<Configuration>>,
-    /// All bootstrap entries, also those that have given way to another.
+    /// The configurations of all bootstrap entries, including abandoned ones.
     bootstraps: Vec<Rc<Configuration>>,
 }
 
 impl ConfigurationTracker {
-    /// A leader has created a configuration, or a node has stored a bootstrap entry.
+    /// Records that a leader created a configuration, or that a node stored a bootstrap entry.
     pub(crate) fn record_created(&mut self, id: LogId, members: &Rc<Configuration>) {
         if id != BOOTSTRAP_ID {
             self.created.entry(id).or_insert_with(|| Rc::clone(members));
@@ -30,7 +30,8 @@ impl ConfigurationTracker {
         }
     }
 
-    /// Whether a leader has created this one. If it is in a snapshot, only its index is known.
+    /// Whether a leader created this configuration. `id` is `None` if it comes from a snapshot,
+    /// where only its index is known.
     pub(crate) fn was_created(
         &self,
         id: Option<LogId>,
@@ -50,21 +51,22 @@ impl ConfigurationTracker {
         }
     }
 
-    /// A node enters a configuration that isn't known to be committed.
+    /// Records that a node adopted a configuration that isn't known to be committed.
     pub(crate) fn record_adopted(&mut self, id: LogId, members: &Rc<Configuration>) {
         let adopted = self.uncommitted.entry(id).or_insert_with(|| Rc::clone(members));
         if id == BOOTSTRAP_ID {
-            // A node that gives up its bootstrap entry enters another one.
+            // A node that abandons its bootstrap entry adopts another one with the same id.
             *adopted = Rc::clone(members);
         }
     }
 
-    /// This bootstrap entry is the final one, because something after it is committed.
+    /// Marks this bootstrap entry as final, because a later entry is committed.
     pub(crate) fn finalize_bootstrap(&mut self, bootstrap: &Configuration) {
         self.uncommitted.insert(BOOTSTRAP_ID, Rc::new(bootstrap.clone()));
     }
 
-    /// Everything up to `commit` is committed. `term_at` returns the term of an entry.
+    /// Records that all entries up to `commit` are committed. `term_at` returns the term of an
+    /// entry.
     pub(crate) fn advance_commit(
         &mut self,
         commit: Index,
@@ -88,23 +90,23 @@ impl ConfigurationTracker {
         self.committed.as_ref().map(|(index, members)| (*index, members.as_ref()))
     }
 
-    /// Whether the removal of this member is final.
+    /// Whether the removal of this member is committed.
     pub(crate) fn was_removed(&self, member: Member) -> bool {
         self.committed().is_some_and(|(_, members)| members.was_removed(member))
     }
 
-    /// Whether it is final that this node is a member.
+    /// Whether this member is in the committed configuration.
     pub(crate) fn is_member(&self, member: Member) -> bool {
         self.committed().is_some_and(|(_, configuration)| configuration.member(member).is_some())
     }
 
-    /// All configurations that may be in force.
+    /// Returns all configurations that may be in effect.
     pub(crate) fn possibly_active(&self) -> impl Iterator<Item = &Configuration> {
         let committed = self.committed.iter().map(|(_, members)| members.as_ref());
         committed.chain(self.uncommitted.values().map(Rc::as_ref))
     }
 
-    /// Whether this member is in any of them.
+    /// Whether this member is in any configuration that may be in effect.
     pub(crate) fn may_be_member(&self, member: Member) -> bool {
         self.possibly_active().any(|configuration| configuration.member(member).is_some())
     }

@@ -1,5 +1,6 @@
-//! Damage to durable data: flipped bits, misdirected writes, missing files and lost directories. It
-//! hits the machines of the atlas's minority or, if members change, any one member at a time.
+//! Faults that destroy durable data: bit flips, misdirected writes, lost files and wiped
+//! directories. They are confined to a fixed minority of hosts (the fault *atlas*) or, with
+//! membership changes, to one member at a time.
 
 use std::path::PathBuf;
 
@@ -7,11 +8,12 @@ use super::host::HostState;
 use super::process::CrashKind;
 use super::{Fault, Simulation, recorder};
 
-/// For how long a write usually stays the last one, in nanoseconds.
+/// How long a write typically remains the most recent one.
 const LAST_WRITE_WINDOW_NANOS: u64 = 5_000_000;
 
 impl Simulation {
-    /// Chooses a machine whose disk may be damaged. Before a cluster exists, all nodes are needed.
+    /// Chooses a host whose disk may be corrupted. Returns `None` before the bootstrap, which needs
+    /// all nodes.
     pub(super) fn choose_corruption_victim(&mut self) -> Option<usize> {
         if !self.is_bootstrapped() {
             return None;
@@ -24,7 +26,6 @@ impl Simulation {
         (!self.hosts[victim].is_retired()).then_some(victim)
     }
 
-    /// Whether this machine's disk may lose durable data.
     pub(super) fn may_lose_data(&self, host_id: usize) -> bool {
         if self.scenario.may_lose_members() {
             self.is_expendable(host_id)
@@ -33,7 +34,7 @@ impl Simulation {
         }
     }
 
-    /// Notes what has happened to a file, if anything has.
+    /// Records that the file at `path` was corrupted. Does nothing if `path` is `None`.
     pub(super) fn record_corruption(
         &mut self,
         host_id: usize,
@@ -51,15 +52,15 @@ impl Simulation {
         self.record_corruption(host_id, "has a bit flipped in", path);
     }
 
-    /// The next write to a file goes to the place of another page.
+    /// Makes the next write to some file land on the wrong page.
     pub(super) fn inject_misdirected_write(&mut self) {
         let Some(host_id) = self.choose_corruption_victim() else { return };
         let path = self.hosts[host_id].disk.misdirect_random_write(&mut self.faults.rng);
         self.record_corruption(host_id, "will write astray in", path);
     }
 
-    /// If the last write was misdirected, the process is killed soon in half of the cases. Then
-    /// nothing after that write proves that it was durable.
+    /// Counts the host's misdirected writes. If the last write was one, kills the process soon in
+    /// half of the cases, so that no later write proves that it was durable.
     pub(super) fn record_misdirected_writes(&mut self, host_id: usize) {
         if !self.scenario.has_fault(Fault::Misdirects) {
             return;
@@ -73,7 +74,7 @@ impl Simulation {
         }
     }
 
-    /// A file is missing when the node starts next.
+    /// Crashes a node and deletes one of its files.
     pub(super) fn inject_file_loss(&mut self) {
         let Some(host_id) = self.choose_corruption_victim() else { return };
         self.crash_and_restart(host_id, CrashKind::ProcessKill);
@@ -84,8 +85,8 @@ impl Simulation {
         self.record_corruption(host_id, "has lost", Some(path));
     }
 
-    /// A process has shut down properly. Its disk may then lose the end of the log: only the floor
-    /// in the hard state proves that there was more.
+    /// Called after a clean shutdown. May drop the tail of the log, in which case only the durable
+    /// floor in the hard state proves that the log was longer.
     pub(super) fn maybe_lose_log_tail(&mut self, host_id: usize) {
         let is_active = self.is_fault_active(Fault::LostFiles);
         if !is_active || !self.may_lose_data(host_id) || !self.is_bootstrapped() {
@@ -100,10 +101,10 @@ impl Simulation {
         self.record_corruption(host_id, "has lost the end of", Some(path));
     }
 
-    /// A machine loses everything on its disk.
+    /// Erases the whole disk of a host.
     pub(super) fn inject_wipe(&mut self) {
-        // In a world with several bootstraps, a node that seems to belong to the cluster may not
-        // have stored anything yet.
+        // With competing bootstraps, a node that seems to belong to the cluster may not have stored
+        // anything yet.
         if self.scenario.has_fault(Fault::Changes) && !self.scenario.has_fault(Fault::Bootstraps) {
             return self.wipe_random_member();
         }

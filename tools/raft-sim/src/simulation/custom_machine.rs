@@ -1,7 +1,8 @@
-//! Worlds in which the nodes run a program's own state machine instead of the key-value store.
+//! Simulations in which the nodes run a custom state machine instead of the key-value store.
 //!
-//! [`simulate_with`] is the entry point for that program's tests. Its invariant is checked after each turn of a node,
-//! and the answers that the clients got are checked at the end, against a replay of the committed log.
+//! [`simulate_with`] is the entry point for an application's tests. The application's invariant is
+//! checked after each event loop iteration of a node. At the end, the clients' responses are
+//! compared with a replay of the committed log.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -21,28 +22,31 @@ use super::state_machine_files::StateMachineFiles;
 use super::{Scenario, Simulation, Violation, recorder};
 use crate::explore::panics;
 
-/// Runs a cluster of the machine `M` through crashes, power cuts, partitions and snapshots, in
-/// simulated time. The same seed leads to the same run.
+/// Runs a cluster of the state machine `M` through crashes, power losses, partitions and snapshots,
+/// in simulated time. The same seed produces the same run.
 ///
-/// `open` makes the machine at each start of a node, with a temporary directory for that node's files. A power cut
-/// sets these files back to an earlier moment, which may lie within a batch. It tears no single write.
+/// `open` creates the state machine at each start of a node, given a temporary directory for that
+/// node's files. A power loss reverts these files to an earlier moment, which may be in the middle
+/// of a batch. Individual writes are never torn.
 ///
-/// `workload` makes the next [`Request`]. Three clients send the commands in sessions and retry them, so
-/// each takes effect at most once. `invariant` gets a replica's state whenever that has applied entries
-/// or loaded a snapshot. At the end, a new `M` applies the committed log once. Every reply and every
-/// answer that a client got must equal, byte for byte, the one that this machine gives at that entry.
+/// `workload` generates the next [`Request`]. Three clients send the commands in sessions and retry
+/// them, so each takes effect at most once. `invariant` is called with a replica's state whenever
+/// the replica has applied entries or loaded a snapshot. At the end, a new `M` applies the
+/// committed log once. Every response that a client received must equal, byte for byte, the
+/// response of this state machine at the same entry.
 ///
 /// The simulator reads the nodes' log events, so the test must not install a logger.
 ///
 /// # Errors
 ///
-/// The first thing that goes wrong: the invariant fails, two replicas have different state hashes at
-/// one entry, a snapshot can't be restored, a reply or an answer is wrong, the machine refuses a request,
-/// its state doesn't match its bookmark, something panics, or a client gets no command through after the faults have ended.
+/// Returns the first violation: the invariant fails, two replicas have different state hashes at
+/// the same entry, a snapshot can't be restored, a response is wrong, the state machine rejects a
+/// request, its state doesn't match its bookmark, something panics, or a client can't complete any
+/// command after the faults have ended.
 ///
 /// # Panics
 ///
-/// If the temporary directory can't be made.
+/// Panics if the temporary directory can't be created.
 pub fn simulate_with<M: Machine>(
     seed: u64,
     open: impl Fn(&Path) -> Result<M, Error> + 'static,
@@ -63,7 +67,7 @@ pub fn simulate_with<M: Machine>(
         client.workload = Some(Rc::clone(&workload));
     }
     let files = StateMachineFiles::new(seed);
-    // No host has this number.
+    // No host has this id.
     let model_directory = files.directory(usize::MAX);
     let open = Rc::new(open);
     let open_for_node = Rc::clone(&open);
@@ -89,7 +93,7 @@ pub fn simulate_with<M: Machine>(
     summarize(seed, sim, &workload.borrow())
 }
 
-/// Like [`simulate_with`], for a machine that begins as its `Default`.
+/// Like [`simulate_with`], for a state machine whose initial state is its `Default`.
 pub fn simulate<M: StateMachine>(
     seed: u64,
     workload: impl FnMut(&mut Random) -> Request + 'static,
@@ -101,7 +105,7 @@ pub fn simulate<M: StateMachine>(
     })
 }
 
-/// The result of a world that has ended: its finding, or else what happened in it.
+/// Returns the violation of a finished simulation, or its statistics if there is none.
 fn summarize(
     seed: u64,
     sim: Simulation,
@@ -109,8 +113,8 @@ fn summarize(
 ) -> Result<Summary, SimulationError> {
     let queries =
         workload.responses.values().flatten().filter(|recorded| recorded.query.is_some()).count();
-    // The journal counts the nodes' log events by name and reason. The counts must be taken first, because
-    // `report` would clear them.
+    // The recorder counts the nodes' log events by name and reason. Take the counts first, because
+    // `into_report` clears them.
     let markers = recorder::take_markers();
     let count = |event, reason| markers.get(&(event, reason)).copied().unwrap_or_default();
     let report = sim.into_report();
@@ -132,7 +136,7 @@ fn summarize(
     }
 }
 
-/// What a client of [`simulate`] sends, encoded as the machine reads it. For a
+/// A request that a client of [`simulate`] sends, in the state machine's encoding. For a
 /// [`SerdeMachine`](raft_state::machine::SerdeMachine), use [`to_cbor`](crate::to_cbor).
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
@@ -143,7 +147,7 @@ pub enum Request {
     Query(Vec<u8>),
 }
 
-/// What happened in a run of [`simulate`] that found nothing.
+/// Statistics of a successful run of [`simulate`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Summary {
@@ -151,11 +155,11 @@ pub struct Summary {
     pub commands: u64,
     /// How many queries were answered.
     pub queries: u64,
-    /// How often a node was killed or lost its power.
+    /// How often a node was killed or lost power.
     pub crashes: u64,
-    /// How many of these crashes lost writes to the machine's files.
+    /// How many of these crashes lost writes to the state machine's files.
     pub lossy_crashes: u64,
-    /// How often a machine on disk resumed at its bookmark.
+    /// How often an on-disk state machine resumed from its bookmark.
     pub resumes: u64,
     /// How often links between nodes were cut.
     pub partitions: u64,
@@ -165,35 +169,37 @@ pub struct Summary {
     pub installed_snapshots: u64,
 }
 
-/// What [`simulate`] has found.
+/// The error that [`simulate`] returns when a check fails.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("seed {seed}, {finding}")]
 #[non_exhaustive]
 pub struct SimulationError {
-    /// The seed that repeats the run.
+    /// The seed that reproduces the run.
     pub seed: u64,
-    /// What went wrong, and when.
+    /// The violation: what went wrong, and when.
+    #[doc(alias = "violation")]
     pub finding: Violation,
 }
 
-/// The source of requests and the record of answers, which all clients share.
+/// The request generator and the recorded responses, shared by all clients.
 pub(super) struct CustomWorkload {
     /// The name of the state machine, which each request carries.
     pub(super) machine_name: &'static str,
-    /// The program's function that makes the next request.
+    /// The application's request generator.
     pub(super) next_request: Box<dyn FnMut(&mut Random) -> Request>,
-    /// The answers that the clients got, by the index of the command's entry or of the state that was read.
+    /// The responses that the clients received, keyed by the index of the command's entry or of the
+    /// state that was read.
     pub(super) responses: BTreeMap<Index, Vec<RecordedResponse>>,
 }
 
-/// The answer to a query, or the reply to a command.
+/// The response to a query or a command.
 pub(super) struct RecordedResponse {
     /// `None` for a command, which the replay finds in the log.
     pub(super) query: Option<Vec<u8>>,
     pub(super) response: Bytes,
 }
 
-/// The program's functions without the type of its machine, so that `Simulation` needs no type parameter.
+/// The application's callbacks, type-erased so that `Simulation` needs no type parameter.
 pub(super) struct CustomMachineHooks {
     open: Box<OpenFn>,
     invariant: Box<InvariantFn>,
@@ -204,7 +210,7 @@ type OpenFn = dyn Fn(&Path) -> Result<MachineType, Error>;
 type InvariantFn = dyn Fn(&Driver) -> Result<(), String>;
 
 impl Simulation {
-    /// The state machine for the next process of a host.
+    /// Opens the state machine for a host's next process.
     pub(super) fn open_state_machine(&self, host_id: usize) -> Result<MachineType, ExitReason> {
         #[cfg(feature = "store")]
         if self.scenario.runs_store() {
@@ -215,21 +221,22 @@ impl Simulation {
             .map_err(|error| ExitReason::Panic(format!("can't open the state machine: {error}")))
     }
 
-    /// A power cut may set the files of a program's machine back to this moment.
+    /// May make the custom state machine's files durable, so that a power loss reverts them to this
+    /// moment.
     pub(super) fn maybe_write_back(&mut self, host_id: usize) {
         if let Some(custom) = &mut self.custom_machine {
             custom.files.maybe_write_back(host_id);
         }
     }
 
-    /// Applies the committed log to a machine that never crashes, and compares its answers with those
-    /// that the clients got.
+    /// Applies the committed log to a state machine that never crashes, and compares its responses
+    /// with those that the clients received.
     fn check_against_replay<M: Machine>(
         &self,
         mut model: ReferenceMachine<M>,
         workload: &CustomWorkload,
     ) -> Result<(), CheckError> {
-        // Any running node has the bootstrap entry, with which the replay begins.
+        // Any running node has the bootstrap entry, with which the replay starts.
         let driver = self.hosts.iter().find_map(|host| host.driver()).expect("it has recovered");
         let latest = workload.responses.keys().next_back();
         if let Some(index) = latest.filter(|index| **index > self.cluster.commit_index()) {
@@ -262,7 +269,7 @@ impl Simulation {
         Ok(())
     }
 
-    /// Checks the program's invariant on the node of this host, if the node's turn has changed its state.
+    /// Checks the application's invariant on this host, if the last iteration changed its state.
     pub(super) fn check_custom_invariant(&self, host_id: usize) -> Result<(), CheckError> {
         let driver = self.hosts[host_id].driver();
         let (Some(custom), Some(driver)) = (&self.custom_machine, driver) else { return Ok(()) };
@@ -277,10 +284,10 @@ impl Simulation {
     }
 }
 
-/// How many bytes a finding shows on each side of a difference.
+/// The number of bytes to print on each side of a difference.
 const CONTEXT_BYTES: usize = 20;
 
-/// Shows two answers around the first byte in which they differ.
+/// Formats two responses around the first byte in which they differ.
 fn describe_difference(response: &[u8], expected: &[u8]) -> String {
     let [response, expected] =
         [response, expected].map(|bytes| decode_reply(bytes).unwrap_or(bytes));

@@ -1,10 +1,10 @@
-//! Copies of data directories: an old one that is restored, and one that runs as a second process
-//! of the same node.
+//! Faults with copies of data directories: restoring an old copy (a rollback), and running a copy
+//! as a second process of the same node (a clone).
 //!
-//! Only other nodes can recognise a copy, by what they know of the original (see
-//! docs/rollback-protocol.md). A node that admits a copy it could have recognised is reported, and so
-//! is a copy that isn't in doubt after a member has told it of its loss. An unexposed copy votes, and
-//! [`super::forks`] checks what follows.
+//! Only peers can detect a copy, from what they know about the original (see
+//! docs/rollback-protocol.md). It is a violation if a node admits a copy that it could have
+//! detected, or if a copy isn't *in doubt* (abstaining from quorums) after a member has notified it
+//! of its data loss. An undetected copy votes, and [`super::forks`] checks the consequences.
 
 use raft_model::Configuration;
 use raft_wire::PeerInfo;
@@ -32,7 +32,7 @@ impl Scenario {
 }
 
 impl Simulation {
-    /// Copies a machine's directory, or restores its last copy.
+    /// Copies a host's directory, or restores its latest copy.
     pub(super) fn back_up_or_restore(&mut self) {
         let Some(host_id) = self.choose_corruption_victim() else { return };
         if !self.ledgers[host_id].has_entries() || self.hosts[host_id].is_clone {
@@ -53,7 +53,7 @@ impl Simulation {
         host.disk.restore_from(copy);
         host.is_tainted = true;
         host.directory = DirectoryView::for_copy();
-        // The copy may be from a time before the node belonged to a cluster.
+        // The copy may predate the node's membership in a cluster.
         self.observed[host_id] = ObservedState::default();
         self.ledgers[host_id].mark_lost();
         recorder::mark("world", "copy put back");
@@ -65,8 +65,8 @@ impl Simulation {
         self.hosts[host_id].disk.clone_files(self.now, seed)
     }
 
-    /// A copy of a machine's directory, present or old, will run on another machine. Sometimes that
-    /// machine takes over the address of the first.
+    /// Schedules a current or old copy of a host's directory to run on the clone host, which
+    /// sometimes takes over the original's address.
     pub(super) fn clone_node(&mut self) {
         let Some(clone_host) =
             self.clone_host.filter(|clone_host| self.hosts[*clone_host].is_retired())
@@ -95,7 +95,7 @@ impl Simulation {
         self.queue.push(self.now + delay, SimEvent::Start { host_id: clone_host });
     }
 
-    /// Gives the spare machine this directory, and the node of `host_id`.
+    /// Sets up `clone_host` with the directory `copy` and the node id and settings of `host_id`.
     pub(super) fn install_copy(&mut self, clone_host: usize, host_id: usize, copy: &SimulatedDisk) {
         let SimHost { id, config, start_mode, .. } = &self.hosts[host_id];
         let (id, config, start_mode) = (*id, config.clone(), start_mode.clone());
@@ -113,8 +113,8 @@ impl Simulation {
         self.network.borrow_mut().hosts[clone_host].node_index = host_id;
     }
 
-    /// A process begins with the content of its disk. If that was restored or damaged, it may lack
-    /// something that the other nodes have to notice.
+    /// Compares the state that a process recovered from its disk with its durability ledger. A
+    /// restored or corrupted disk may lack state, which the other nodes have to detect.
     pub(super) fn check_recovered_state(&mut self, host_id: usize) -> Result<(), CheckError> {
         let host = &mut self.hosts[host_id];
         host.misdirected_writes += host.disk.take_misdirected_segment_writes();
@@ -123,8 +123,8 @@ impl Simulation {
         let expected = ledger.lost_state().unwrap_or(ledger);
         let missing = expected.find_missing_state(raft);
         if missing.is_some() && ledger.lost_state().is_none() {
-            // The end of a log looks like the result of a crash. So a node can't tell that it lacks
-            // the last write, or what a misdirected write has overwritten.
+            // A damaged log tail looks like the result of a crash. So a node can't detect that it
+            // lacks the last write, or data that a misdirected write overwrote.
             let is_explained = host.misdirected_writes > 0
                 && expected.term() <= raft.status().term
                 && expected.lost_at_most(raft.last_log_id(), 2 * host.misdirected_writes);
@@ -143,9 +143,10 @@ impl Simulation {
         Ok(())
     }
 
-    /// The running processes that can prove a loss to the node of this machine, with their epochs.
+    /// Returns the host id and generation of each running process that can prove that this host's
+    /// node has lost state.
     fn find_loss_witnesses(&self, host_id: usize) -> Vec<(usize, u64)> {
-        // In such worlds, a hello may be meant for another node or incarnation.
+        // With address or membership changes, a hello may be meant for another node or incarnation.
         let has_stable_peers =
             !self.scenario.has_fault(Fault::Moves) && !self.scenario.has_fault(Fault::Changes);
         let raft = self.hosts[host_id].raft().filter(|_| has_stable_peers);
@@ -179,14 +180,15 @@ impl Simulation {
             )
     }
 
-    /// Checks which nodes this one has admitted in a turn.
+    /// Checks the peers that a node admitted during an event loop iteration.
     pub(super) fn check_admissions(
         &mut self,
         host_id: usize,
         events: &[ObservedEvent],
     ) -> Result<(), CheckError> {
-        // A node may have heard the leader's match indexes before or after a handshake in the same
-        // turn. So removed members are forgotten before it, and match indexes are learned after it.
+        // Within one iteration, the leader's match indexes may arrive before or after a handshake.
+        // So former members are removed before the handshakes are checked, and match indexes are
+        // recorded afterwards.
         self.apply_match_reports(host_id, events, AdmissionChecker::remove_former_members);
         let mut last_hello = None;
         for event in events {
@@ -207,7 +209,7 @@ impl Simulation {
                     return Err("a false alarm: a sound member stops voting".to_owned());
                 }
                 ObservedEvent::PeerAdmitted => {
-                    // A handshake is judged as soon as it is read.
+                    // A node evaluates a handshake as soon as it reads it.
                     if let Some((peer_host, peer)) = last_hello.take() {
                         self.check_admission(host_id, peer_host, peer)?;
                     }
@@ -215,7 +217,7 @@ impl Simulation {
                 _ => {}
             }
         }
-        // With a broken connection, a node drops the frames that it has read just before the failure.
+        // When a connection breaks, the node drops the frames that it read just before the failure.
         if !events.contains(&ObservedEvent::ReadFailed) {
             self.apply_match_reports(host_id, events, AdmissionChecker::record_matches);
         } else if events.iter().any(|event| matches!(event, ObservedEvent::MatchIndexes { .. })) {
@@ -257,14 +259,14 @@ impl Simulation {
             return Err(format!("a copy that can be told: {message}"));
         }
         if self.hosts[peer_host].is_clone {
-            // This node will object to the original's start.
+            // Having admitted the clone, this node will reject the original.
             let original = self.hosts[peer_host].node_index();
             self.hosts[original].is_tainted = true;
         }
         Ok(())
     }
 
-    /// A machine doesn't return.
+    /// Takes a host out of service permanently.
     pub(super) fn retire_host(&mut self, host_id: usize, reason: String) {
         self.hosts[host_id].state = HostState::Retired(reason);
         if self.scenario.has_fault(Fault::Changes) {
@@ -274,7 +276,7 @@ impl Simulation {
         {
             self.operators().for_each(|operator| operator.on_node_retired(member));
         }
-        // If it had taken over an address, the original gets it back.
+        // If the host had taken over an address, return it to the original.
         let address = |host: &SimHost| (!host.is_clone).then_some(host.address_index);
         let addresses: Vec<Option<usize>> = self.hosts.iter().map(address).collect();
         for (address, occupant) in self.network.borrow_mut().host_by_address.iter_mut().enumerate()

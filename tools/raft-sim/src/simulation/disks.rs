@@ -1,4 +1,5 @@
-//! The disk of a machine, and its faults.
+//! Creates the disks of the hosts, and injects the disk faults that depend on the node's file
+//! formats.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -13,7 +14,7 @@ const FIRST_BLOCK_OFFSET: usize = 4096;
 const BLOCK_HEADER_BYTES: usize = 64;
 const BLOCK_ALIGNMENT: usize = 512;
 
-/// The directory that contains one directory for each node number.
+/// The directory that contains one subdirectory for each node id.
 pub(crate) const DATA_DIR: &str = "/data";
 
 /// The offsets of the two copies of the hard state in their file.
@@ -25,7 +26,7 @@ impl SimulatedDisk {
         SimulatedDisk::new(seed, faults)
     }
 
-    /// The disk has no more faults.
+    /// Stops all faults on this disk.
     pub(crate) fn heal(&self, now: u64) {
         self.set_faults(DiskFaults::default());
         self.stall_until(now);
@@ -60,10 +61,10 @@ impl SimulatedDisk {
         self.take_misdirected().iter().filter(|path| path.as_deref().is_none_or(is_segment)).count()
     }
 
-    /// Flips a random bit. In the newest segment it only does so where a later block or the floor
-    /// proves that the data was durable, because at the end of a log damage looks like the result
-    /// of a crash. The newest segment is the newest with a durable name: operations in progress
-    /// prove nothing. Now and then the bit is at the end of the proven part.
+    /// Flips a random bit. In the newest segment, only data that a later block or the durable floor
+    /// proves durable is eligible, because corruption at the tail of a log looks like the result of
+    /// a crash. Only segments with a durable directory entry count, since operations in progress
+    /// prove nothing. The choice is biased towards the end of the eligible range.
     pub(crate) fn flip_random_bit(&self, now: u64, rng: &mut Random) -> Option<PathBuf> {
         let mut files = self.device_files(now);
         let newest = files.iter().map(|(path, _)| path).filter(|path| is_segment(path)).max();
@@ -88,7 +89,7 @@ impl SimulatedDisk {
         self.flip_bit(path, now, offset, bit).ok().map(|()| path.clone())
     }
 
-    /// Flips a bit of a snapshot, or of one that is being received.
+    /// Flips a bit in a complete or partly received snapshot.
     pub(crate) fn flip_snapshot_bit(&self, now: u64, rng: &mut Random) -> Option<PathBuf> {
         let mut files = self.device_files(now);
         files.retain(|(path, length)| *length > 0 && is_snapshot(path));
@@ -105,7 +106,8 @@ impl SimulatedDisk {
         Some(FIRST_BLOCK_OFFSET as u64..end.min(segment.len() as u64))
     }
 
-    /// Up to where the hard state says that a segment is durable, given the segment's content.
+    /// Returns the offset up to which the hard state declares the segment durable. `segment` is the
+    /// file's content.
     fn durable_floor(&self, path: &Path, segment: &[u8], now: u64) -> Option<u64> {
         let hard_state = path.parent()?.parent()?.join("hardstate");
         let hard_state = self.read_device_file(&hard_state, now).ok()?;
@@ -118,8 +120,8 @@ impl SimulatedDisk {
         Some(floors[0].filter(|_| floors[0] == floors[1]).unwrap_or_default())
     }
 
-    /// Removes the last blocks of the log, and the mark that says that they were durable, as far as
-    /// the floor covers them. No process may be using the disk.
+    /// Erases the last blocks below the durable floor, along with the mark that declares them
+    /// durable. No process may be using the disk.
     pub(crate) fn lose_log_tail(&self, now: u64, rng: &mut Random) -> Option<PathBuf> {
         let files = self.device_files(now).into_iter().map(|(path, _)| path);
         let path = files.filter(|path| is_segment(path)).max()?;
@@ -132,8 +134,8 @@ impl SimulatedDisk {
         Some(path)
     }
 
-    /// Whether the device holds at `now` that its node voted for a machine in a term, or has
-    /// reached a later term. Both copies must say so, since either may be damaged.
+    /// Whether the hard state on the device at `now` contains `vote` or a later term. That must
+    /// hold for both copies, since either may be corrupted.
     pub(crate) fn has_durable_vote(&self, now: u64, vote: &GrantedVote) -> bool {
         let path = PathBuf::from(format!("{DATA_DIR}/{}/hardstate", vote.voter.id));
         let device = self.read_device_file(&path, now).unwrap_or_default();
@@ -154,7 +156,6 @@ fn is_snapshot(path: &Path) -> bool {
     path.extension().is_some_and(|name| name == "snap" || name == "part")
 }
 
-/// The offsets of the blocks in a segment.
 fn block_offsets(segment: &[u8]) -> Vec<u64> {
     let mut blocks = Vec::new();
     let mut offset = FIRST_BLOCK_OFFSET;
@@ -166,19 +167,18 @@ fn block_offsets(segment: &[u8]) -> Vec<u64> {
     blocks
 }
 
-/// Up to where later blocks prove that a segment is durable. Damage there can't be taken for the
-/// result of a crash.
+/// Returns the offset up to which later blocks prove a segment durable. Corruption before it can't
+/// be mistaken for the result of a crash.
 fn durable_end_from_blocks(blocks: &[u64]) -> u64 {
-    // The last block may not be durable, and neither may what the one before it proves.
+    // The last block may not be durable, so it proves nothing about the block before it.
     blocks.len().checked_sub(2).map_or(0, |index| blocks[index])
 }
 
-/// Reads a little-endian number.
 fn read_uint_le(file: &[u8], offset: usize, len: usize) -> Option<u64> {
     file.get(offset..offset + len).map(super::tap::decode_uint_le)
 }
 
-/// Whether the disk of a machine has a limited capacity until it is healed.
+/// Whether a host's disk has a limited capacity until it is healed.
 #[cfg(feature = "store")]
 pub(super) fn has_small_disk(scenario: &Scenario, host_id: usize) -> bool {
     let (_, faults) = seed_and_faults(scenario, host_id);

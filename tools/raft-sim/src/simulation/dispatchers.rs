@@ -1,12 +1,13 @@
 //! Clients that share the client library's `Dispatcher`, as the tasks of a program share an `AsyncClient`.
 //! Their requests are in flight together, on one connection.
 //!
-//! A dispatcher has neither sockets nor a clock, so this file is the loop around it:
+//! A dispatcher has neither sockets nor a clock, so this module provides its event loop:
 //!
-//! 1. A client leaves a [`Submission`], and [`Simulation::dispatch_request`] gives that to the dispatcher.
-//! 2. [`Simulation::run_dispatcher`] runs the dispatcher then, whenever something happens on its socket, and when
-//!    its timer is due. The dispatcher finds the leader and retries by itself.
-//! 3. When a request ends, `run_dispatcher` hands the result back to the client.
+//! 1. A client prepares a [`Submission`], which [`Simulation::dispatch_request`] passes to the
+//!    dispatcher.
+//! 2. [`Simulation::run_dispatcher`] runs the dispatcher after each submission, on each socket
+//!    event, and when its timer fires. The dispatcher finds the leader and retries by itself.
+//! 3. When a request completes, `run_dispatcher` returns the result to the client.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -25,40 +26,40 @@ use super::scenario::{Fault, Scenario};
 use super::sim_io::{SharedNetwork, SimStream};
 use super::{Simulation, recorder};
 
-/// How many dispatchers a world has, if it has any.
+/// The number of dispatchers in a simulation that has any.
 const DISPATCHER_COUNT: usize = 2;
 
-/// How many of a thousand clients use one of them.
+/// The share of clients that use a dispatcher, in permille.
 const SHARING_PERMILLE: u64 = 750;
 
-/// A request that a client gives to its dispatcher.
+/// A request that a client submits to its dispatcher.
 #[derive(Debug)]
 pub(super) struct Submission {
-    /// The number of that dispatcher.
     pub(super) dispatcher_index: usize,
     pub(super) request: ClientRequest,
     pub(super) timeout: Duration,
-    /// The node to ask first, if the client wants another one than the last.
+    /// The node to try first, instead of the one used last.
     pub(super) preferred_endpoint: Option<Endpoint>,
 }
 
-/// A dispatcher, and the loop around it.
+/// A dispatcher and the state of its event loop.
 pub(super) struct SharedDispatcher {
-    /// Its name in the simulated network, which wakes it for the events of its sockets.
+    /// The dispatcher's identity in the simulated network, which wakes it on socket events.
     socket_owner: SocketOwner,
     /// The dispatcher returns each result with the tag of its request, which here is the index of the client.
     dispatcher: Dispatcher<SimStream, usize>,
-    /// Tells the dispatcher which node leads, if its own is silent.
+    /// Reports the leader to the dispatcher when its current node is unresponsive.
     leader_probe: Arc<SimLeaderProbe>,
-    /// The socket that is being connected. Once it is, the dispatcher owns it.
+    /// The socket that is connecting. Once connected, it is handed to the dispatcher.
     dialing: Option<SimStream>,
-    /// How many requests haven't ended. This serves only to mark worlds in which requests overlap.
+    /// The number of requests in flight. It is used only for the marker that counts overlapping
+    /// requests.
     pending_requests: usize,
-    /// It is set to the dispatcher's timer, or to an earlier time.
+    /// Fires at or before the dispatcher's next deadline.
     timer: Timer,
 }
 
-/// The number of the dispatcher that the client with this index uses, if it uses one.
+/// Returns the index of the dispatcher that this client uses, if any.
 pub(super) fn dispatcher_for_client(scenario: &Scenario, client_index: usize) -> Option<usize> {
     let mut rng = Random::stream(scenario.seed, &format!("dispatcher of client {client_index}"));
     let uses_dispatcher = scenario.has_fault(Fault::Dispatchers) && rng.permille(SHARING_PERMILLE);
@@ -66,7 +67,6 @@ pub(super) fn dispatcher_for_client(scenario: &Scenario, client_index: usize) ->
 }
 
 impl SharedDispatcher {
-    /// The dispatchers of a world.
     pub(super) fn create_all(scenario: &Scenario) -> Vec<SharedDispatcher> {
         let count = if scenario.has_fault(Fault::Dispatchers) { DISPATCHER_COUNT } else { 0 };
         (0..count).map(|index| SharedDispatcher::new(scenario, index)).collect()
@@ -90,13 +90,14 @@ impl SharedDispatcher {
         }
     }
 
-    /// Reads, lets time pass, and sends.
+    /// Reads responses, handles timeouts and sends requests.
     fn run_iteration(&mut self, network: &SharedNetwork, now: Time) {
         self.finish_dialing();
         self.dispatcher.read();
         self.dispatcher.handle_timeout(now);
         while let Some(target) = self.dispatcher.send(now) {
-            // The dispatcher asks for a new connection, so it has given up the one being dialed.
+            // A request for a new connection means that the dispatcher has abandoned the one being
+            // dialed.
             self.dialing = None;
             match dial(network, self.socket_owner, &target.address) {
                 Ok(stream) => self.dialing = Some(stream),
@@ -105,7 +106,7 @@ impl SharedDispatcher {
         }
     }
 
-    /// Hands the dispatcher the socket that is being connected, or its error, once the attempt has ended.
+    /// Passes the socket or the error to the dispatcher once the connection attempt has finished.
     fn finish_dialing(&mut self) {
         let Some(stream) = self.dialing.take() else { return };
         match stream.has_connected() {
@@ -118,7 +119,7 @@ impl SharedDispatcher {
 }
 
 impl Simulation {
-    /// Passes on the request that a client has just made, if it has one for a dispatcher.
+    /// Passes a client's pending submission, if any, to its dispatcher.
     pub(super) fn dispatch_request(&mut self, client: usize) {
         let submission = self.clients.get_mut(client).and_then(|client| client.submission.take());
         let Some(Submission { dispatcher_index: index, request, timeout, preferred_endpoint }) =
@@ -138,7 +139,7 @@ impl Simulation {
         self.run_dispatcher(index);
     }
 
-    /// Runs a dispatcher whose alarm has gone off. An alarm that was replaced meanwhile is ignored.
+    /// Runs a dispatcher whose timer has fired, unless the timer has been reset since.
     pub(super) fn on_dispatcher_timer(&mut self, index: usize, timer_generation: u64) {
         if self.dispatchers[index].timer.generation == timer_generation {
             self.steps += 1;
@@ -147,7 +148,7 @@ impl Simulation {
         }
     }
 
-    /// Gives a dispatcher a turn, and its clients their outcomes.
+    /// Runs one iteration of a dispatcher, and delivers the results to its clients.
     pub(super) fn run_dispatcher(&mut self, index: usize) {
         self.dispatchers[index].leader_probe.set_leader(self.visible_leader());
         self.dispatchers[index].run_iteration(&self.network, Time::from_nanos(self.now));
@@ -164,7 +165,7 @@ impl Simulation {
         self.schedule_dispatcher(index);
     }
 
-    /// Schedules the next run of a dispatcher, for when its timer is due.
+    /// Schedules the next run of a dispatcher at its deadline.
     fn schedule_dispatcher(&mut self, index: usize) {
         let shared = &mut self.dispatchers[index];
         let Some(deadline) = shared.dispatcher.next_deadline() else { return };

@@ -1,14 +1,14 @@
-//! Drills: one fault at a time hits the leader of a healthy cluster, so it is known what must follow, and how
-//! soon. A world with drills has no other faults.
+//! Failover drills: one fault at a time hits the leader of a healthy cluster, so the expected
+//! reaction and its deadline are known. A simulation with drills has no other faults.
 //!
 //! ```text
 //! Event::Drill                                             Event::Drill
 //!      |---- the fault lasts ----|---- the cluster recovers ----|---- the next fault ...
 //! ```
 //!
-//! [`Simulation::start_drill`] causes the fault. Until the next drill, [`Simulation::check_drill`] looks at the cluster after
-//! every event, and [`Simulation::drill_violation`] has the rules. All times are in nanoseconds of simulated time, and
-//! `self.faults.election` is the election timeout.
+//! [`Simulation::start_drill`] injects the fault. Until the next drill, [`Simulation::check_drill`]
+//! inspects the cluster after every event, using the rules in [`Simulation::drill_violation`]. All
+//! times are in nanoseconds of simulated time.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -21,10 +21,11 @@ use super::process::CrashKind;
 use super::random::Random;
 use super::{Fault, Scenario, Simulation, SimulationPhase, recorder};
 
-/// For how many election timeouts the fault of a drill lasts.
+/// The duration of a drill's fault, in election timeouts.
 const FAULT_TIMEOUTS: u64 = 8;
 
-/// The least time from the end of a fault to the next drill, in nanoseconds. All connections come back in it.
+/// The minimum time from the end of a fault to the next drill. It is enough to re-establish all
+/// connections.
 const RECOVERY_NANOS: u64 = 5_000_000_000;
 
 /// How long the messages and syncs of an election may take on the slowest disks, in nanoseconds.
@@ -35,17 +36,18 @@ const ELECTION_ALLOWANCE_NANOS: u64 = 60_000_000;
 enum DrillKind {
     /// The leader's process is killed.
     Crash,
-    /// The leader's process ends unnoticed, and is started again at once.
+    /// The leader's process dies without its peers noticing, and restarts immediately.
     Restart,
-    /// The leader's machine loses its power.
+    /// The leader's host loses power.
     PowerLoss,
     /// A firewall rejects all connections between the leader and its followers.
     Firewall,
     /// All connections of the leader break, but its port stays open.
     Reset,
-    /// The link between the leader and one follower drops or rejects packets again and again.
+    /// The link between the leader and one follower repeatedly drops or rejects packets.
     FlappingLink,
-    /// All followers pause until the leader nearly gives up. Then all its links drop packets again and again.
+    /// All followers pause until the leader almost steps down. Then all of the leader's links
+    /// repeatedly drop packets.
     FlappingLeader,
 }
 
@@ -64,11 +66,11 @@ const DRILL_KINDS: [DrillKind; 7] = [
 struct Drill {
     kind: DrillKind,
     started_at: u64,
-    /// The leader's term when the drill began.
+    /// The leader's term when the drill started.
     old_term: u64,
     /// How long it took until a new leader had committed an entry of its own term. `None` while none has.
     failover_nanos: Option<u64>,
-    /// By how much the highest term of any node has risen.
+    /// The increase in the highest term of any node.
     elections: u64,
 }
 
@@ -77,7 +79,7 @@ pub(super) struct DrillState {
     rng: Random,
     /// The drill that is being checked. `None` before the first, after the last, and if one was skipped.
     current: Option<Drill>,
-    /// The earlier drills, whose times the tests below look at.
+    /// The earlier drills, whose failover times the tests check.
     completed: Vec<Drill>,
 }
 
@@ -94,23 +96,24 @@ impl DrillState {
 /// What a broken link does with packets.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum OutageMode {
-    /// They vanish, and the sender notices nothing.
+    /// Packets are dropped silently.
     Drop,
     /// The sender gets an error at once.
     Reject,
 }
 
-/// A time in which the link between two machines doesn't work.
+/// A period during which the link between two hosts is down.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LinkOutage {
-    /// The two machines. Both directions fail.
+    /// The ids of the two hosts. Both directions fail.
     link: (usize, usize),
     until: u64,
     mode: OutageMode,
 }
 
 impl Simulation {
-    /// In a world with drills, schedules the next one: after `delay`, and up to an election timeout later.
+    /// Schedules the next drill, if drills are enabled, after `delay` plus up to one election
+    /// timeout.
     pub(super) fn schedule_drill(&mut self, delay: u64) {
         if self.scenario.has_fault(Fault::Drills) {
             let delay = delay + self.drills.rng.below(self.faults.election_timeout);
@@ -118,15 +121,17 @@ impl Simulation {
         }
     }
 
-    /// Whether a node's last entry is outside the leader's log, so that it must catch up by a snapshot. Such a
-    /// cluster isn't healthy yet: the world may slow the transfer down, and a new leader may need that node.
+    /// Whether any node's last entry is outside the leader's log, so that it must catch up from a
+    /// snapshot. Such a cluster isn't healthy yet: the simulation may slow down the transfer, and a
+    /// new leader may need that node.
     fn any_node_needs_snapshot(&self) -> bool {
         let Some(leader) = self.leader_raft() else { return false };
         let nodes = &self.observed[..self.scenario.nodes];
         nodes.iter().any(|node| leader.log_id_at(node.last.index).is_none())
     }
 
-    /// Ends the present drill and begins the next one. That one is skipped if the cluster isn't healthy.
+    /// Finishes the current drill and starts the next one, which is skipped if the cluster isn't
+    /// healthy.
     pub(super) fn start_drill(&mut self) {
         self.drills.completed.extend(self.drills.current.take());
         let now = self.now;
@@ -149,13 +154,14 @@ impl Simulation {
         self.inject_drill_fault(kind, leader, now + duration);
     }
 
-    /// Causes the fault of a drill at the machine `leader`, from now until `end`.
+    /// Injects the fault of a drill on the host `leader`, from now until `end`.
     fn inject_drill_fault(&mut self, kind: DrillKind, leader: usize, end: u64) {
         let now = self.now;
         let peers: Vec<usize> = (0..self.scenario.nodes).filter(|node| *node != leader).collect();
         match kind {
             DrillKind::Crash | DrillKind::Restart | DrillKind::PowerLoss => {
-                // The peers of a killed process see its connections close. A power cut tells them nothing.
+                // The peers of a killed process see its connections close, whereas a power loss is
+                // silent.
                 let crash_kind = if kind == DrillKind::Crash {
                     CrashKind::ProcessKill
                 } else {
@@ -184,7 +190,8 @@ impl Simulation {
         }
     }
 
-    /// Pauses followers so that they answer about when their leader would step down.
+    /// Pauses the followers so that they respond at about the time when their leader would step
+    /// down.
     fn pause_until_quorum_timeout(&mut self, followers: &[usize]) {
         let heartbeat = self.scenario.heartbeat_interval.as_nanos() as u64;
         let until = self.now + self.faults.election_timeout - self.faults.rng.below(heartbeat);
@@ -193,7 +200,8 @@ impl Simulation {
         }
     }
 
-    /// Plans outages of the links from `host_id` to `peers` within `period`, with random lengths and gaps.
+    /// Schedules outages of the links from `host_id` to `peers` within `period`, with random
+    /// durations and gaps.
     fn schedule_flapping(
         &mut self,
         host_id: usize,
@@ -212,7 +220,7 @@ impl Simulation {
         }
     }
 
-    /// Plans one outage of each link from `host_id` to `peers`.
+    /// Schedules one outage of each link from `host_id` to `peers`.
     fn schedule_outages(
         &mut self,
         host_id: usize,
@@ -237,7 +245,7 @@ impl Simulation {
         }
     }
 
-    /// Updates the present drill after an event, and reports a finding if the cluster has broken a rule.
+    /// Updates the current drill after an event, and reports any violation.
     pub(super) fn check_drill(&mut self) {
         let Some(mut drill) = self.drills.current else { return };
         let highest_term =
@@ -257,8 +265,9 @@ impl Simulation {
         }
     }
 
-    /// The term and the present log time of a leader whose links flap. Its log time stops whenever it hears
-    /// no quorum. This copies the core, which would take too long in every turn of every world.
+    /// Returns the term and the current log time of a leader whose links flap. Its log time stops
+    /// whenever it loses contact with a quorum. This clones the core, which would be too slow for
+    /// every iteration of every simulation.
     pub(super) fn flapping_log_time(&self, host_id: usize) -> Option<(Term, LogTime)> {
         self.drills.current.filter(|drill| drill.kind == DrillKind::FlappingLeader)?;
         let term = self.hosts[host_id].raft()?.leadership_term()?;
@@ -266,7 +275,8 @@ impl Simulation {
         Some((term, core.log_time()))
     }
 
-    /// Checks that a turn hasn't advanced such a leader's log time: the clocks stand still during a turn.
+    /// Checks that an event loop iteration didn't advance a flapping leader's log time, since
+    /// clocks stand still during an iteration.
     pub(super) fn check_log_time(&mut self, host_id: usize, before: Option<(Term, LogTime)>) {
         let Some((term_before, before)) = before else { return };
         let Some((term, after)) = self.flapping_log_time(host_id) else { return };
@@ -279,11 +289,12 @@ impl Simulation {
         }
     }
 
-    /// The rule that the cluster has broken, `elapsed` nanoseconds into this drill, if it has broken one.
+    /// Returns the rule that the cluster has violated `elapsed` nanoseconds into this drill, if
+    /// any.
     fn drill_violation(&self, drill: Drill, elapsed: u64) -> Option<&'static str> {
         let election_timeout = self.faults.election_timeout;
         let has_leases = self.scenario.lease_reads;
-        // How long the followers may wait before they begin an election.
+        // How long the followers may wait before they start an election.
         let allowed_wait = match drill.kind {
             // Such a leader may be replaced or not, so there is no rule.
             DrillKind::FlappingLeader => return None,
@@ -318,7 +329,8 @@ mod tests {
     use super::*;
     use crate::simulation::ScenarioOverrides;
 
-    /// The drills of some worlds with the timings of raft.ini. `DRILL_SEEDS=100` runs more.
+    /// Runs a few simulations with the timings of raft.ini, and returns their drills.
+    /// `DRILL_SEEDS=100` runs more.
     fn run_drills(lease_reads: bool) -> Vec<Drill> {
         let seeds =
             std::env::var("DRILL_SEEDS").map_or(2, |value| value.parse().expect("a number"));
@@ -345,7 +357,7 @@ mod tests {
         (0..seeds).flat_map(run).collect()
     }
 
-    /// The median and the longest time until a new leader had committed, in milliseconds.
+    /// Returns the median and maximum time until a new leader committed, in milliseconds.
     fn failover_times(drills: &[Drill], kind: DrillKind) -> (u64, u64) {
         let drills: Vec<&Drill> = drills.iter().filter(|drill| drill.kind == kind).collect();
         let mut times: Vec<u64> =

@@ -1,4 +1,5 @@
-//! No promise before it is durable: compares what a node sends with what is on its disk.
+//! Checks that a node sends no term, vote or acknowledgement before it is durable, and no client
+//! response before it is committed.
 
 use raft_model::{Index, LogId, Term};
 
@@ -7,7 +8,8 @@ use super::invariants::{CheckError, GrantedVote};
 use super::tap::{DurabilityClaim, ObservedEvent, ObservedResponse};
 
 impl Simulation {
-    /// Checks what a node has sent in a turn, after all changes of that turn.
+    /// Checks the messages that a node sent in an iteration against its state at the end of that
+    /// iteration.
     pub(super) fn check_sent_messages(
         &mut self,
         host_id: usize,
@@ -69,7 +71,8 @@ impl Simulation {
         }
     }
 
-    /// An unexposed copy may have forgotten its vote.
+    /// Checks for a second vote in one term. An undetected directory copy may have lost its vote,
+    /// which counts as a fork instead.
     fn check_vote(&mut self, vote: GrantedVote) -> Result<(), CheckError> {
         match self.cluster.record_vote(vote) {
             Err(second_vote) if self.forks.has_undetected_copy_voted => {
@@ -80,7 +83,7 @@ impl Simulation {
         }
     }
 
-    /// A node tells the leader of this term up to where its log is durable.
+    /// Checks the durable index that a node reports to the leader of `term`.
     fn check_durable_index(
         &self,
         host_id: usize,
@@ -107,7 +110,8 @@ impl Simulation {
         }
     }
 
-    /// Whatever a client is told must be committed, and so durable on a quorum.
+    /// Checks that a client response reflects only committed entries, which are durable on a
+    /// quorum.
     fn check_response(&self, response: ObservedResponse) -> Result<(), CheckError> {
         let is_committed = match response {
             ObservedResponse::Write(LogId { term, index }) => {
@@ -138,7 +142,7 @@ mod tests {
     use crate::simulation::durability_ledger::LogWorkOutcome;
     use crate::simulation::{Scenario, ScenarioOverrides};
 
-    /// A world without faults that has committed something.
+    /// Returns a fault-free simulation that has committed some entries.
     fn running_simulation() -> Simulation {
         let overrides = ScenarioOverrides {
             nodes: Some(3),

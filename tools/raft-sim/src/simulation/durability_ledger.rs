@@ -1,5 +1,6 @@
-//! What each node has on its disk: what its log thread was given and has reported as done. The
-//! ledger is kept outside the node, so a wrong belief of the node doesn't change it.
+//! An independent record of what is durable on each node's disk: the work that its log thread has
+//! reported as complete. The ledger is kept outside the node, so a bug in the node's own
+//! bookkeeping doesn't affect it.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -9,27 +10,27 @@ use raft_storage::LogWork;
 
 use super::recorder;
 
-/// How many of the latest writes are recorded one by one.
+/// The number of recent writes that are tracked individually.
 const MAX_RECENT_WRITES: usize = 8;
 
-/// What one node has on its disk, as far as that was reported.
+/// The state that one node's log thread has reported as durable.
 #[derive(Debug, Default)]
 pub(crate) struct DurabilityLedger {
     term: Term,
-    /// Its durable votes, by term.
+    /// The node's durable votes, by term.
     votes: BTreeMap<Term, Member>,
     /// The entry before the log: everything up to it is in a snapshot.
     base: LogId,
     runs: Vec<TermRun>,
     last: LogId,
-    /// Up to where entries of each term were durable here at any time.
+    /// For each term, the highest index that was ever durable on this node.
     max_durable_by_term: BTreeMap<Term, Index>,
-    /// The present work of the log thread.
+    /// The work that the log thread is executing.
     pending: Option<PendingLogWork>,
     /// The end of the log before each of the latest writes, in order.
     recent_log_ends: VecDeque<LogId>,
-    /// What the node had before its disk lost it, or before an older copy replaced it. The node had
-    /// made promises with it.
+    /// The state before the disk lost it or an older copy replaced it. The node had already
+    /// acknowledged that state to its peers.
     lost_state: Option<Box<DurabilityLedger>>,
 }
 
@@ -41,10 +42,10 @@ enum PendingLogWork {
     Other,
 }
 
-/// The result of some work.
+/// The outcome of the log thread's work.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum LogWorkOutcome {
-    /// All of it is durable.
+    /// The whole write is durable.
     Durable,
     /// There was no space for the entries, but term and vote are durable.
     NoSpace,
@@ -53,7 +54,7 @@ pub(crate) enum LogWorkOutcome {
 }
 
 impl DurabilityLedger {
-    /// A process begins with what its disk holds.
+    /// Initializes the ledger from the state that a new process has recovered.
     pub(crate) fn on_process_start(&mut self, raft: &Raft) {
         let (term, last) = raft.on_disk_position();
         let status = raft.status();
@@ -67,7 +68,7 @@ impl DurabilityLedger {
         self.update_max_durable(0);
     }
 
-    /// The log thread gets some work.
+    /// Records work that is submitted to the log thread.
     pub(crate) fn start_work(&mut self, work: &LogWork) {
         self.pending = Some(match work {
             LogWork::Write { hard_state, prev, batches, .. } => PendingLogWork::Write {
@@ -84,7 +85,7 @@ impl DurabilityLedger {
         });
     }
 
-    /// The log thread reports.
+    /// Records the outcome of the pending work.
     pub(crate) fn finish_work(&mut self, outcome: LogWorkOutcome) {
         let pending = self.pending.take();
         match (pending, outcome) {
@@ -122,7 +123,7 @@ impl DurabilityLedger {
         }
     }
 
-    /// The process has ended. Its work in progress may have been done or not.
+    /// Records that the process has died. Its pending work may or may not have completed.
     pub(crate) fn on_process_exit(&mut self) {
         if let Some(PendingLogWork::Write { hard_state: Some(state), .. }) = &self.pending
             && state.vote.is_some()
@@ -133,7 +134,7 @@ impl DurabilityLedger {
         self.finish_work(LogWorkOutcome::Unknown);
     }
 
-    /// The disk has lost its data, or may have.
+    /// Records that the disk has lost its data, or may have.
     pub(crate) fn mark_lost(&mut self) {
         *self = DurabilityLedger {
             lost_state: Some(Box::new(std::mem::take(self))),
@@ -141,19 +142,18 @@ impl DurabilityLedger {
         };
     }
 
-    /// The data wasn't lost after all.
+    /// Restores the previous state, because the data wasn't lost after all.
     pub(crate) fn unmark_lost(&mut self) {
         if let Some(previous) = self.lost_state.take() {
             *self = *previous;
         }
     }
 
-    /// What the node had before it was lost.
+    /// Returns the state from before the data loss.
     pub(crate) fn lost_state(&self) -> Option<&DurabilityLedger> {
         self.lost_state.as_deref()
     }
 
-    /// Whether the node had anything on its disk.
     pub(crate) fn has_entries(&self) -> bool {
         self.last.index > Index::ZERO
     }
@@ -190,7 +190,7 @@ impl DurabilityLedger {
         self.votes.get(&term).copied()
     }
 
-    /// Describes what a node lacks at its start although it was durable.
+    /// Describes any previously durable state that a node lacks after a restart.
     pub(crate) fn find_missing_state(&self, raft: &Raft) -> Option<String> {
         let status = raft.status();
         if status.term < self.term {
@@ -222,7 +222,7 @@ impl DurabilityLedger {
         None
     }
 
-    /// Whether a log with this end lacks at most this many of the latest writes.
+    /// Whether a log that ends at `last` lacks at most the latest `writes` writes.
     pub(crate) fn lost_at_most(&self, last: LogId, writes: usize) -> bool {
         let oldest_allowed = self
             .recent_log_ends
@@ -232,7 +232,7 @@ impl DurabilityLedger {
         oldest_allowed.is_none_or(|oldest_allowed| last.index >= oldest_allowed.index)
     }
 
-    /// Entries after `keep` may have been replaced.
+    /// Stops counting the entries after `keep` as durable, since they may have been overwritten.
     fn assume_truncated(&mut self, keep: LogId) {
         if keep.index < self.last.index {
             recorder::mark_regression("may or may not have replaced entries");
@@ -255,7 +255,7 @@ impl DurabilityLedger {
         }
     }
 
-    /// Entries after `keep` are replaced.
+    /// Replaces the entries after `keep`.
     fn append(&mut self, keep: LogId, runs: &[TermRun], last: LogId) {
         if self.recent_log_ends.len() == MAX_RECENT_WRITES {
             self.recent_log_ends.pop_front();

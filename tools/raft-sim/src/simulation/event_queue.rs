@@ -1,4 +1,4 @@
-//! The planned events, in the order of their times.
+//! The queue of scheduled simulation events, ordered by time.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -13,7 +13,7 @@ use super::process::CrashKind;
 pub(crate) enum SimEvent {
     /// An event in the network.
     Transit(NetworkEvent),
-    /// A process has a turn. It is cancelled if another one was planned since.
+    /// A process runs an event loop iteration, unless another one has been scheduled since.
     Iteration { host_id: usize, iteration: u64 },
     /// The log thread has finished its work.
     LogDone { host_id: usize, generation: u64 },
@@ -23,37 +23,37 @@ pub(crate) enum SimEvent {
     JobDone { host_id: usize, generation: u64 },
     /// The snapshot thread has finished its job.
     SnapshotJobDone { host_id: usize, generation: u64 },
-    /// A process starts, unless the machine has one.
+    /// A process starts, unless the host already has one.
     Start { host_id: usize },
-    /// A machine is emptied if it has this member's directory.
+    /// A host is wiped and restarted if it still has this member's directory.
     Reprovision { host_id: usize, member: Member },
     /// A process has read its disk.
     Started { host_id: usize, generation: u64 },
-    /// A client is due to run. This is cancelled if another time was planned since.
+    /// A client's timer fires, unless it has been reset since.
     ClientTimer { client: usize, timer_generation: u64 },
-    /// The same for a dispatcher.
+    /// A dispatcher's timer fires, unless it has been reset since.
     DispatcherTimer { index: usize, timer_generation: u64 },
-    /// The same for a gate and its clients.
+    /// The timer of a gate and its clients fires, unless it has been reset since.
     GateTimer { index: usize, timer_generation: u64 },
-    /// The next fault begins.
+    /// The next periodic fault is injected.
     Fault,
-    /// A further fault begins.
+    /// An additional fault is injected.
     FollowUpFault,
-    /// The leader is to be replaced.
+    /// A fault that may cause a leader change is injected.
     DisruptLeader,
-    /// The next drill begins.
+    /// The next failover drill starts.
     Drill,
     /// A link fails for a while.
     Outage(LinkOutage),
-    /// The next fault begins while a cluster forms.
+    /// A fault is injected during the bootstrap.
     BootstrapFault,
     /// A node of an earlier version is upgraded.
     Upgrade { host_id: usize },
-    /// A process ends at a chosen moment.
+    /// A process is killed.
     Kill { host_id: usize, generation: u64, crash_kind: CrashKind },
     /// One cut of a link ends.
     RestoreLink { from: usize, to: usize },
-    /// The duties of leaders are checked.
+    /// The periodic leader checks run.
     CheckLeaders,
     /// All faults end.
     Heal,
@@ -61,8 +61,7 @@ pub(crate) enum SimEvent {
     CheckRecovery,
 }
 
-/// The time of an event, and where it is stored. The earliest comes first; among events at the same
-/// time, the one that was planned first.
+/// The time and storage slot of an event. Entries are ordered by time, then by insertion order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct HeapEntry {
     at: u64,
@@ -70,13 +69,13 @@ struct HeapEntry {
     slot: u32,
 }
 
-/// Events by time. Only small values are moved to keep the order; the events themselves stay in
-/// place.
+/// A priority queue of events. The heap moves only small entries, while the events stay in their
+/// slots.
 #[derive(Debug, Default)]
 pub(crate) struct EventQueue {
     heap: BinaryHeap<Reverse<HeapEntry>>,
     events: Vec<Option<SimEvent>>,
-    /// Unused places in `events`.
+    /// The unused slots in `events`.
     free_slots: Vec<u32>,
     last_seq: u64,
 }
@@ -107,7 +106,7 @@ impl EventQueue {
         None
     }
 
-    /// Removes network events that never happen.
+    /// Cancels the network events for which `keep` returns false.
     pub(crate) fn retain_transits(&mut self, mut keep: impl FnMut(&NetworkEvent) -> bool) {
         for event in &mut self.events {
             if let Some(SimEvent::Transit(transit)) = event

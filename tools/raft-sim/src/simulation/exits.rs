@@ -1,4 +1,4 @@
-//! Processes that end, by themselves or because they are killed.
+//! Handles processes that exit or are killed.
 
 use std::mem;
 
@@ -11,16 +11,16 @@ use super::process::CrashKind;
 use super::{Fault, Simulation, SimulationPhase, recorder};
 
 impl Simulation {
-    /// A process has ended by itself.
+    /// Handles a process that exited by itself.
     pub(super) fn on_exit(&mut self, host_id: usize, exit: &ExitReason) {
         self.on_exit_at(host_id, exit, self.hosts[host_id].busy_until.max(self.now));
     }
 
-    /// A process has ended by itself. Its disk finished the work at `at`.
+    /// Handles a process that exited by itself, and whose disk finished its work at time `at`.
     pub(super) fn on_exit_at(&mut self, host_id: usize, exit: &ExitReason, at: u64) {
         self.log_event(Some(host_id), || format!("ends with code {}: {exit}", exit.code()));
         let is_read_only = self.hosts[host_id].disk.is_read_only();
-        // After the faults, somebody repairs such machines.
+        // Once the faults have ended, an operator power-cycles a host whose disk is read-only.
         let needs_power_cycle = is_read_only && self.phase != SimulationPhase::Faulty;
         self.drop_process(
             host_id,
@@ -34,7 +34,7 @@ impl Simulation {
         if matches!(exit, ExitReason::Rejected(_)) && self.try_schedule_rejoin(host_id) {
             return;
         }
-        // A node whose clone has taken its place is started until that clone is gone.
+        // A node that was displaced by its clone is restarted until the clone is gone.
         let is_displaced =
             host_id < self.node_count() && exit.to_string().contains("still answers");
         let should_restart = is_displaced
@@ -54,7 +54,7 @@ impl Simulation {
         self.maybe_interrupt_quarantine(host_id, at + restart_delay);
     }
 
-    /// Whether the faults of this world explain this exit.
+    /// Whether the faults of this simulation explain the exit.
     fn is_expected_exit(&self, host_id: usize, exit: &ExitReason) -> bool {
         let is_tainted = self.hosts[host_id].is_tainted;
         let may_be_damaged = is_tainted && self.scenario.accident().is_none();
@@ -108,7 +108,7 @@ impl Simulation {
         self.drop_process(host_id, crash_kind, self.now);
     }
 
-    /// Kills the process, if it is still the intended one, and starts it again after a while.
+    /// Kills the process if it still has this generation, and schedules its restart.
     pub(super) fn on_scheduled_kill(
         &mut self,
         host_id: usize,
@@ -120,7 +120,8 @@ impl Simulation {
         }
     }
 
-    /// The process has ended. Its disk has done everything that was due until `at`.
+    /// Cleans up after a dead process. Its disk completes the operations that were due by time
+    /// `at`.
     pub(super) fn drop_process(&mut self, host_id: usize, crash_kind: CrashKind, at: u64) {
         let now = self.now;
         let host = &mut self.hosts[host_id];

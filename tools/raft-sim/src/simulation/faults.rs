@@ -1,4 +1,4 @@
-//! Causes faults and ends them.
+//! Schedules and injects random faults.
 
 use std::time::Duration;
 
@@ -8,10 +8,10 @@ use super::process::CrashKind;
 use super::random::Random;
 use super::{Fault, Scenario, Simulation, SimulationPhase, recorder};
 
-/// The faults that keep a node from hearing the others.
+/// The faults that keep a node from receiving messages from its peers.
 const ISOLATING_FAULTS: [Fault; 4] = [Fault::Crashes, Fault::PowerCuts, Fault::Pauses, Fault::Cuts];
 
-/// The faults that last for a whole world, or have times of their own.
+/// The faults that last for the whole simulation or have their own schedule.
 const SEPARATELY_SCHEDULED_FAULTS: [Fault; 19] = [
     Fault::Delays,
     Fault::DiskErrors,
@@ -37,17 +37,17 @@ const SEPARATELY_SCHEDULED_FAULTS: [Fault; 19] = [
 #[derive(Debug)]
 pub(super) struct FaultInjector {
     pub(super) rng: Random,
-    /// The kinds that happen at random times.
+    /// The fault kinds that are injected at random times.
     kinds: Vec<Fault>,
     mean_interval: u64,
-    /// How long the next fault lasts, if that isn't random.
+    /// The duration of the next fault. `None` makes it random.
     fixed_duration: Option<u64>,
     /// The election timeout, in nanoseconds.
     pub(super) election_timeout: u64,
-    /// The machine that the last fault was meant for.
+    /// The host that the last fault targeted.
     last_target: usize,
-    /// The machines whose disks may lose durable data. They are a minority, so each committed entry
-    /// has a good copy in every quorum of the others.
+    /// The hosts whose disks may lose durable data. They are a minority, so every quorum of the
+    /// other hosts has an intact copy of each committed entry.
     pub(super) victims: Vec<usize>,
 }
 
@@ -55,7 +55,7 @@ impl FaultInjector {
     pub(super) fn new(scenario: &Scenario) -> FaultInjector {
         let is_randomly_timed = |fault: &Fault| !SEPARATELY_SCHEDULED_FAULTS.contains(fault);
         let mut rng = Random::stream(scenario.seed, "faults");
-        // If all nodes were wiped, they would correctly form a new cluster.
+        // If all nodes were wiped, they would correctly bootstrap a new cluster.
         let max_victims = match scenario.limits_data_loss {
             true if scenario.has_fault(Fault::Changes) || scenario.has_fault(Fault::Bootstraps) => {
                 0
@@ -78,19 +78,19 @@ impl FaultInjector {
         }
     }
 
-    /// Chooses one of the machines whose disks may lose durable data.
+    /// Chooses one of the hosts whose disks may lose durable data.
     pub(super) fn choose_victim(&mut self) -> Option<usize> {
         self.rng.pick(&self.victims).copied()
     }
 }
 
 impl Simulation {
-    /// Whether the world has this fault, and faults haven't ended.
+    /// Whether the scenario has this fault and faults are still being injected.
     pub(super) fn is_fault_active(&self, fault: Fault) -> bool {
         self.phase == SimulationPhase::Faulty && self.scenario.has_fault(fault)
     }
 
-    /// Plans to kill the present process of a machine.
+    /// Schedules a kill of the host's current process.
     pub(super) fn schedule_kill(&mut self, host_id: usize, at: u64, crash_kind: CrashKind) {
         self.queue.push(
             at,
@@ -112,8 +112,8 @@ impl Simulation {
         self.queue.push(self.now + interval, SimEvent::Fault);
     }
 
-    /// A machine does something rare that takes a while. Often another fault follows at once, there
-    /// or at its leader.
+    /// Called when a host starts a rare, lengthy operation. Often schedules more faults right away,
+    /// which tend to hit that host or its leader.
     pub(super) fn schedule_follow_up_faults(&mut self, host_id: usize) {
         self.faults.last_target = host_id;
         while self.faults.rng.permille(500) {
@@ -139,8 +139,8 @@ impl Simulation {
         self.inject_fault(kind, host_id);
     }
 
-    /// A node other than the leader is away so long that it needs a snapshot, and returns while
-    /// there are still faults.
+    /// Takes a follower offline for so long that it needs a snapshot. It returns while faults are
+    /// still being injected.
     fn inject_long_outage(&mut self) {
         let leader = self.leader_host();
         let followers: Vec<usize> =
@@ -162,7 +162,7 @@ impl Simulation {
         }
     }
 
-    /// Causes a fault that lasts this long.
+    /// Injects a fault with a fixed duration.
     pub(super) fn inject_fault_for(&mut self, kind: Fault, host_id: usize, duration: u64) {
         self.faults.fixed_duration = Some(duration);
         self.inject_fault(kind, host_id);
@@ -206,8 +206,7 @@ impl Simulation {
         }
     }
 
-    /// Chooses a machine. Leaders are more likely than others, and one machine often has several
-    /// faults in a row.
+    /// Biases faults towards the leader and the previous target. Returns `None` for no preference.
     fn choose_preferred_target(&mut self) -> Option<usize> {
         match self.faults.rng.below(10) {
             0..5 => self.leader_host(),
@@ -259,7 +258,7 @@ impl Simulation {
         self.log_event(None, || format!("cuts the way from {} to {}", from + 1, to + 1));
     }
 
-    /// Cuts a machine off from the first `count` machines, in both directions.
+    /// Partitions a host from the first `count` hosts, in both directions.
     pub(super) fn isolate(&mut self, host_id: usize, count: usize, until: u64) {
         for peer in (0..count).filter(|peer| *peer != host_id) {
             self.cut_link(host_id, peer, until);
@@ -267,7 +266,7 @@ impl Simulation {
         }
     }
 
-    /// Kills a process, in half of the cases exactly when its disk is doing something.
+    /// Kills a process, in half of the cases in the middle of a disk operation.
     fn inject_crash(&mut self, host_id: usize, crash_kind: CrashKind) {
         let at = self.hosts[host_id].disk.pick_crash_time(self.now, &mut self.faults.rng);
         match at.filter(|_| self.faults.rng.permille(500)) {
@@ -281,8 +280,8 @@ impl Simulation {
         self.log_event(Some(host_id), || format!("has a disk that stalls until {until} ns"));
     }
 
-    /// The machines that never return after the faults end. Before a cluster exists, all are
-    /// needed.
+    /// Chooses the hosts that never return after the faults end. Before the bootstrap, all hosts
+    /// are needed.
     pub(super) fn choose_lost_hosts(&mut self) -> Vec<usize> {
         let may_lose_hosts =
             self.scenario.has_fault(Fault::Losses) && self.scenario.limits_data_loss;
@@ -307,7 +306,7 @@ impl Simulation {
         self.maybe_crash_again(host_id, starts_at);
     }
 
-    /// A process that has crashed may crash again soon after its start, or during it.
+    /// Sometimes schedules another crash during or shortly after the restart.
     fn maybe_crash_again(&mut self, host_id: usize, starts_at: u64) {
         if !self.faults.rng.permille(250) {
             return;
@@ -317,7 +316,7 @@ impl Simulation {
         self.schedule_kill(host_id, starts_at + delay, crash_kind);
     }
 
-    /// Chooses one of the ways in which processes of this world die.
+    /// Chooses one of the crash kinds that the scenario allows.
     pub(super) fn choose_crash_kind(&mut self) -> Option<CrashKind> {
         let mut crash_kinds = vec![
             (Fault::Crashes, CrashKind::ProcessKill),
@@ -327,7 +326,7 @@ impl Simulation {
         self.faults.rng.pick(&crash_kinds).map(|(_, crash_kind)| *crash_kind)
     }
 
-    /// Cuts the power of one machine, or of all.
+    /// Cuts the power of one host, or of all hosts.
     fn inject_power_loss(&mut self, host_id: usize) {
         if self.faults.rng.permille(200) {
             for host_id in 0..self.hosts.len() {
@@ -339,7 +338,7 @@ impl Simulation {
     }
 
     fn inject_pause(&mut self, host_id: usize) {
-        // A virtual machine that is moved continues before the others find it in its new place.
+        // A migrated virtual machine resumes before its peers can reach it at its new location.
         let is_migrated = self.faults.rng.permille(300);
         let election_timeout = self.faults.election_timeout;
         let duration = if is_migrated {
@@ -359,8 +358,8 @@ impl Simulation {
         }
     }
 
-    /// How long a process is paused that has just read the clock, if it is. What it reads next may
-    /// have arrived long after that.
+    /// Occasionally returns the duration of a pause for a process that has just read the clock. The
+    /// input that it reads next may then be much newer than its clock reading.
     pub(super) fn choose_mid_iteration_pause(&mut self) -> Option<u64> {
         let is_active = self.is_fault_active(Fault::Pauses);
         let rng = &mut self.faults.rng;
@@ -369,8 +368,8 @@ impl Simulation {
             .then(|| rng.log_uniform(election_timeout / 10, 4 * election_timeout))
     }
 
-    /// Lets some idle clients that are connected to a machine send their next request shortly
-    /// before its process continues. They don't know that there may be another leader by then.
+    /// Makes some idle clients of a paused host send their next request shortly before it resumes.
+    /// They don't know that there may be a new leader by then.
     fn schedule_requests_before_resume(&mut self, host_id: usize, resumes_at: u64) {
         let id = self.hosts[host_id].id;
         for client in 0..self.clients.len() {
@@ -383,7 +382,7 @@ impl Simulation {
         }
     }
 
-    /// The wall time jumps at once. A new speed of the clock applies from the next start on.
+    /// Makes the wall time jump immediately. A new clock rate applies only from the next start.
     fn inject_clock_jump(&mut self, host_id: usize) {
         if self.hosts[host_id].state == HostState::Stopped {
             return self.randomize_clock(host_id);

@@ -1,7 +1,8 @@
-//! What must hold even if copies of directories fork the log.
+//! Invariants that must hold even if copies of data directories fork the log.
 //!
-//! The other checks assume one history. A copy that nobody could expose may end that, as docs/guarantees.md says. These
-//! checks notice that moment, report it if no such copy has voted, and go on afterwards. They use no node's lineage.
+//! The other checks assume a single history. As docs/guarantees.md explains, a copy that no peer
+//! could detect may break that assumption. The checks here detect the fork, report it unless such a
+//! copy has voted, and continue afterwards. They don't rely on any node's lineage.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -19,35 +20,38 @@ use crate::disk::SimulatedDisk;
 /// How long a node with a working disk may take to make its commit index durable, in nanoseconds.
 const COMMIT_SYNC_NANOS: u64 = 1_500_000_000;
 
-/// A machine, and the number of a process on it.
+/// A host id and the generation of a process on that host.
 type ProcessId = (usize, u64);
 
-/// All logs that leaders have made.
+/// Tracks all branches of the log that leaders have created.
 #[derive(Debug, Default)]
 pub(super) struct ForkChecker {
     /// For each leader of each term, the last entry of its log when it was elected.
     elections: BTreeMap<Term, Vec<LogId>>,
     /// The latest entry that the leader of each term has committed.
     commits: BTreeMap<Term, LogId>,
-    /// The state hash after each entry. If its term had several leaders, the key includes whom the node followed.
+    /// The state hash after each entry. If the entry's term had several leaders, the key includes
+    /// the leader that the node followed.
     state_hashes: BTreeMap<(LogId, Option<ProcessId>), u128>,
-    /// Whether a process has counted towards quorums although it lacks promises of its member, and knows nothing of it.
+    /// Whether a process has counted towards quorums while unaware that it lacks state that its
+    /// member had acknowledged.
     pub(super) has_undetected_copy_voted: bool,
     has_forked: bool,
 }
 
-/// What is known of the directory on one machine.
+/// What the checker knows about the data directory of one host.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct DirectoryView {
-    /// Whether it lacks promises that its member has made on another copy.
+    /// Whether the directory lacks votes or entries that its member acknowledged on another copy.
     pub(crate) lacks_acked_state: bool,
-    /// Whether its node has been in doubt since the directory came here.
+    /// Whether the node has been in doubt (suspected a rollback) since the directory was placed on
+    /// this host.
     pub(crate) was_in_doubt: bool,
-    /// The latest entry that its node must remember as committed, also after a power cut.
+    /// The latest entry that the node must remember as committed, even after a power loss.
     durable_commit: LogId,
 }
 
-/// What the last check found in a process.
+/// The state of a process at the last check.
 #[derive(Debug, Default)]
 pub(crate) struct ProcessView {
     pub(crate) is_in_doubt: bool,
@@ -66,7 +70,8 @@ impl DirectoryView {
 }
 
 impl ForkChecker {
-    /// Whether a log that ends with `last` may contain `id`. If a term had two leaders, either may have made the log.
+    /// Whether a log that ends with `last` may contain `id`. If a term had two leaders, either may
+    /// have created the log.
     pub(super) fn may_contain(&self, last: LogId, id: LogId) -> bool {
         if last.term <= id.term {
             return last.term == id.term && id.index <= last.index;
@@ -76,19 +81,21 @@ impl ForkChecker {
         })
     }
 
-    /// The same, if it doesn't depend on which of two leaders has made an entry.
+    /// Whether a log that ends with `last` contains `id`, without ambiguity from a term that had
+    /// two leaders.
     pub(super) fn must_contain(&self, last: LogId, id: LogId) -> bool {
         self.may_contain(last, id)
             && self.elections.range(id.term..=last.term).all(|(_, elections)| elections.len() == 1)
     }
 
-    /// The nodes have one log again, so only commits from now on must survive.
+    /// Called when the nodes share one log again. Only commits from now on must survive.
     pub(super) fn reset(&mut self) {
         self.commits.clear();
         self.has_undetected_copy_voted = false;
     }
 
-    /// Takes in what a leader does. Returns how that contradicts another leader, if it does.
+    /// Records a leader's election or commit. Returns a description if that conflicts with another
+    /// leader.
     fn observe_leader(&mut self, raft: &Raft, is_new_leader: bool) -> Option<String> {
         let term = raft.leadership_term()?;
         if is_new_leader {
@@ -111,7 +118,7 @@ impl ForkChecker {
 }
 
 impl Simulation {
-    /// Checks a node after one of its turns, in a world with copies.
+    /// Checks a node after an event loop iteration, in a simulation with directory copies.
     pub(super) fn check_fork_invariants(&mut self, host_id: usize, events: &[ObservedEvent]) {
         self.track_doubt(host_id, events);
         let host = &mut self.hosts[host_id];
@@ -133,7 +140,7 @@ impl Simulation {
         }
     }
 
-    /// The cluster has no single history any more.
+    /// Records that the cluster no longer has a single history.
     pub(super) fn record_fork(&mut self, reason: &str) {
         if !self.forks.has_undetected_copy_voted {
             self.report_violation_even_if_forked(format!(
@@ -179,7 +186,7 @@ impl Simulation {
         }
     }
 
-    /// A node keeps what it has committed, until it quarantines its log.
+    /// Checks that a node retains its committed entries until it quarantines its log.
     fn check_commit_retained(&mut self, host_id: usize) -> Result<(), CheckError> {
         let has_reliable_disk = self.scenario.accident().is_some();
         let host = &mut self.hosts[host_id];
@@ -202,7 +209,8 @@ impl Simulation {
         Ok(())
     }
 
-    /// An entry leads to the same state on every node, unless two logs were spliced.
+    /// Checks that an entry leads to the same state on every node, which fails if two logs were
+    /// spliced.
     fn check_state_hash(&mut self, host_id: usize) -> Result<(), CheckError> {
         let host = &self.hosts[host_id];
         let Some(driver) = host.driver().filter(|driver| !driver.is_loading_in_place()) else {
@@ -235,7 +243,8 @@ impl Simulation {
         leaders.map(|(host_id, host)| (host_id, host.generation)).collect()
     }
 
-    /// A start has found the log quarantined. What the node had committed must be readable there.
+    /// Called when a node starts with its log quarantined. Checks that its committed entries are
+    /// readable in the quarantine.
     pub(super) fn check_quarantine(&mut self, host_id: usize) {
         let committed = std::mem::take(&mut self.hosts[host_id].directory.durable_commit);
         let disk = self.copy_directory(host_id);

@@ -1,15 +1,19 @@
-//! Simulated gates for Redis clients. They run the code of `raft-gate` and reach the nodes over the simulated
-//! network. Their clients ([`client`]) hand them bytes directly, without a network.
+//! Simulated gates (Redis proxies). They run the real code of `raft-gate` and reach the nodes over
+//! the simulated network. Their clients ([`client`]) pass bytes to them directly, without a
+//! network.
 //!
-//! A gate does all its work in *turns*:
+//! A gate does all its work in event loop iterations:
 //!
-//! 1. An event on one of its sockets is only noted ([`Simulation::wake_gate`]).
-//! 2. [`Simulation::schedule_gate`] schedules a turn for shortly after the gate or a client next has something to do.
-//! 3. In the turn ([`Simulation::on_gate_timer`]) the clients send, the gate runs, and its outputs are carried out:
-//!    it opens sockets to nodes, sends replies to clients, and closes their connections.
+//! 1. A socket event is only recorded ([`Simulation::wake_gate`]).
+//! 2. [`Simulation::schedule_gate`] schedules an iteration shortly after the next deadline of the
+//!    gate or a client.
+//! 3. In the iteration ([`Simulation::on_gate_timer`]), the clients send, the gate runs, and its
+//!    outputs are processed: it opens sockets to nodes, sends replies to clients, and closes client
+//!    connections.
 //!
-//! The clients record their replies in one [`GateHistory`]. When the world ends, [`Simulation::check_gates`] compares
-//! that with the log and the final state. Then comes the trial of a [`full_store`].
+//! The clients record their replies in one [`GateHistory`]. At the end of the simulation,
+//! [`Simulation::check_gates`] compares it with the log and the final state. The [`full_store`]
+//! test runs last.
 
 mod cache;
 mod client;
@@ -40,20 +44,19 @@ use super::sim_io::{SharedNetwork, SimStream};
 use super::{Simulation, SimulationPhase, recorder};
 use crate::check::gates::{FinalState, GateHistory};
 
-/// How many gates a world has, if it has any.
+/// The number of gates in a simulation that has any.
 const GATE_COUNT: usize = 2;
 
-/// How many clients each gate has.
 const CLIENTS_PER_GATE: usize = 5;
 
 /// The bounds of a gate's `Timeout`, in milliseconds.
 const TIMEOUT_MS: (u64, u64) = (200, 4_000);
 
-/// The bounds of the time from an event to the turn that handles it, in nanoseconds. What happens meanwhile
-/// is handled in the same turn.
+/// The minimum and maximum delay from an event to the iteration that handles it. Events in between
+/// are handled in the same iteration.
 const ITERATION_DELAY_NANOS: (u64, u64) = (10_000, 500_000);
 
-/// The gates of a world, and what their clients were told.
+/// The gates of a simulation, and the replies that their clients received.
 pub(super) struct Gates {
     instances: Vec<SimGate>,
     history: GateHistory,
@@ -61,34 +64,36 @@ pub(super) struct Gates {
 
 /// A gate with its sockets and its clients.
 struct SimGate {
-    /// Its name in the simulated network, which wakes it for the events of its sockets.
+    /// The gate's identity in the simulated network, which wakes it on socket events.
     socket_owner: SocketOwner,
     /// The real code of `raft-gate`.
     process: RedisGate<SimStream>,
-    /// Tells the gate which node leads, if its own is silent.
+    /// Reports the leader to the gate when its current node is unresponsive.
     leader_probe: Arc<SimLeaderProbe>,
-    /// The sockets to the nodes, by the gate's own number for each *upstream* connection. When the gate connects
-    /// anew under such a number, the new socket replaces the old one here.
+    /// The sockets to the nodes, keyed by the gate's index for each upstream connection. When the
+    /// gate reconnects, the new socket replaces the old one.
     sockets: BTreeMap<usize, UpstreamSocket>,
     clients: Vec<RedisClient>,
-    /// Only the first gate has one, since it changes when the gate answers writes.
+    /// Only the first gate has a caching client, because its presence changes when the gate replies
+    /// to writes.
     caching_client: Option<CachingClient>,
-    /// What each connection of the trial with a full store has received.
+    /// The data that each connection of the full-store test has received.
     inboxes: BTreeMap<u64, String>,
-    /// How many sockets it has asked for.
     dial_count: u64,
-    /// The highest term of a leader that the gate has seen. It serves only to mark changes of leader.
+    /// The highest leader term that the gate has seen. It is used only for the marker that counts
+    /// leader changes.
     leader_term: Term,
     rng: Random,
-    /// When the next turn is planned.
+    /// Fires at the next scheduled iteration.
     timer: Timer,
 }
 
 /// A socket from a gate to a node.
 struct UpstreamSocket {
-    /// Its number in the network.
+    /// The id of the connection in the simulated network.
     connection_id: usize,
-    /// While it is connecting: the gate's request for it, and the socket itself. Afterwards the gate owns it.
+    /// The gate's dial request and the socket, while it is connecting. Afterwards the gate owns the
+    /// socket.
     dialing: Option<(DialRequest, SimStream)>,
 }
 
@@ -106,8 +111,8 @@ impl Gates {
             .all(|gate| gate.clients.iter().any(|client| client.last_served_at > time))
     }
 
-    /// Describes why the world can't end yet: a client still waits for a reply or a message, or a gate for the
-    /// cluster. `None` if nothing is open.
+    /// Describes why the simulation can't finish yet: a client is waiting for a reply or a message,
+    /// or a gate for the cluster. Returns `None` if nothing is pending.
     pub(super) fn pending_work(&self) -> Option<String> {
         let mut clients = self.instances.iter().flat_map(|gate| &gate.clients);
         let pending = clients.find_map(|client| client.describe_pending(&self.history));
@@ -149,7 +154,7 @@ impl SimGate {
             || self.caching_client.as_ref().is_some_and(CachingClient::is_awaiting_reply)
     }
 
-    /// Feeds the present leader to the gate's lookout.
+    /// Passes the current leader to the gate's leader probe.
     fn update_leader(&mut self, leader: Option<LeaderInfo>) {
         if let Some(term) =
             leader.as_ref().map(LeaderInfo::term).filter(|term| *term > self.leader_term)
@@ -162,7 +167,7 @@ impl SimGate {
         self.leader_probe.set_leader(leader);
     }
 
-    /// Passes an event of the socket with this number in the network on to the gate.
+    /// Forwards a readiness event for this network connection to the gate.
     fn on_readiness(&mut self, connection: usize) {
         let entry = self.sockets.iter_mut().find(|(_, socket)| socket.connection_id == connection);
         // If the socket isn't found, a newer one has replaced it.
@@ -178,7 +183,7 @@ impl SimGate {
         }
     }
 
-    /// Lets the clients act whose time has come, and gives the gate a turn.
+    /// Runs the clients whose deadlines have passed, and then one iteration of the gate.
     fn run_iteration(
         &mut self,
         network: &SharedNetwork,
@@ -218,7 +223,7 @@ impl SimGate {
         Ok(())
     }
 
-    /// The client whose connection to the gate has this number, unless it has left.
+    /// Returns the client with this connection to the gate, unless it has disconnected.
     fn find_client(&mut self, connection: u64) -> Option<&mut RedisClient> {
         self.clients.iter_mut().find(|client| client.has_connection(connection))
     }
@@ -227,7 +232,8 @@ impl SimGate {
         self.caching_client.as_mut().filter(|client| client.connection_id == connection)
     }
 
-    /// Begins to connect a socket that the gate has asked for. [`SimGate::on_readiness`] later hands it over.
+    /// Starts connecting a socket that the gate has requested. [`SimGate::on_readiness`] later
+    /// hands it over.
     fn open_socket(&mut self, network: &SharedNetwork, request: DialRequest) {
         self.dial_count += 1;
         let upstream = request.upstream;
@@ -243,7 +249,7 @@ impl SimGate {
         }
     }
 
-    /// When the gate or one of its clients has something to do.
+    /// Returns the earliest deadline of the gate and its clients.
     fn deadline(&self) -> Option<u64> {
         let clients = self.clients.iter().filter_map(RedisClient::deadline);
         let caching_deadline = self.caching_client.as_ref().and_then(|client| client.send_at);
@@ -253,7 +259,7 @@ impl SimGate {
             .min()
     }
 
-    /// Lets all clients leave, and checks that the gate keeps nothing of them.
+    /// Disconnects all clients, and checks that the gate retains no state for them.
     fn check_for_leaks(&mut self, context: &mut ClientContext<'_>) -> Result<(), CheckError> {
         for mut client in self.clients.drain(..) {
             client.disconnect(&mut self.process, context);
@@ -261,7 +267,8 @@ impl SimGate {
         if let Some(client) = self.caching_client.take() {
             self.process.on_hangup(client.connection_id);
         }
-        // One more turn lets the gate clean up. Its outputs are dropped, since no client is left.
+        // One more iteration lets the gate clean up. Its outputs are dropped, since no client
+        // remains.
         self.process.run_iteration(Time::from_nanos(context.now));
         match self.process.find_client_resource() {
             Some(leaked) => Err(format!("it keeps {leaked} after all its clients have left")),
@@ -271,18 +278,18 @@ impl SimGate {
 }
 
 impl Simulation {
-    /// Schedules the first turn of each gate.
+    /// Schedules the first iteration of each gate.
     pub(super) fn start_gates(&mut self) {
         (0..self.gates.instances.len()).for_each(|gate_index| self.schedule_gate(gate_index));
     }
 
-    /// Something has happened to a socket of a gate.
+    /// Handles a readiness event on a gate's socket.
     pub(super) fn wake_gate(&mut self, gate_index: usize, connection: usize) {
         self.gates.instances[gate_index].on_readiness(connection);
         self.schedule_gate(gate_index);
     }
 
-    /// Gives a gate its turn when its alarm goes off. An alarm that was replaced meanwhile is ignored.
+    /// Runs an iteration of a gate whose timer has fired, unless the timer has been reset since.
     pub(super) fn on_gate_timer(&mut self, gate_index: usize, timer_generation: u64) {
         if self.gates.instances[gate_index].timer.generation != timer_generation {
             return;
@@ -293,7 +300,7 @@ impl Simulation {
         let gate = &mut instances[gate_index];
         gate.timer.clear();
         gate.update_leader(leader);
-        // In the quiet phase, the world waits for all clients to finish.
+        // In the draining phase, the simulation waits for all clients to finish.
         let is_draining = self.phase == SimulationPhase::Draining;
         let context = &mut ClientContext { now: self.now, is_draining, history };
         if let Err(message) = gate.run_iteration(&self.network, context) {
@@ -302,7 +309,7 @@ impl Simulation {
         self.schedule_gate(gate_index);
     }
 
-    /// Schedules the gate's next turn, unless an earlier one is planned.
+    /// Schedules the gate's next iteration, unless an earlier one is already scheduled.
     fn schedule_gate(&mut self, gate_index: usize) {
         let gate = &mut self.gates.instances[gate_index];
         let Some(deadline) = gate.deadline() else { return };
@@ -313,7 +320,7 @@ impl Simulation {
         }
     }
 
-    /// Compares the replies of the gates' clients with the log, and with the state that all nodes end with.
+    /// Compares the replies that the gates' clients received with the log and the final state.
     pub(super) fn check_gates(&mut self, state: &State) -> Result<(), CheckError> {
         if self.gates.instances.is_empty() {
             return Ok(());

@@ -1,4 +1,4 @@
-//! A machine with the process of its node.
+//! A simulated host, with its disk, its clock and the node process that runs on it.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -22,63 +22,66 @@ use super::scenario::{Fault, Scenario};
 use super::sim_io::SimIo;
 use crate::disk::SimulatedDisk;
 
-/// The state of a machine's process.
+/// The lifecycle state of a host's process.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum HostState {
     Stopped,
-    /// It reads its disk and then begins to run.
+    /// The process is reading its disk.
     Starting,
     Running,
-    /// It has ended for good, for this reason.
+    /// The host is permanently out of service, for the given reason.
     Retired(String),
 }
 
 pub(crate) struct SimHost {
     pub(crate) id: NodeId,
     pub(crate) config: Config,
-    /// The number of its address.
+    /// The index of the host's address in the simulated network.
     pub(crate) address_index: usize,
-    /// How its node starts with an empty directory.
+    /// How the node starts when its directory is empty.
     pub(crate) start_mode: BootstrapMode,
-    /// Whether its node was removed, so that its directory will be deleted.
+    /// Whether the node was removed from the cluster, so that its directory will be deleted.
     pub(crate) is_wipe_scheduled: bool,
-    /// The highest feature level that the program on this machine supports.
+    /// The highest feature level that the binary on this host supports.
     pub(crate) feature_level: u32,
     pub(crate) disk: SimulatedDisk,
     pub(crate) clock: Rc<Cell<SimClock>>,
     pub(crate) state: HostState,
     pub(crate) server: Option<Box<Server<SimIo>>>,
     pub(crate) process: ProcessState,
-    /// Counts the processes of this machine.
+    /// Incremented whenever the process dies, so that events for an earlier process can be ignored.
     pub(crate) generation: u64,
-    /// The number of the next turn. Turns with an earlier number are cancelled.
+    /// The number of the next event loop iteration. Scheduled iterations with a lower number are
+    /// cancelled.
     pub(crate) iteration: u64,
     pub(crate) busy_until: u64,
     pub(crate) paused_until: u64,
-    /// Until when all files except the log are slow.
+    /// The time until which I/O on all files except the log is slow.
     pub(crate) files_slow_until: u64,
-    /// When the last present operation of its disk ends.
+    /// The time at which the last pending disk operation completes.
     pub(crate) disk_busy_until: u64,
-    /// Whether its directory was wiped or damaged, or is a copy, so that other nodes may refuse it.
+    /// Whether the directory was wiped or corrupted, or is a copy, so that peers may reject the
+    /// node.
     pub(crate) is_tainted: bool,
-    /// Whether an accident has brought it here, and checks it.
+    /// Whether an accident scenario installed this node. That scenario checks it instead of the
+    /// usual checks.
     pub(crate) is_intruder: bool,
-    /// Whether it runs a clone of the node on another machine.
+    /// Whether the host runs a clone of another host's node.
     pub(crate) is_clone: bool,
     pub(crate) directory: DirectoryView,
     /// Whether a file has disappeared since the last start.
     pub(crate) has_lost_file: bool,
-    /// How many writes to its log were misdirected since the last start.
+    /// The number of log writes that were misdirected since the last start.
     pub(crate) misdirected_writes: usize,
 }
 
-/// What ends with a process, beside its server.
+/// The state that is discarded, along with the server, when a process dies.
 #[derive(Default)]
 pub(crate) struct ProcessState {
     pub(crate) next_iteration_at: Option<u64>,
-    /// How long the process said that it would wait.
+    /// The timeout that the process requested after its last iteration.
     pub(crate) poll_timeout: Option<Duration>,
-    /// Whether it is paused in the middle of a turn.
+    /// Whether the process is paused in the middle of an iteration.
     pub(crate) is_mid_iteration: bool,
     pub(crate) ready_connections: Vec<(usize, Readiness)>,
     pub(crate) has_pending_accept: bool,
@@ -88,22 +91,26 @@ pub(crate) struct ProcessState {
     pub(crate) file_report: Option<WorkerReport>,
     pub(crate) job: Option<RunningJob>,
     pub(crate) snapshot_job: Option<Job>,
-    /// Since when the log thread has tried its present work. Work that finds no room is tried again.
+    /// When the log thread first attempted its current work. Work is retried while the disk is
+    /// full.
     pub(crate) log_busy_since: Option<u64>,
-    /// What it must know of the other nodes.
+    /// What the process must know about its peers.
     pub(crate) admission: AdmissionChecker,
     pub(crate) view: ProcessView,
-    /// The machines, with their epochs, that knew at its start that it has lost entries or terms.
+    /// The host id and generation of each process that knew, when this one started, that it had
+    /// lost entries or terms.
     pub(crate) witnesses: Vec<(usize, u64)>,
-    /// What it knew after its last turn, if it leads and no operator changes the members.
+    /// The leader's view after its last iteration. It is set only if no operator changes the
+    /// membership.
     pub(crate) leader_view: Option<LeaderView>,
-    /// What it has read from its disk and doesn't use yet.
+    /// The opened storage, until the server takes it over.
     pub(crate) store: Option<DataDirectory>,
-    /// Whether it is a member of a cluster.
+    /// Whether the process is a member of a cluster.
     pub(crate) is_member: bool,
-    /// The last entry of its log when it became a member.
+    /// The last log index at the time when the process became a member.
     pub(crate) last_index_at_start: Index,
-    /// Whether it has begun to read these entries, to apply them.
+    /// Whether the process has started reading the entries up to `last_index_at_start` to apply
+    /// them.
     pub(crate) has_started_replay: bool,
 }
 
@@ -144,23 +151,21 @@ impl SimHost {
         }
     }
 
-    /// The address of its node.
     pub(crate) fn address(&self) -> String {
         let node = self.config.node_by_id(self.id);
         node.map(|node| node.address().to_string()).unwrap_or_default()
     }
 
-    /// The number of its node, counted from 0.
+    /// Returns the node id minus 1.
     pub(crate) fn node_index(&self) -> usize {
         usize::from(self.id.number()) - 1
     }
 
-    /// Whether it has ended for good.
     pub(crate) const fn is_retired(&self) -> bool {
         matches!(self.state, HostState::Retired(_))
     }
 
-    /// Whether it has a process.
+    /// Whether a process is starting or running.
     pub(crate) const fn is_alive(&self) -> bool {
         matches!(self.state, HostState::Running | HostState::Starting)
     }
@@ -175,7 +180,8 @@ impl SimHost {
     }
 }
 
-/// The raft.ini of a node, with sizes that the file wouldn't allow. The nodes have these addresses.
+/// Builds a node's raft.ini configuration, with sizes that the file's validation wouldn't allow.
+/// `address_indexes` has the address of each node.
 pub(super) fn build_config(
     scenario: &Scenario,
     host_id: usize,

@@ -1,22 +1,22 @@
-//! Crashes at moments that random ones seldom meet: soon after something rare has happened to a log,
-//! so that the next start finds the files in a rare state.
+//! The fault `Interruptions`: crashes at moments that random crashes rarely hit. They closely
+//! follow a truncation or reset of the log, so that the next start finds the files in a rare state.
 
 use raft_storage::{FileReport, LogWork, StorageError};
 
 use super::process::CrashKind;
 use super::{Fault, Simulation};
 
-/// How long a log takes at most to begin anew, in nanoseconds, if its disk is fast.
+/// The maximum duration of a log reset on a fast disk.
 const MAX_RESET_NANOS: u64 = 10_000_000;
 
-/// How long it usually takes at most until what was sent over a cut link arrives, in nanoseconds.
+/// The typical upper bound on the time until data sent over a cut link arrives.
 const RECONNECT_NANOS: u64 = 1_000_000_000;
 
 impl Simulation {
-    /// Nothing that the leader sends reaches the other nodes until they can have elected another one.
-    /// Its disk stalls with the latest entries of its clients, until the new leader has reached it. So
-    /// these are replaced as soon as they are written, and nothing lies between them and what replaces
-    /// them.
+    /// Blocks the leader's outbound messages for long enough that the other nodes can elect a new
+    /// leader. Its disk stalls on the latest client entries until the new leader has reached it.
+    /// Those entries are thus overwritten as soon as they are written, and their replacements
+    /// follow them directly.
     pub(super) fn silence_leader(&mut self) {
         let Some(leader) = self.leader_host() else { return };
         let election_timeout = self.faults.election_timeout;
@@ -28,21 +28,21 @@ impl Simulation {
         }
     }
 
-    /// Whether this work replaces entries that are on the disk of a node.
+    /// Whether this work overwrites entries on the node's disk.
     pub(super) fn overwrites_entries(&self, host_id: usize, work: &LogWork) -> bool {
         let last = self.ledgers[host_id].last().index;
         matches!(work, LogWork::Write { prev, .. } if prev.index < last)
     }
 
-    /// A node has replaced the end of its log at this time. The next start must not find the replaced
-    /// entries.
+    /// Called when a node overwrites the tail of its log at time `at`. After a crash, the
+    /// overwritten entries must not reappear.
     pub(super) fn on_entries_overwritten(&mut self, host_id: usize, at: u64) {
         self.maybe_kill_within(host_id, at, self.faults.election_timeout);
     }
 
-    /// The file thread has finished some work on the disk at `finished_at`, which is reported at `reported_at`.
-    /// If that was a received snapshot, the log begins anew after it next. Until then, a start finds
-    /// the snapshot and a log that doesn't reach it.
+    /// Called for file work that finishes on disk at `finished_at` and is reported at
+    /// `reported_at`. If the work completed a received snapshot, the log is reset next. A crash
+    /// before the reset leaves a snapshot and a log that doesn't reach it.
     pub(super) fn maybe_interrupt_log_reset(
         &mut self,
         host_id: usize,
@@ -58,7 +58,8 @@ impl Simulation {
         }
     }
 
-    /// In worlds with interruptions, a process is often killed within this time after `from`.
+    /// If interruptions are enabled, kills the process within `window` after `from` in half of the
+    /// cases.
     fn maybe_kill_within(&mut self, host_id: usize, from: u64, window: u64) {
         if self.is_fault_active(Fault::Interruptions) && self.faults.rng.permille(500) {
             let at = from + self.faults.rng.below(window);

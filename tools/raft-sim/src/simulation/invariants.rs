@@ -1,4 +1,5 @@
-//! What must be true of the cluster after every step. Only what a step has changed is checked.
+//! Raft's safety invariants, which must hold after every step. Only the state that a step has
+//! changed is checked.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -12,7 +13,7 @@ use super::durability_ledger::DurabilityLedger;
 use super::ledger_set::LedgerSet;
 use super::quorum::is_quorum;
 
-/// The last seen state of a machine's process.
+/// The last observed state of a host's process.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ObservedState {
     pub(crate) term: Term,
@@ -21,13 +22,14 @@ pub(crate) struct ObservedState {
     pub(crate) commit: Index,
     pub(crate) applied: LogId,
     pub(crate) config_index: Index,
-    /// The configuration that was in force, and its index.
+    /// The configuration that was in effect, and its index.
     members: Option<(Index, Rc<Configuration>)>,
-    /// Up to where the process believes that its log is durable.
+    /// The index up to which the process considers its log durable.
     durable: Index,
-    /// Where the latest term of its log began at the last check.
+    /// The last term in the log and its first index, as of the last check.
     last_run: Option<TermRun>,
-    /// Whether the process has just started, so that it counts committed and applied entries anew.
+    /// Whether the process has just started, so that its commit and applied indexes may be lower
+    /// than before.
     has_just_started: bool,
 }
 
@@ -38,16 +40,16 @@ pub(crate) struct GrantedVote {
     pub(crate) candidate: Member,
 }
 
-/// What is known of the whole cluster.
+/// Accumulates observations from all nodes, and checks that they are consistent.
 #[derive(Debug, Default)]
 pub(crate) struct ClusterChecker {
     /// The leader of each term.
     leaders: BTreeMap<Term, Member>,
-    /// Where the entries of each term begin, and the term before.
+    /// The first index of each term, and the term of the preceding entry.
     term_starts: BTreeMap<Term, (Index, Term)>,
-    /// The terms of the committed entries, by index from 1. There is none at 0.
+    /// The term of each committed entry. Element 0 belongs to log index 1.
     committed_terms: Vec<Term>,
-    /// Up to where the leaders of each term had committed the log.
+    /// The commit index that the leader of each term reached.
     commit_by_term: BTreeMap<Term, Index>,
     /// The state hash at each index at which a node was checked.
     state_hashes: BTreeMap<Index, u128>,
@@ -70,7 +72,7 @@ impl ClusterChecker {
         self.committed_terms.get(position).copied()
     }
 
-    /// A node grants a vote.
+    /// Records a vote, and checks that the voter hasn't voted for another candidate in that term.
     pub(crate) fn record_vote(&mut self, vote: GrantedVote) -> Result<(), CheckError> {
         let GrantedVote { voter, term, candidate } = vote;
         let first_choice = *self.votes.entry((voter, term)).or_insert(candidate);
@@ -83,7 +85,7 @@ impl ClusterChecker {
         Ok(())
     }
 
-    /// Checks a node after one of its turns.
+    /// Checks a node after an event loop iteration.
     pub(crate) fn check_node(
         &mut self,
         host_id: usize,
@@ -102,8 +104,8 @@ impl ClusterChecker {
                 term, commit, observed.term, observed.commit
             ));
         }
-        // In one turn a node may win an election or commit something, and enter the next
-        // configuration.
+        // In a single iteration, a node may win an election or commit entries, and then adopt the
+        // next configuration.
         let previous_members = observed.members.as_ref().map(|(_, members)| Rc::clone(members));
         let previous_members = previous_members.as_deref().unwrap_or(raft.configuration().1);
         if leader_term != observed.leader_term
@@ -128,7 +130,7 @@ impl ClusterChecker {
         let (index, members) = raft.configuration();
         // A follower that lags may not know yet what is committed.
         let committed = self.commit_index();
-        // The last configuration may have been cut off in the same turn.
+        // The previous configuration may have been truncated in the same iteration.
         let is_previous_retained = || {
             let previous = raft.configuration_as_of(index.previous());
             previous.is_none_or(|(previous_index, _)| previous_index >= observed.config_index)
@@ -151,7 +153,7 @@ impl ClusterChecker {
         self.check_applied(driver, observed)
     }
 
-    /// A node enters another configuration. A leader must have created it, at the same index.
+    /// Checks that a configuration that a node adopts was created by a leader at the same index.
     fn check_new_configuration(
         &mut self,
         raft: &Raft,
@@ -182,7 +184,7 @@ impl ClusterChecker {
         Ok(())
     }
 
-    /// Takes in the configurations that may have been committed by now.
+    /// Passes the current commit index to the configuration tracker.
     fn commit_configurations(&mut self) {
         let committed = &self.committed_terms;
         let term_at = |index: Index| committed.get(index.0 as usize - 1).copied();
@@ -205,7 +207,8 @@ impl ClusterChecker {
             ));
         }
         self.check_vote_quorum(raft, leader, term, previous_members)?;
-        // A leader that was elected long ago and learns of it late needn't have later entries.
+        // A leader that learns of its election late needn't have the entries committed in later
+        // terms.
         let Some((_, committed)) = self.commit_by_term.range(..term).next_back() else {
             return Ok(());
         };
@@ -220,8 +223,8 @@ impl ClusterChecker {
         Ok(())
     }
 
-    /// Checks that a quorum granted its votes to a leader in this term. The leader needn't send its
-    /// own.
+    /// Checks that a quorum voted for the leader of this term. The leader's vote for itself needn't
+    /// be sent.
     fn check_vote_quorum(
         &self,
         raft: &Raft,
@@ -241,14 +244,14 @@ impl ClusterChecker {
         Ok(())
     }
 
-    /// Log matching: all nodes that have entries of a term have them from the same index on, after
-    /// the same entry.
+    /// Checks the Log Matching property: on all nodes, the entries of a term start at the same
+    /// index and follow the same entry.
     fn check_log_matching(&mut self, raft: &Raft) -> Result<(), CheckError> {
         let base = raft.log_base();
         let mut prev_term = base.term;
         for run in raft.term_runs() {
             if base.index > Index::ZERO && run.term == base.term {
-                // The beginning of the term is no longer in the log.
+                // The start of the term has been compacted away.
                 if self.term_starts.get(&run.term).is_some_and(|(first, _)| *first > run.first) {
                     return Err(format!("log matching: term {} is here at {base}", run.term));
                 }
@@ -310,7 +313,7 @@ impl ClusterChecker {
         Ok(())
     }
 
-    /// An entry that is committed for the first time must be durable on a quorum.
+    /// Checks that a newly committed entry is durable on a quorum.
     fn check_durable_on_quorum(
         &self,
         raft: &Raft,
@@ -365,7 +368,7 @@ impl ClusterChecker {
     }
 }
 
-/// What a node believes to be durable must be durable.
+/// Checks that the term and entries that a node considers durable really are.
 fn check_claimed_durability(raft: &Raft, ledger: &DurabilityLedger) -> Result<(), CheckError> {
     let (term, _) = raft.on_disk_position();
     let missing_entry =
@@ -382,7 +385,7 @@ fn check_claimed_durability(raft: &Raft, ledger: &DurabilityLedger) -> Result<()
 }
 
 impl ObservedState {
-    /// A process begins with this log.
+    /// Resets the observation for a newly started process.
     pub(crate) fn reset(&mut self, raft: &Raft) {
         let (term, _) = raft.term_and_leader();
         *self = ObservedState {

@@ -1,13 +1,15 @@
-//! Simulates a node's executor thread, which runs Redis commands and etcd's calls as *jobs*.
+//! Simulates a node's executor thread, which runs Redis commands and etcd calls as *jobs*.
 //!
-//! [`Simulation::start_job`] only keeps the job and draws its duration. The job really runs when that time is over, in
-//! [`Simulation::on_job_done`]. It works on a clone of the state from the time when it began.
-//! Some jobs take so long that faults and other entries overlap them. The world then often plans an
-//! [`SimEvent::DisruptLeader`], a fault that is meant to replace the leader.
+//! [`Simulation::start_job`] only stores the job and chooses its duration. The job actually runs
+//! when that time has passed, in [`Simulation::on_job_done`], on a clone of the state from when it
+//! started. Some jobs take so long that they overlap with faults and other entries. The simulation
+//! then often schedules an [`SimEvent::DisruptLeader`], a fault that is meant to replace the
+//! leader.
 //!
-//! The jobs of the snapshot thread, which only a program's own machine has, take as long.
+//! Jobs of the snapshot thread, which exists only for custom state machines, have the same
+//! durations.
 //!
-//! When a world ends, [`Simulation::check_batches`] checks the replies of all jobs.
+//! At the end of a simulation, [`Simulation::check_batches`] checks the replies of all jobs.
 
 use std::time::Duration;
 
@@ -27,32 +29,33 @@ use super::{Fault, Simulation, SimulationPhase, recorder};
 #[cfg(feature = "store")]
 use crate::check::etcd_history::EtcdHistory;
 
-/// The shortest and the longest duration of a usual job.
+/// The minimum and maximum duration of a typical job.
 const TYPICAL_JOB_NANOS: (u64, u64) = (20_000, 2_000_000);
 
-/// A job sees one call of a program's machine take less than this. Some calls use up its time.
+/// The upper bound on the time that a job measures for one call into a custom state machine. Some
+/// calls exhaust the job's time budget.
 const MAX_CALL_MILLIS: u64 = 25;
 
-/// How many of a thousand jobs take long.
+/// The share of jobs that are long, in permille.
 const LONG_JOB_PERMILLE: u64 = 30;
 
-/// During how many of a thousand long jobs a fault strikes the leader.
+/// The probability, in permille, that a fault hits the leader during a long job.
 const LEADER_FAULT_PERMILLE: u64 = 300;
 
-/// Of a thousand jobs that would end on a deposed leader, how many go on instead.
+/// The probability, in permille, that a job is extended instead of finishing on a deposed leader.
 const EXTEND_JOB_PERMILLE: u64 = 800;
 
 /// The job that an executor thread is working on.
 pub(crate) struct RunningJob {
     job: Job,
-    /// The term that the node led when the job began.
+    /// The term in which the node was leader when the job started.
     leader_term: Option<Term>,
-    /// Whether it takes up to several election timeouts.
+    /// Whether the job takes up to several election timeouts.
     pub(super) is_long: bool,
 }
 
 impl Simulation {
-    /// Draws how long a job takes, and whether that counts as long.
+    /// Returns a random job duration in nanoseconds, and whether it counts as long.
     fn choose_job_duration(&mut self) -> (u64, bool) {
         let election_timeout = self.faults.election_timeout;
         let is_long =
@@ -82,7 +85,7 @@ impl Simulation {
         self.schedule_iteration(host_id, self.now);
     }
 
-    /// Hands a job to the executor of a machine, and schedules its end.
+    /// Hands a job to a host's executor, and schedules its completion.
     pub(super) fn start_job(&mut self, host_id: usize, job: Job) {
         let (duration, is_long) = self.choose_job_duration();
         let rng = &mut self.job_rng;
@@ -96,8 +99,8 @@ impl Simulation {
             .push(self.now + duration, SimEvent::JobDone { host_id, generation: host.generation });
     }
 
-    /// Runs a job whose time is over, and reports its result to the node. A host's `generation` counts its
-    /// processes, so it identifies the one that began the job.
+    /// Runs a job whose duration has passed, and reports the result to the node. `generation`
+    /// identifies the process that started the job.
     pub(super) fn on_job_done(&mut self, host_id: usize, generation: u64) {
         let has_process_died = self.hosts[host_id].generation != generation;
         if has_process_died {
@@ -123,7 +126,7 @@ impl Simulation {
             }
             _ => {}
         }
-        // Only a program's own machine reads the stopwatch: after each command or query.
+        // Only jobs of a custom state machine read the elapsed time, after each command or query.
         let mut elapsed = Duration::ZERO;
         let report = job.run(&mut || {
             self.maybe_write_back(host_id);
@@ -135,8 +138,9 @@ impl Simulation {
         self.schedule_iteration(host_id, self.now);
     }
 
-    /// Draws whether the job of a deposed leader goes on. The caller then strikes the new leader, so that
-    /// the old one may win again before its job ends. It must then discard the result of the earlier term.
+    /// Randomly decides whether to extend the job of a deposed leader. The caller then disrupts the
+    /// new leader, so that the old one may be re-elected before its job finishes. It must then
+    /// discard the result from the earlier term.
     fn should_extend_job(&mut self, host_id: usize) -> bool {
         let job = self.hosts[host_id].process.job.as_ref();
         let started_as_leader = job.is_some_and(|job| job.leader_term.is_some());
@@ -146,8 +150,8 @@ impl Simulation {
             && self.job_rng.permille(EXTEND_JOB_PERMILLE)
     }
 
-    /// Checks the *workers*, the clients whose requests become jobs. Their replies, and the `state` that all
-    /// nodes end with, must agree with a replay of the committed log on a model.
+    /// Checks the *workers*, the clients whose requests become jobs. Their replies and the final
+    /// `state` must match a replay of the committed log on a reference model.
     #[cfg(feature = "store")]
     pub(super) fn check_batches(&mut self, state: &State) -> Result<(), CheckError> {
         if self.scenario.worker_count() == 0 {
@@ -162,7 +166,7 @@ impl Simulation {
         }
     }
 
-    /// The same for the workers that send etcd's calls. This replay needs the bootstrap entry, too.
+    /// Checks the etcd workers against a replay of the log, which must include the bootstrap entry.
     #[cfg(feature = "store")]
     fn check_revisions(&self, revisions: &EtcdHistory) -> Result<(), CheckError> {
         let driver = self.leader_host().and_then(|leader| self.hosts[leader].driver());
@@ -241,7 +245,8 @@ mod tests {
                 changes.events.clear();
             }
         });
-        // Pretends that each read has asked for the present. Then the answers from the past are wrong.
+        // Pretend that each read requested the latest revision, which makes the historical
+        // responses wrong.
         assert_detects("an answer is Ok", |observation| {
             if let etcd_history::EtcdObservation::Read(request, EtcdResponse { code: 0, .. }) =
                 observation

@@ -1,4 +1,5 @@
-//! An initial member that crashes before it has stored the bootstrap entry, and returns much later.
+//! The fault `Latecomers`: an initial member crashes before it has stored the bootstrap entry, and
+//! returns much later.
 
 use super::event_queue::SimEvent;
 use super::process::CrashKind;
@@ -6,19 +7,20 @@ use super::random::Random;
 use super::recorder;
 use super::{Fault, Scenario, Simulation, SimulationPhase};
 
-/// The machine of the late node, and its state.
+/// The node that misses the bootstrap.
 #[derive(Debug)]
 pub(super) struct Latecomer {
     host_id: usize,
-    /// How much of the remaining time it stays away, in thousandths.
+    /// The share of the remaining time for which the node stays down, in permille.
     downtime_permille: u64,
-    /// Until when it stays away, once the others have bootstrapped the cluster without it.
+    /// When the node returns. It is set once the other nodes have bootstrapped the cluster without
+    /// it.
     down_until: Option<u64>,
 }
 
 impl Latecomer {
-    /// Chooses the late node, if the world has one. The lowest node bootstraps the cluster, so it
-    /// is one of the others.
+    /// Chooses the latecomer, if the scenario has one. It is never the node with the lowest id,
+    /// which bootstraps the cluster.
     pub(super) fn choose(scenario: &Scenario) -> Option<Latecomer> {
         let mut rng = Random::stream(scenario.seed, "latecomer");
         let host_id = rng.between(1, scenario.nodes as u64 - 1) as usize;
@@ -32,14 +34,14 @@ impl Latecomer {
 }
 
 impl Simulation {
-    /// Whether a machine must not be started yet.
+    /// Whether a host must not be started yet.
     pub(super) fn is_start_delayed(&self, host_id: usize) -> bool {
         let latecomer = self.latecomer.as_ref().filter(|latecomer| latecomer.host_id == host_id);
         let until = latecomer.and_then(|latecomer| latecomer.down_until);
         self.phase == SimulationPhase::Faulty && until.is_some_and(|until| self.now < until)
     }
 
-    /// Once a node has stored a bootstrap entry, the late node crashes.
+    /// Crashes the latecomer once another node has stored a bootstrap entry.
     pub(super) fn maybe_crash_latecomer(&mut self) {
         let Some(Latecomer { host_id, downtime_permille, down_until: None }) = self.latecomer
         else {

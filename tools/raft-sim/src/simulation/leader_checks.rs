@@ -1,6 +1,6 @@
-//! What leaders owe the cluster. A leader that hears no quorum, whose disk stalls, or that waits
-//! for a successor must not delay the others for long. This is checked twice in each election
-//! timeout.
+//! Liveness checks for leaders. A leader that has lost contact with a quorum, whose disk is
+//! stalled, or that is transferring leadership must not block the cluster for long. The checks run
+//! twice per election timeout.
 
 use std::time::Duration;
 
@@ -12,12 +12,12 @@ use super::quorum::is_quorum;
 use super::slow_replays::is_replaying;
 use super::{Simulation, SimulationPhase, recorder};
 
-/// How many checks in a row may find a leader in a state that must end within two election
-/// timeouts.
+/// The number of consecutive checks that may find a leader in a state that must end within two
+/// election timeouts.
 const MAX_STUCK_CHECKS: u32 = 8;
 
-/// For how many of its own election timeouts a leader must keep a snapshot transfer that makes no
-/// progress. It keeps one for ten, by a clock that may be fast.
+/// The number of election timeouts for which a leader must keep a snapshot transfer that makes no
+/// progress. The real limit is ten, but the leader's clock may run fast.
 const TRANSFER_STALL_TIMEOUTS: u32 = 8;
 
 /// A snapshot that is being sent to a member.
@@ -27,22 +27,22 @@ struct SnapshotTransfer {
     to: Member,
     snapshot: SnapshotId,
     received_bytes: u64,
-    /// How many checks in a row have found no progress.
+    /// The number of consecutive checks that found no progress.
     stalled_checks: u32,
 }
 
-/// What the last check of a machine found.
+/// The state of a host at its last leader check.
 #[derive(Clone, Debug, Default)]
 pub(super) struct LeaderCheckState {
     snapshot_transfers: Vec<SnapshotTransfer>,
-    /// The largest size of the log on disk since it was last to be shortened.
+    /// The peak size of the log on disk, sampled before each compaction since the last check.
     peak_log_bytes: u64,
-    /// The term in which it leads, and the target of its leadership transfer.
+    /// The leader's term and the target of its leadership transfer.
     transferee: Option<(Term, Member)>,
-    /// How many checks in a row have found the same transfer.
+    /// The number of consecutive checks that found the same leadership transfer.
     transferee_checks: u32,
-    /// How many checks in a row have found its disk stalled while a quorum of the others had more
-    /// entries and could store others.
+    /// The number of consecutive checks that found the leader's disk stalled while a quorum of
+    /// peers had more entries and working disks.
     stalled_checks: u32,
 }
 
@@ -80,14 +80,15 @@ impl Simulation {
         self.schedule_leader_check();
     }
 
-    /// A node is about to remove what it no longer needs.
+    /// Records the size of a node's log just before it is compacted.
     pub(super) fn record_log_size(&mut self, host_id: usize) {
         let log_bytes = self.hosts[host_id].disk.log_bytes();
         let state = &mut self.leader_checks[host_id];
         state.peak_log_bytes = state.peak_log_bytes.max(log_bytes);
     }
 
-    /// What a leader is doing, if this node is one and has had time to do anything.
+    /// Checks a leader and returns its new state. Returns `None` if the node isn't a leader or has
+    /// had no chance to run.
     fn check_leader(
         &mut self,
         host_id: usize,
@@ -98,7 +99,8 @@ impl Simulation {
         let server = host.server.as_ref()?;
         let raft = server.driver()?.raft();
         let term = raft.leadership_term()?;
-        // After a pause, timeouts wait for the second turn, and the next pause may come before that.
+        // After a pause, timeouts fire only in the second iteration, and the next pause may come
+        // before that.
         if host.paused_until.max(host.busy_until) > self.now {
             if host.paused_until > self.now + 2 * self.faults.election_timeout {
                 recorder::mark_regression("is paused for long as leader");
@@ -115,8 +117,8 @@ impl Simulation {
         let transferee = raft.status().transfer_target.map(|target| (term, target));
         let is_stalled = self.has_stalled_disk(host_id);
         let should_step_down = is_stalled && self.is_quorum_ahead(raft);
-        // A leader with a stalled disk tries again and again, until another node can store its entries.
-        // So does one that replays its log.
+        // A leader whose disk is stalled keeps retrying the transfer until another node can store
+        // its entries. So does a leader that is replaying its log.
         let may_retry = is_stalled && !should_step_down || is_replaying(host);
         if is_stalled && !should_step_down && transferee.is_some() {
             recorder::mark_regression("hands over while the other disks stall too");
@@ -140,8 +142,8 @@ impl Simulation {
             .is_some_and(|since| self.now > since + self.faults.election_timeout)
     }
 
-    /// Whether a quorum of the others told this leader that they have more durable entries than it, and
-    /// their disks go on.
+    /// Whether a quorum of peers with working disks has reported more durable entries than this
+    /// leader has.
     fn is_quorum_ahead(&self, raft: &Raft) -> bool {
         let (status, (_, members)) = (raft.status(), raft.configuration());
         let has_working_disk = |member: Member| {
@@ -158,10 +160,10 @@ impl Simulation {
         })
     }
 
-    /// Checks the snapshots that a leader sends. If it removes the entries after a snapshot during
-    /// the transfer, the member can't continue with that snapshot: it needs the next one at once,
-    /// and perhaps forever. How far a member may lag is limited, so this only counts if the log
-    /// stayed far below the limit. It doesn't count either if the snapshot was damaged.
+    /// Checks that a leader doesn't abandon a snapshot transfer that is making progress. If it
+    /// compacts the entries after the snapshot during the transfer, the member needs the next
+    /// snapshot immediately, and may never catch up. The allowed lag is limited, so this is a
+    /// violation only if the log stayed far below the limit and the snapshot wasn't corrupted.
     fn check_snapshot_transfers(
         &mut self,
         host_id: usize,
@@ -226,7 +228,8 @@ impl Simulation {
         transfers
     }
 
-    /// A leader forgets what it has sent to a member once it learns of the member's rollback.
+    /// Whether the member was rolled back. A leader resets a member's progress once it learns of
+    /// that.
     fn was_rolled_back(&self, member: Member) -> bool {
         self.hosts.iter().enumerate().any(|(host_id, host)| {
             host.directory.was_in_doubt && self.ledgers.member(host_id) == Some(member)
@@ -234,7 +237,8 @@ impl Simulation {
     }
 }
 
-/// What is wrong with a leader that no quorum has answered for two election timeouts.
+/// Returns a violation if a majority of voters hasn't responded to the leader for two election
+/// timeouts.
 fn check_quorum_contact(raft: &Raft, term: Term, election_timeout: Duration) -> Option<String> {
     let status = raft.status();
     let (_, members) = raft.configuration();

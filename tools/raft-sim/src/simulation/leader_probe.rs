@@ -1,6 +1,7 @@
-//! If the node of a dispatcher (the client library's request loop) is silent, the dispatcher asks its *lookout*
-//! which node leads now. The real lookout has threads that ask the other nodes. The simulated one needs no
-//! messages: the world *feeds* it the leader before each turn of the dispatcher, or of the gate that owns it.
+//! A simulated leader probe. When the node that a dispatcher (the client library's request loop)
+//! uses is unresponsive, the dispatcher asks its leader probe for the current leader. The real
+//! probe queries the other nodes from threads. The simulated one sends no messages: the simulation
+//! sets the leader before each iteration of the dispatcher, or of the gate that owns it.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -10,13 +11,15 @@ use raft_model::Term;
 use super::client_connection::endpoint;
 use super::{Simulation, recorder};
 
-/// The lookout of one simulated dispatcher or gate. The mutex is there only because a lookout must be `Sync`.
+/// The leader probe of one simulated dispatcher or gate. The mutex exists only because a probe must
+/// be `Sync`.
 #[derive(Debug, Default)]
 pub(super) struct SimLeaderProbe(Mutex<ProbeState>);
 
 #[derive(Debug, Default)]
 struct ProbeState {
-    /// The leader that the world has fed last. The dispatcher learns of it only by calling `find_leader`.
+    /// The leader that the simulation set last. The dispatcher learns of it only by calling
+    /// `find_leader`.
     current: Option<LeaderInfo>,
     /// The last leader that `find_leader` has returned. It may have been replaced long ago.
     last_reported: Option<LeaderInfo>,
@@ -48,33 +51,32 @@ impl LeaderProbe for SimLeaderProbe {
         Some(leader)
     }
 
-    /// Returns nothing if the caller already knows the leader of that term.
+    /// Returns `None` if the caller already knows the leader of that term.
     fn last_seen_leader(&self, known_term: Term) -> Option<LeaderInfo> {
         self.lock().last_reported.clone().filter(|leader| leader.term() != known_term)
     }
 
-    /// The simulated lookout makes no connections, so it is the same for any credentials.
+    /// The simulated probe opens no connections, so it works with any credentials.
     fn for_handshake(self: Arc<Self>, _: &HandshakeOptions) -> Arc<dyn LeaderProbe> {
         self
     }
 }
 
 impl Simulation {
-    /// The running leader with the highest term. It may be paused or cut off, as may a leader that real
-    /// nodes report to a lookout.
+    /// Returns the running leader with the highest term. It may be paused or partitioned, just like
+    /// a leader that real nodes report to a probe.
     pub(super) fn visible_leader(&self) -> Option<LeaderInfo> {
         let host_id = self.leader_host()?;
         let host = &self.hosts[host_id];
         let term = host.raft()?.leadership_term()?;
-        // `homes` has the machine at each address. A *place* is a position in that list.
         let address_index = self
             .network
             .borrow()
             .host_by_address
             .iter()
             .position(|occupant| *occupant == Some(host_id))?;
-        // Places count from 0, and `endpoint` counts from 1. The node may have moved, so its id is set
-        // here instead of being derived from the place.
+        // Address indexes start at 0, but `endpoint` counts from 1. The node may have moved, so its
+        // id is set explicitly instead of being derived from the address.
         let endpoint = Endpoint { node: Some(host.id), ..endpoint(address_index + 1) };
         Some(LeaderInfo::new(term, host.id, endpoint))
     }

@@ -1,5 +1,5 @@
-//! Faults and checks during a leadership transfer. A leader chooses a successor that has just kept up, so
-//! random faults hardly ever meet one that can't take over.
+//! Faults and checks during a leadership transfer. A leader chooses a transferee that is up to
+//! date, so random faults hardly ever produce one that can't take over.
 
 use raft_storage::LogWork;
 
@@ -8,8 +8,8 @@ use super::recorder;
 use super::{Fault, Simulation};
 
 impl Simulation {
-    /// A leader begins a transfer. Sometimes its message arrives so late that the successor has
-    /// already given up on this leader.
+    /// Called when a leader starts a transfer. Sometimes delays its message until the transferee
+    /// has given up on this leader.
     pub(super) fn maybe_delay_leadership_transfer(&mut self, host_id: usize) {
         let transferee = self.hosts[host_id].raft().and_then(|raft| raft.status().transfer_target);
         let Some(transferee) = transferee.filter(|_| self.is_fault_active(Fault::Cuts)) else {
@@ -24,8 +24,9 @@ impl Simulation {
         }
     }
 
-    /// A leader transfers leadership to a node that it prefers. That must lead upwards, or it would never
-    /// end, and takes ten election timeouts of watching that node.
+    /// Checks a transfer that is caused by priorities. The target must have a higher priority, or
+    /// the transfers would never end, and the leader must have observed it for ten election
+    /// timeouts.
     pub(super) fn check_priority_transfer(&mut self, host_id: usize) {
         let host = &self.hosts[host_id];
         let Some(driver) = host.driver() else { return };
@@ -41,9 +42,9 @@ impl Simulation {
         self.report_violation(format!("node {} prefers node {}, {problem}", from + 1, to + 1));
     }
 
-    /// A node begins to write to its log. If there was nothing to write for a while, it has kept up
-    /// with its leader. Sometimes its disk then stalls at once, and the leader is replaced
-    /// meanwhile.
+    /// Called when a node starts a log write. A follower that had nothing to write for a while is
+    /// up to date with its leader. Sometimes stalls that follower's disk, and disrupts the leader
+    /// during the stall.
     pub(super) fn maybe_stall_idle_follower(&mut self, host_id: usize, work: &LogWork) {
         let is_idle_follower =
             matches!(work, LogWork::Mark) && self.observed[host_id].leader_term.is_none();

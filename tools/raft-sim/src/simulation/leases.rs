@@ -1,7 +1,8 @@
-//! Checks that a leader answers reads by its lease only while the grants of a quorum last.
+//! Checks that a leader serves lease reads only while a quorum's lease grants are valid.
 //!
-//! Clients hardly ever show a wrong lease: a new leader must commit a write, and a client must read that key at
-//! the old one, all within a fraction of an election timeout. So the world asks copies of the cores instead.
+//! Clients hardly ever expose an invalid lease: a new leader must commit a write, and a client must
+//! read that key from the old leader, all within a fraction of an election timeout. So the
+//! simulation probes clones of the Raft cores instead.
 
 use raft_consensus::{Input, Output, Raft, RequestToken};
 use raft_model::{Member, MemberInfo, Time};
@@ -20,14 +21,16 @@ impl Simulation {
         }
     }
 
-    /// A process has ended a turn in the middle of which it was paused. Checks what it would have done with a
-    /// read that arrived during the pause.
+    /// Called after an iteration in the middle of which the process was paused. Checks how it would
+    /// have handled a read that arrived during the pause.
     pub(super) fn check_lease_after_pause(&mut self, host_id: usize) {
-        // A core's time never goes back, so it keeps the one that it had in this turn.
+        // A core's time never decreases, so passing zero keeps the time that it had in this
+        // iteration.
         self.check_lease(host_id, Time::ZERO);
     }
 
-    /// While a leader would answer a read at once, a quorum must be bound to vote for nobody else.
+    /// Checks that whenever a leader would serve a read locally, a quorum is bound not to vote for
+    /// another node.
     fn check_lease(&mut self, host_id: usize, time: Time) {
         if self.would_serve_lease_read(host_id, time) && !self.has_lease_quorum(host_id) {
             let problem = "would answer a read alone, while the others may elect a leader";
@@ -52,7 +55,8 @@ impl Simulation {
         is_quorum(configuration, |info: &MemberInfo| info.identity().is_some_and(has_granted))
     }
 
-    /// Whether a member runs without a lease grant. One that may have lost its promises isn't blamed for that.
+    /// Whether a member is running without an active lease grant. A member that may have lost
+    /// durable state is exempt.
     fn may_vote_for_another(&self, member: Member) -> bool {
         let host_id = usize::from(member.id.number()) - 1;
         let has_clone = self
@@ -68,7 +72,8 @@ impl Simulation {
         core.is_some_and(|core| !core.has_granted_lease())
     }
 
-    /// A copy of a machine's core that has just got this input. `None` if no core runs there.
+    /// Clones a host's core and passes `input` to the clone. Returns `None` if no core is running
+    /// there.
     pub(super) fn probe_core(&self, host_id: usize, time: Time, input: Input) -> Option<Raft> {
         let mut core = self.hosts[host_id].raft()?.clone();
         core.handle(time, input);

@@ -1,5 +1,5 @@
-//! The ledgers of all nodes. Each incarnation has its own, because a node that has lost its
-//! directory returns as another member with the same number.
+//! The durability ledgers of all nodes. Each incarnation has its own ledger, because a node that
+//! has lost its directory returns as a new member with the same node id.
 
 use std::collections::BTreeMap;
 use std::ops::{Index, IndexMut};
@@ -8,11 +8,11 @@ use raft_model::{LogId, Member};
 
 use super::durability_ledger::DurabilityLedger;
 
-/// The ledgers of all machines, and those of past incarnations.
+/// The ledgers of all hosts and of past incarnations.
 #[derive(Debug, Default)]
 pub(crate) struct LedgerSet {
-    /// For each machine, the member that owns its present directory, and its ledger. The member
-    /// isn't known before the first start with that directory.
+    /// For each host, the member that owns its current directory, and that member's ledger. The
+    /// member is unknown until the first start on that directory.
     current: Vec<(Option<Member>, DurabilityLedger)>,
     retired: BTreeMap<Member, DurabilityLedger>,
 }
@@ -23,12 +23,12 @@ impl LedgerSet {
         LedgerSet { current, retired: BTreeMap::new() }
     }
 
-    /// A process begins on this machine, with the directory of this member.
+    /// Records that a process has started on this host with the directory of `member`.
     pub(crate) fn set_member(&mut self, host_id: usize, member: Member) {
         self.current[host_id].0 = Some(member);
     }
 
-    /// The directory of this machine is lost, and the incarnation of its node has ended.
+    /// Records that the host's directory is lost, which ends the incarnation of its node.
     pub(crate) fn retire(&mut self, host_id: usize) {
         let (member, ledger) = std::mem::take(&mut self.current[host_id]);
         if let Some(member) = member {
@@ -36,12 +36,12 @@ impl LedgerSet {
         }
     }
 
-    /// The machine now has the directory of another member.
+    /// Discards the host's ledger, because the host now has another member's directory.
     pub(crate) fn clear(&mut self, host_id: usize) {
         self.current[host_id] = (None, DurabilityLedger::default());
     }
 
-    /// The member that owns the directory on this machine.
+    /// Returns the member that owns the directory on this host.
     pub(crate) fn member(&self, host_id: usize) -> Option<Member> {
         self.current[host_id].0
     }
@@ -51,13 +51,13 @@ impl LedgerSet {
         self.retired.contains_key(&member)
     }
 
-    /// What this member and its clones have on their disks, or had until they were lost.
+    /// Returns the ledgers of this member and its clones, including that of a lost directory.
     pub(crate) fn for_member(&self, member: Member) -> impl Iterator<Item = &DurabilityLedger> {
         let current = self.current.iter().filter(move |(owner, _)| *owner == Some(member));
         current.map(|(_, ledger)| ledger).chain(self.retired.get(&member))
     }
 
-    /// The ends of all logs.
+    /// Returns the id of the last durable entry on each host.
     pub(crate) fn last_ids(&self) -> Vec<LogId> {
         self.current.iter().map(|(_, ledger)| ledger.last()).collect()
     }

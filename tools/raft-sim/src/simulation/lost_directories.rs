@@ -1,5 +1,5 @@
-//! Machines whose directory is lost or deleted. Their nodes return empty and wait until an operator
-//! adds them, as new members with their old numbers.
+//! Hosts whose data directory is lost or deleted. Their nodes restart empty and wait for an
+//! operator to add them as new members with their old node ids.
 
 use raft_model::{Configuration, Index, Member, MemberInfo};
 use raft_server::BootstrapMode;
@@ -13,7 +13,6 @@ use super::quorum::is_quorum;
 use super::{Fault, Simulation, SimulationPhase, recorder};
 
 impl Simulation {
-    /// The operators see a node start.
     pub(super) fn notify_operators_of_start(&mut self, host_id: usize) {
         let host = &self.hosts[host_id];
         let Some(member) = self.ledgers.member(host_id).filter(|_| !host.is_clone) else { return };
@@ -21,8 +20,7 @@ impl Simulation {
         self.operators().for_each(|operator| operator.on_node_started(member, &address));
     }
 
-    /// Plans to delete the directories of members whose removal has become final since the last
-    /// call.
+    /// Schedules a wipe of each member whose removal was committed since the last call.
     pub(super) fn schedule_removed_member_wipes(&mut self) {
         let committed = self.cluster.configurations.committed().map(|(index, _)| index);
         if committed == Some(self.checked_config_index) {
@@ -41,8 +39,8 @@ impl Simulation {
         }
     }
 
-    /// A node has opened its directory, which belongs to this member. If that is a new one, the files
-    /// that named the last one have disappeared, one after the other, or were set aside.
+    /// Called when a node has opened its directory, which belongs to `member`. If that is a new
+    /// member, the files that identified the previous one were lost one by one, or quarantined.
     pub(super) fn on_directory_opened(&mut self, host_id: usize, member: Member) {
         if self.ledgers.member(host_id).is_some_and(|previous| previous != member) {
             self.hosts[host_id].directory.lacks_acked_state = false;
@@ -56,7 +54,7 @@ impl Simulation {
         self.ledgers.set_member(host_id, member);
     }
 
-    /// Whether the node of this machine certainly isn't a member.
+    /// Whether this host's node is known not to be a member.
     pub(super) fn is_non_member(&self, host_id: usize) -> bool {
         let member = self.ledgers.member(host_id);
         let configurations = &self.cluster.configurations;
@@ -64,7 +62,8 @@ impl Simulation {
             && member.is_some_and(|member| !configurations.is_member(member))
     }
 
-    /// Whether a refused node returns empty. If so, this plans it.
+    /// Schedules a rejected non-member to try again, with an empty directory unless it may still
+    /// become a member. Returns whether it did.
     pub(super) fn try_schedule_rejoin(&mut self, host_id: usize) -> bool {
         let may_rejoin = self.phase == SimulationPhase::Faulty && host_id < self.node_count();
         let Some(member) = self.ledgers.member(host_id).filter(|_| may_rejoin) else {
@@ -83,7 +82,7 @@ impl Simulation {
         true
     }
 
-    /// Empties a machine if it still has the directory of this member, and starts it again.
+    /// Wipes and restarts a host if it still has the directory of `member`.
     pub(super) fn reprovision(&mut self, host_id: usize, member: Member) {
         if self.phase != SimulationPhase::Faulty || self.ledgers.member(host_id) != Some(member) {
             return;
@@ -92,7 +91,7 @@ impl Simulation {
         self.wipe_and_restart(host_id);
     }
 
-    /// Deletes the directory of a machine, which no process uses. Its node returns as a new member.
+    /// Deletes a host's directory, which no process may be using. The node returns as a new member.
     pub(super) fn wipe_and_restart(&mut self, host_id: usize) {
         recorder::mark("world", "comes back empty");
         self.hosts[host_id].state = HostState::Stopped;
@@ -102,14 +101,15 @@ impl Simulation {
         self.queue.push(self.now + delay, SimEvent::Start { host_id });
     }
 
-    /// Whether operators replace a node whose directory is unusable: they do as long as they are
-    /// there.
+    /// Whether operators would replace this node if its directory became unusable. They do so until
+    /// the clients stop.
     pub(super) fn will_be_replaced(&self, host_id: usize) -> bool {
         let has_operators = matches!(self.phase, SimulationPhase::Faulty | SimulationPhase::Healed);
         self.scenario.may_lose_members() && has_operators && host_id < self.node_count()
     }
 
-    /// A node has ended because its directory is unusable. Its operators repair that if they can.
+    /// Called when a node has exited because its directory is unusable. Returns whether operators
+    /// replace the node.
     pub(super) fn try_replace_node(&mut self, host_id: usize) -> bool {
         let will_replace = self.will_be_replaced(host_id);
         let Some(member) = self.ledgers.member(host_id).filter(|_| will_replace) else {
@@ -124,9 +124,9 @@ impl Simulation {
         true
     }
 
-    /// In a world with member changes, any member may lose its directory, but only one at a time:
-    /// the others have everything committed and decide without it. The next one may lose its
-    /// directory when no configuration counts on the last one any more.
+    /// Wipes a member in a simulation with membership changes. Any member may lose its directory,
+    /// but only one at a time, so the others have all committed entries and form a quorum. The next
+    /// wipe must wait until no configuration depends on the previously wiped member.
     pub(super) fn wipe_random_member(&mut self) {
         let node_count = self.node_count() as u64;
         let host_id = self.faults.rng.below(node_count) as usize;
@@ -143,7 +143,7 @@ impl Simulation {
         self.reset_as_joiner(host_id);
     }
 
-    /// The machine begins with an empty directory and waits to be added.
+    /// Wipes the host, and configures its node to wait until it is added.
     fn reset_as_joiner(&mut self, host_id: usize) {
         self.wipe_directory(host_id);
         self.update_addresses(host_id);
@@ -151,8 +151,8 @@ impl Simulation {
             (BootstrapMode::Join(None), false);
     }
 
-    /// A member's machine that may lose durable data: the one that has already lost something, or
-    /// any.
+    /// Chooses a member's host that may lose durable data: the one that is already degraded, or
+    /// else a random one.
     pub(super) fn choose_expendable_host(&mut self) -> Option<usize> {
         let node_count = self.node_count();
         let host_id = match (0..node_count).find(|host_id| self.is_degraded(*host_id)) {
@@ -162,15 +162,15 @@ impl Simulation {
         self.is_expendable(host_id).then_some(host_id)
     }
 
-    /// Whether a machine may lose durable data, because the others can do without it.
+    /// Whether a host may lose durable data because the cluster can tolerate its loss.
     pub(super) fn is_expendable(&self, host_id: usize) -> bool {
         self.ledgers.member(host_id).is_some_and(|member| {
             self.cluster.configurations.may_be_member(member) && self.can_tolerate_loss(member)
         })
     }
 
-    /// Whether the node of a machine may have lost something, or may be displaced by its
-    /// clone, while it may still be a member.
+    /// Whether a host's node may still be a member although it may have lost data or be displaced
+    /// by its clone.
     fn is_degraded(&self, host_id: usize) -> bool {
         let has_clone = self.clone_host.is_some_and(|clone_host| {
             !self.hosts[clone_host].is_retired() && self.hosts[clone_host].node_index() == host_id
@@ -180,9 +180,9 @@ impl Simulation {
         (self.hosts[host_id].is_tainted || has_clone) && !was_removed
     }
 
-    /// Whether each set of voters has a majority without this member, in every configuration that
-    /// may be in force or follows from one. No member with a lost directory may be listed there,
-    /// and no other member may lose data.
+    /// Whether each voter set has a majority without this member, in every configuration that may
+    /// be in effect and in the target of each. In addition, none of them may list a member whose
+    /// directory is lost, and no other member may be degraded.
     fn can_tolerate_loss(&self, member: Member) -> bool {
         let is_other = |host_id: &usize| self.ledgers.member(*host_id) != Some(member);
         if (0..self.node_count()).filter(is_other).any(|host_id| self.is_degraded(host_id)) {
@@ -197,7 +197,7 @@ impl Simulation {
         })
     }
 
-    /// A machine loses everything on its disk. No process uses it.
+    /// Erases a host's disk, which no process may be using.
     pub(super) fn wipe_directory(&mut self, host_id: usize) {
         let host = &mut self.hosts[host_id];
         host.disk.wipe();
@@ -212,7 +212,7 @@ impl Simulation {
         self.log_event(Some(host_id), || "has lost its directory".to_owned());
     }
 
-    /// Whether the node of a machine is a member, according to the leader.
+    /// Whether a host's node is a member, according to the leader.
     pub(super) fn is_member(&self, host_id: usize) -> bool {
         let Some(leader) = self.leader_raft() else { return false };
         let (_, configuration) = leader.configuration();
@@ -220,9 +220,9 @@ impl Simulation {
         member.is_some_and(|member| configuration.member(member).is_some())
     }
 
-    /// Whether operators have something to repair: the leader has a member whose directory is lost,
-    /// or an outdated address of one. A node that was away may not know the nodes that could tell
-    /// the leader.
+    /// Whether operators must repair the leader's configuration, because it has a member whose
+    /// directory is lost or whose address is stale. A node that was offline may not know any node
+    /// that could pass its new address to the leader.
     pub(super) fn needs_repair(&self) -> bool {
         if !self.scenario.has_fault(Fault::Changes) {
             return false;
@@ -239,7 +239,7 @@ impl Simulation {
         has_moved || self.ledgers.is_retired(member)
     }
 
-    /// The number of machines with nodes. A copy of a directory runs on a machine after these.
+    /// Returns the number of hosts that run original nodes. Clones run on the hosts after these.
     pub(super) const fn node_count(&self) -> usize {
         self.scenario.nodes + self.scenario.spares
     }

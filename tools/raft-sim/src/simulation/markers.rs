@@ -1,9 +1,10 @@
-//! Rare states, recognised by the log events of the nodes.
+//! Markers: coverage counters for rare states, most of which are recognised from the nodes' log
+//! events.
 
 use super::recorder::MarkerKey;
 use crate::disk::DiskMarker;
 
-/// A marker: the event, a part of its reason, and the name in the tables.
+/// Each marker as (event name, substring of the event's reason, name in reports).
 const MARKERS: &[(&str, &str, &str)] = &[
     ("founding", "", "founds a cluster"),
     ("founding_given_up_for", "", "gives its founding up for another"),
@@ -136,7 +137,8 @@ const MARKERS: &[(&str, &str, &str)] = &[
     ("archive", "rolled back", "begins another timeline"),
 ];
 
-/// All markers with their names in the tables: first those of the nodes, then those of the disks.
+/// Returns all markers with their names in reports: node markers, regression markers, then disk
+/// markers.
 pub(crate) fn all_markers() -> impl Iterator<Item = (MarkerKey, &'static str)> {
     let node_markers = MARKERS.iter().map(|(event, substring, name)| ((*event, *substring), *name));
     let regression_markers =
@@ -146,7 +148,7 @@ pub(crate) fn all_markers() -> impl Iterator<Item = (MarkerKey, &'static str)> {
         .chain(DiskMarker::ALL.iter().map(|marker| (("disk", marker.name()), marker.name())))
 }
 
-/// The marker of an event, if it has one: the one with the longest reason that fits.
+/// Returns the marker for a log event, if any. The longest matching reason substring wins.
 pub(crate) fn find_marker(event: &str, reason: Option<&str>) -> Option<MarkerKey> {
     let reason = reason.unwrap_or_default();
     let candidates =

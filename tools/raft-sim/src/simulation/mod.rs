@@ -1,5 +1,8 @@
-//! A world: machines with disks and clocks, the network between them, clients, and faults. One seed
-//! decides everything.
+//! A deterministic simulation of a whole cluster: hosts with disks and clocks, the network between
+//! them, clients, and faults. A single seed determines the entire run.
+//!
+//! A `host_id` is an index into the list of hosts. Times of type `u64` are nanoseconds of simulated
+//! time, unless their name has another unit. A *marker* is a coverage counter for a rare state.
 
 mod accidents;
 mod address_changes;
@@ -96,19 +99,20 @@ use self::watcher::Watcher;
 use crate::check::History;
 use crate::disk::SimulatedDisk;
 
-/// The names of all markers, as used in the tables.
+/// Returns the names of all markers, as printed in reports.
 pub fn marker_names() -> impl Iterator<Item = &'static str> {
     markers::all_markers().map(|(_, name)| name)
 }
 
-/// Takes the timeline of this thread's world so far. It is for a world that ends with a panic.
+/// Takes the timeline that this thread's simulation has recorded so far. This also works after a
+/// panic.
 #[must_use]
 pub fn take_timeline() -> Vec<String> {
     recorder::take_timeline()
 }
 
-/// Runs the world of a scenario until it ends or a check fails. With `is_verbose`, the outcome
-/// includes the timeline.
+/// Simulates a scenario until it finishes or a check fails. With `is_verbose`, the report includes
+/// the timeline.
 #[must_use]
 pub fn run(scenario: &Scenario, is_verbose: bool) -> RunReport {
     recorder::start(is_verbose);
@@ -130,17 +134,18 @@ pub fn run(scenario: &Scenario, is_verbose: bool) -> RunReport {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum SimulationPhase {
-    /// There are faults.
+    /// Faults are being injected.
     Faulty,
     /// The faults have ended, and the clients continue.
     Healed,
-    /// The clients are done, and all nodes reach the same state.
+    /// Clients send no new requests, and the nodes converge to the same state.
     Draining,
-    /// The world has ended.
+    /// The simulation has finished.
     Finished,
 }
 
-/// Creates the watchers: in some of the worlds, and never where committed data may be lost.
+/// Creates the watch clients. Only some simulations have them, and never those that may lose
+/// committed data.
 fn create_watchers(scenario: &Scenario) -> Vec<Watcher> {
     let has_watchers = Random::stream(scenario.seed, "watchers").permille(400);
     let count =
@@ -148,6 +153,7 @@ fn create_watchers(scenario: &Scenario) -> Vec<Watcher> {
     (0..count).map(|index| Watcher::new(scenario, scenario.total_clients() + index)).collect()
 }
 
+/// The state of one simulation run. Each submodule adds the methods for one kind of fault or check.
 struct Simulation {
     scenario: Scenario,
     now: u64,
@@ -156,25 +162,26 @@ struct Simulation {
     hosts: Vec<SimHost>,
     observed: Vec<ObservedState>,
     ledgers: LedgerSet,
-    /// Copies of machines' directories, to be restored later.
+    /// Copies of the hosts' data directories, to be restored later.
     backups: BTreeMap<usize, SimulatedDisk>,
-    /// The machine on which a copy of a directory can run.
+    /// The extra host on which a copy of a data directory can run.
     clone_host: Option<usize>,
     leader_checks: Vec<LeaderCheckState>,
     voter_checks: Vec<VoterCheckState>,
     clients: Vec<SimClient>,
     dispatchers: Vec<SharedDispatcher>,
     gates: Gates,
-    /// The watchers. For the network, they are the clients after the last real one.
+    /// The watch clients. Their client indexes in the network follow those of `clients`.
     watchers: Vec<Watcher>,
-    /// The visitors. For the network, they are the clients after the watchers.
+    /// The clients that test permissions. Their client indexes follow those of `watchers`.
     auth_clients: Vec<AuthClient>,
     auth_history: AuthHistory,
     history: History,
     cluster: ClusterChecker,
-    /// `None` if the nodes run the store.
+    /// `None` if the nodes run the key-value store.
     custom_machine: Option<CustomMachineHooks>,
-    /// With such a machine, workers or gates, all entries that any node has written.
+    /// All entries that any node has written. They are recorded only with a custom state machine,
+    /// workers or gates.
     written_batches: Vec<Batch>,
     faults: FaultInjector,
     drills: DrillState,
@@ -188,7 +195,8 @@ struct Simulation {
     /// transferred at any time.
     has_had_leader: bool,
     forks: ForkChecker,
-    /// Whether the cluster may have several histories, so that only the checks of `branches` apply.
+    /// Whether the cluster may have several histories, in which case only the checks in `forks`
+    /// apply.
     is_forked: bool,
     violation: Option<Violation>,
     undecided_checks: Vec<String>,
@@ -202,7 +210,7 @@ impl Simulation {
     fn new(scenario: &Scenario, is_verbose: bool) -> Simulation {
         let seed = scenario.seed;
         let conditions = scenario.network_conditions.clone();
-        // A copy of a directory runs on a machine of its own.
+        // Each clone of a data directory runs on an extra host.
         let host_count = scenario.nodes + scenario.spares;
         let clone_host = (scenario.has_fault(Fault::Clones) || scenario.accident().is_some())
             .then_some(host_count);
@@ -275,8 +283,8 @@ impl Simulation {
     }
 
     fn schedule_faults(&mut self) {
-        // A node that can't be called must know whom to call, and its raft.ini lacks nodes that are
-        // added later.
+        // A node that accepts no inbound connections must dial all its peers, and its raft.ini
+        // doesn't list nodes that are added later.
         if self.scenario.has_fault(Fault::Walls) && self.scenario.spares == 0 {
             let host_id = self.rng.below(self.scenario.nodes as u64) as usize;
             self.network.borrow_mut().hosts[host_id].is_firewalled = true;
@@ -292,7 +300,7 @@ impl Simulation {
         self.schedule_leader_check();
     }
 
-    /// Plans the first run of each client, watcher and visitor.
+    /// Schedules the first run of each client, watcher and auth client.
     fn start_clients(&mut self) {
         for client in 0..self.clients.len() + self.watchers.len() {
             let at = self.rng.below(200_000_000);
@@ -316,7 +324,7 @@ impl Simulation {
         }
     }
 
-    /// Carries out the next event.
+    /// Advances time to the next event and handles it.
     fn advance(&mut self) {
         let Some((at, event)) = self.queue.pop() else {
             return self.report_violation_even_if_forked(
@@ -387,7 +395,8 @@ impl Simulation {
         }
     }
 
-    /// Handles what the network reports, and plans when the sent bytes arrive.
+    /// Schedules the delivery of sent bytes, and wakes the owners of ready sockets, until the
+    /// network is idle.
     fn process_network_events(&mut self) {
         loop {
             let mut network = self.network.borrow_mut();
@@ -412,8 +421,8 @@ impl Simulation {
         }
     }
 
-    /// Runs a client, watcher or visitor, because something has happened to its connection, or else
-    /// because its time has come.
+    /// Runs a client, watcher or auth client, because `connection` is ready or, if that is `None`,
+    /// because its timer fired.
     fn run_client(&mut self, client: usize, connection: Option<usize>) {
         let (network, history, auth_history) =
             (&self.network, &mut self.history, &mut self.auth_history);
@@ -465,12 +474,13 @@ impl Simulation {
         self.clients.iter_mut().filter_map(|client| client.operator.as_mut())
     }
 
-    /// Whether something after the bootstrap entry is committed.
+    /// Whether any entry after the bootstrap entry is committed.
     fn is_bootstrapped(&self) -> bool {
         self.cluster.commit_index() > Index(1)
     }
 
-    /// The committed entries after the bootstrap entry, in order, if this world keeps them.
+    /// Returns the committed entries after the bootstrap entry, in order, if this simulation
+    /// records them.
     fn committed_entries(&self) -> impl Iterator<Item = EntryRef<'_>> {
         let is_committed = |id: LogId| self.cluster.committed_term(id.index) == Some(id.term);
         let entries = self
@@ -482,7 +492,7 @@ impl Simulation {
         by_index.into_values().filter(|entry| entry.id().index > Index(1))
     }
 
-    /// Reports the failure of a check that assumes one history.
+    /// Reports the failure of a check that assumes a single history. It is ignored after a fork.
     fn report_violation(&mut self, message: String) {
         if !self.is_forked {
             self.report_violation_even_if_forked(message);
@@ -502,7 +512,7 @@ impl Simulation {
     fn into_report(mut self) -> RunReport {
         let commits = self.cluster.commit_index().0;
         let response_count = self.clients.iter().map(|client| client.response_count).sum();
-        // The processes are dropped before the things they use.
+        // Drop the servers before the resources that they use.
         for host in &mut self.hosts {
             host.server = None;
         }

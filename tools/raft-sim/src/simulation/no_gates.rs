@@ -1,4 +1,4 @@
-//! Takes the place of `gates.rs` without the feature `store`, where no world has a gate.
+//! A stub that replaces `gates.rs` without the `store` feature, where simulations have no gates.
 
 use super::{Scenario, Simulation};
 

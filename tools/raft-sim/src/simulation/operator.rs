@@ -1,5 +1,5 @@
-//! The operator: a client that changes the members, based on the last configuration that it has
-//! read.
+//! A simulated operator: a client that requests membership changes, based on the last configuration
+//! that it read.
 
 use std::collections::BTreeMap;
 
@@ -10,24 +10,25 @@ use raft_wire::{ReplyBody, StatusReply};
 use super::random::Random;
 use super::scenario::{Fault, Scenario};
 
-/// What an operator knows of the members.
+/// An operator's knowledge of the membership.
 #[derive(Clone, Debug)]
 pub(super) struct Operator {
-    /// The configuration that it has read, until it has requested a change of it.
+    /// The configuration that the operator last read, until it requests a change based on it.
     last_configuration: Option<(Index, Configuration)>,
     /// The last known incarnation of each node, and its address.
     nodes: BTreeMap<NodeId, (Member, String)>,
-    /// The least number of voters that it leaves.
+    /// The minimum number of voters that a change must leave.
     min_voters: usize,
-    /// How many of a thousand calls concern the members.
+    /// The share of the client's calls that concern the membership, in permille.
     request_permille: u64,
-    /// Whether it repairs what is wrong before it does anything else.
+    /// Whether the operator repairs the membership before it makes any other change.
     pub(super) repairs_first: bool,
 }
 
 impl Operator {
-    /// All operators of a world are equally active: usually they ask now and then, but in a quarter
-    /// of the worlds again and again, so that they ask each new leader at once.
+    /// Creates an operator. All operators of a simulation are equally active. Usually their
+    /// requests are occasional, but in a quarter of the simulations they are so frequent that each
+    /// new leader gets one immediately.
     pub(super) fn new(scenario: &Scenario) -> Operator {
         let is_eager = Random::stream(scenario.seed, "operators").permille(250);
         let request_permille = if is_eager { 700 } else { 150 };
@@ -41,28 +42,27 @@ impl Operator {
         }
     }
 
-    /// A node has started.
     pub(super) fn on_node_started(&mut self, member: Member, address: &str) {
         self.nodes.insert(member.id, (member, address.to_owned()));
     }
 
-    /// A node has ended and won't start again.
+    /// Removes a node that has exited and won't restart.
     pub(super) fn on_node_retired(&mut self, member: Member) {
         self.nodes.retain(|_, (known, _)| *known != member);
     }
 
-    /// How many of a thousand calls concern the members.
+    /// Returns the share of calls that concern the membership, in permille.
     pub(super) const fn request_permille(&self) -> u64 {
         if self.repairs_first { 500 } else { self.request_permille }
     }
 
-    /// Chooses the next request: read the members, or change them if they are known.
+    /// Chooses the next request: a read of the membership or, if that is known, a change.
     pub(super) fn next_request(&mut self, rng: &mut Random) -> ClientRequest {
         let Some((expected_index, configuration)) = self.last_configuration.take() else {
             return ClientRequest::status();
         };
         if rng.permille(100) {
-            // The members may have been changed by the time of the request.
+            // Keep the configuration, so that the next request may be based on a stale one.
             self.last_configuration = Some((expected_index, configuration.clone()));
         }
         let mut members = configuration.target_members();
@@ -78,7 +78,7 @@ impl Operator {
         }
     }
 
-    /// The operator receives the members.
+    /// Records the configuration from a status response.
     pub(super) fn handle_response(&mut self, body: &ReplyBody) {
         if let ReplyBody::Status(status) = body {
             let StatusReply { configuration_index, configuration, .. } = status.as_ref();
@@ -88,9 +88,10 @@ impl Operator {
         }
     }
 
-    /// Replaces members by the present incarnations of their nodes, and updates all addresses. That
-    /// happens in one step: two nodes that have exchanged their addresses can't be changed one by
-    /// one, and a leader may not know whom to call. Returns whether there was anything to repair.
+    /// Replaces members with the current incarnations of their nodes, and updates all addresses.
+    /// This must be a single change: two nodes that have swapped addresses can't be updated one at
+    /// a time, and a leader may not know which address to dial. Returns whether anything needed
+    /// repair.
     fn repair(&self, members: &mut Vec<MemberInfo>) -> bool {
         let mut is_repaired = false;
         for (member, address) in self.nodes.values() {
@@ -111,7 +112,7 @@ impl Operator {
         is_repaired
     }
 
-    /// Changes who votes, by one voter or at random. Some nodes are added, and some removed.
+    /// Promotes or demotes one member or a random subset, and sometimes adds or removes a node.
     fn randomize_members(
         &self,
         members: &mut Vec<MemberInfo>,
@@ -157,8 +158,8 @@ impl Operator {
         members.push(MemberInfo { id, incarnation, standing: role, address: address.clone() });
     }
 
-    /// Makes sure that there are enough voters, if there are enough nodes. A request without any
-    /// voter is refused, which is worth trying only now and then.
+    /// Promotes members until there are `min_voters` voters, and returns whether that succeeded.
+    /// Occasionally skips this, to test that a request without voters is rejected.
     fn ensure_min_voters(&self, members: &mut [MemberInfo], rng: &mut Random) -> bool {
         if self.min_voters <= 1 && rng.permille(100) {
             return true;

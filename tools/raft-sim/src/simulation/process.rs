@@ -1,4 +1,4 @@
-//! Starts the processes, and runs their turns.
+//! Starts the node processes, and runs their event loop iterations and background work.
 
 use std::mem;
 use std::time::Duration;
@@ -26,20 +26,20 @@ use super::sim_io::SimIo;
 use super::tap::ObservedEvent;
 use super::{Fault, Simulation, recorder};
 
-/// The shortest and the longest duration of a turn, in nanoseconds.
+/// The minimum and maximum duration of an event loop iteration.
 const ITERATION_NANOS: (u64, u64) = (5_000, 60_000);
 
-/// How a process ends unexpectedly.
+/// How a process crashes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum CrashKind {
-    /// The process is killed. The system's cache stays.
+    /// The process is killed. The page cache survives.
     ProcessKill,
-    /// The machine loses power.
+    /// The host loses power.
     PowerLoss,
 }
 
 impl Simulation {
-    /// Starts the process of a machine, which first reads its disk.
+    /// Starts a host's process, which first reads its disk.
     pub(super) fn start_process(&mut self, host_id: usize) {
         if self.hosts[host_id].state != HostState::Stopped || self.is_start_delayed(host_id) {
             return;
@@ -70,7 +70,8 @@ impl Simulation {
         if host_id >= self.node_count()
             && self.ledgers.member(host_id).is_some_and(|previous| previous != store.member())
         {
-            // A clone has set its directory aside while the original was away. Two machines never share a number for good.
+            // The clone quarantined its directory while the original was down. Two hosts never
+            // share a node id permanently.
             drop(store);
             self.drop_process(host_id, CrashKind::ProcessKill, ready_at);
             return self.retire_host(host_id, "it is no clone any more".to_owned());
@@ -136,7 +137,7 @@ impl Simulation {
         let store: DataDirectory = host.process.store.take().expect("it was opened");
         let Some(server) = host.server.as_mut() else { return };
         let result = server.start(store);
-        // The next turn, which would take these, may be another node's.
+        // Take the events now, because the next iteration may belong to another node.
         let events = recorder::take_events();
         let check_result = self.check_new_member(host_id);
         self.track_doubt(host_id, &events);
@@ -150,13 +151,13 @@ impl Simulation {
         }
         self.hosts[host_id].busy_until = self.now;
         self.schedule_iteration(host_id, self.now);
-        // A leader may still rely on the grant of this node's previous process.
+        // A leader may still rely on the lease grant of this node's previous process.
         self.check_leases();
         self.notify_operators_of_start(host_id);
         self.maybe_disrupt_join(host_id);
     }
 
-    /// An event requires a turn of a process.
+    /// Records a network event for a process, and schedules an iteration.
     pub(super) fn wake_host(&mut self, host_id: usize, wake: ReadinessEvent) {
         let host = &mut self.hosts[host_id];
         if host.state != HostState::Running {
@@ -173,7 +174,7 @@ impl Simulation {
         self.schedule_iteration(host_id, self.now);
     }
 
-    /// Plans a turn at this time, or as soon as the process is free.
+    /// Schedules an iteration at time `at`, or as soon afterwards as the process is free.
     pub(super) fn schedule_iteration(&mut self, host_id: usize, at: u64) {
         let host = &mut self.hosts[host_id];
         let at = at.max(host.busy_until).max(host.paused_until).max(self.now);
@@ -185,7 +186,7 @@ impl Simulation {
         self.queue.push(at, SimEvent::Iteration { host_id, iteration: host.iteration });
     }
 
-    /// Runs one turn of a process, like the event loop does.
+    /// Runs one iteration of a process's event loop.
     pub(super) fn run_iteration(&mut self, host_id: usize, iteration: u64) {
         let now = self.now;
         let host = &mut self.hosts[host_id];
@@ -230,7 +231,7 @@ impl Simulation {
         }
         let mut busy_until = now + self.rng.between(ITERATION_NANOS.0, ITERATION_NANOS.1);
         if host.disk.has_performed_io() {
-            // The process itself has waited for the disk, as it does when it bootstraps a cluster.
+            // The event loop itself blocked on the disk, as it does when it bootstraps a cluster.
             let until = host.disk.completion_time().max(now);
             self.network.borrow_mut().delay_events(first_transit, until - now);
             busy_until = busy_until.max(until);
@@ -253,7 +254,8 @@ impl Simulation {
         }
     }
 
-    /// Carries out the work that the process gave to its other threads, and plans the reports.
+    /// Starts the work that the process submitted to its background threads, and schedules the
+    /// completions.
     fn start_background_work(&mut self, host_id: usize) {
         let Some(server) = self.hosts[host_id].server.as_mut() else { return };
         let io = server.io();
@@ -398,7 +400,7 @@ impl Simulation {
         self.schedule_iteration(host_id, self.now);
     }
 
-    /// The process of a machine is now a member, with what its disk holds.
+    /// When a process first becomes a member, checks its recovered state and starts tracking it.
     fn check_new_member(&mut self, host_id: usize) -> Result<(), CheckError> {
         let host = &mut self.hosts[host_id];
         if host.driver().is_none() || mem::replace(&mut host.process.is_member, true) {
@@ -413,14 +415,14 @@ impl Simulation {
         result
     }
 
-    /// Makes a finding of what a node has broken.
+    /// Reports a violation for this node if the check failed.
     fn report_node_result(&mut self, host_id: usize, check_result: Result<(), CheckError>) {
         if let Err(message) = check_result {
             self.report_violation(format!("node {}: {message}", host_id + 1));
         }
     }
 
-    /// The checks after each turn.
+    /// Runs the checks, and triggers the faults, that follow each iteration.
     fn check_after_iteration(&mut self, host_id: usize) {
         self.trace.collect_log_lines(self.now, host_id);
         let events = recorder::take_events();
@@ -467,7 +469,7 @@ impl Simulation {
         self.upgrade_if_too_old(host_id);
     }
 
-    /// Chooses the speed and wall time of a machine's clock.
+    /// Chooses the drift and wall time offset of a host's clock.
     pub(super) fn randomize_clock(&mut self, host_id: usize) {
         if !self.is_fault_active(Fault::Clocks) {
             return;
@@ -481,14 +483,14 @@ impl Simulation {
         host.clock.set(clock);
     }
 
-    /// The machine that leads the latest term.
+    /// Returns the id of the host that is leader in the highest term.
     pub(super) fn leader_host(&self) -> Option<usize> {
         let leader_term =
             |(host_id, host): (usize, &SimHost)| Some((host.raft()?.leadership_term()?, host_id));
         self.hosts.iter().enumerate().filter_map(leader_term).max().map(|(_, host_id)| host_id)
     }
 
-    /// The core of that machine.
+    /// Returns the Raft core of the leader with the highest term.
     pub(super) fn leader_raft(&self) -> Option<&Raft> {
         self.hosts[self.leader_host()?].raft()
     }

@@ -1,4 +1,4 @@
-//! Checks that the queues in a node keep within their limits, whatever the other nodes do.
+//! Checks that a node's queues stay within their limits, whatever the other nodes do.
 
 use raft_server::SendQueueStats;
 use raft_wire::MAX_BULK_FRAME_BYTES;
@@ -6,37 +6,37 @@ use raft_wire::MAX_BULK_FRAME_BYTES;
 use super::Simulation;
 use super::invariants::CheckError;
 
-/// The most bytes other than entries that may wait for another node, and the most that may wait for
-/// a client before the node stops reading from it.
+/// The maximum number of bytes, other than entries, that may be queued for a peer. It is also the
+/// amount queued for a client at which the node stops reading from that client.
 const MAX_URGENT_BYTES: usize = 1 << 20;
 
-/// A generous limit for one answer in these worlds.
+/// A generous limit on the size of one response in a simulation.
 const MAX_RESPONSE_BYTES: usize = 64 << 10;
 
 /// A generous limit for the size of an entry without its value, including what the core adds.
 const MAX_ENTRY_OVERHEAD_BYTES: u64 = 8 << 10;
 
-/// The allowance for etcd's large values, in worlds with a long history. An answer may have all of them, and an
-/// entry holds the answer to its transaction.
+/// The allowance for large etcd values in simulations with a long history. A response may contain
+/// all of them, and an entry includes the response to its transaction.
 const LARGE_VALUES_BYTES: u64 = 256 << 10;
 
-/// A poll's answer ends with the entry that makes it longer than this, as `kv_server/polls.rs` says. Only a long
-/// history fills it.
+/// A poll response ends with the entry that takes it over this size (see `kv_server/polls.rs`).
+/// Only a long history reaches the limit.
 const MAX_POLL_BYTES: usize = 1 << 20;
 
-/// The most queries that may wait, and their total size.
+/// The maximum number and total size of waiting queries.
 const MAX_QUERIES: usize = 1 << 16;
 const MAX_QUERY_BYTES: usize = 64 << 20;
 
-/// The most unanswered requests on one client connection.
+/// The maximum number of pending requests on one client connection.
 const MAX_PENDING_REQUESTS: usize = 4096;
 
 impl Simulation {
-    /// Checks the queues of a node after one of its turns.
+    /// Checks a node's queues after an event loop iteration.
     pub(super) fn check_queue_limits(&self, host_id: usize) -> Result<(), CheckError> {
         let Some(server) = self.hosts[host_id].server.as_ref() else { return Ok(()) };
         let large_values = if self.scenario.has_long_history() { LARGE_VALUES_BYTES } else { 0 };
-        // An entry is never cut, so a large one makes a larger frame.
+        // An entry is never split, so a large entry produces a larger frame.
         let max_frame = MAX_BULK_FRAME_BYTES as u64 + large_values;
         let max_poll = if self.scenario.has_long_history() { MAX_POLL_BYTES } else { 0 };
         let max_response = MAX_RESPONSE_BYTES + max_poll + large_values as usize;

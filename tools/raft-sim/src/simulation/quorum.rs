@@ -1,8 +1,8 @@
-//! Majorities, computed independently of the nodes' own arithmetic.
+//! Quorum arithmetic, implemented independently of the code under test.
 
 use raft_model::{Configuration, MemberInfo, MemberRole};
 
-/// Whether `predicate` is true for a majority of each set of voters.
+/// Whether `predicate` holds for a majority of each voter set.
 pub(super) fn is_quorum(
     configuration: &Configuration,
     predicate: impl Fn(&MemberInfo) -> bool,

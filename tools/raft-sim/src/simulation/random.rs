@@ -1,4 +1,5 @@
-//! Random streams. Each purpose has its own, so that a change in one doesn't affect the others.
+//! Deterministic random number streams. Each purpose has its own stream, so that a change in how
+//! one is used doesn't affect the others.
 
 use raft_model::SplitMix64;
 
@@ -7,7 +8,7 @@ use raft_model::SplitMix64;
 pub struct Random(SplitMix64);
 
 impl Random {
-    /// The stream of `seed` for one purpose.
+    /// Derives the stream for one purpose from `seed`.
     pub(crate) fn stream(seed: u64, purpose: &str) -> Random {
         let mut state = seed ^ SplitMix64::GAMMA;
         for byte in purpose.bytes() {
@@ -18,7 +19,7 @@ impl Random {
         rng
     }
 
-    /// The stream of a disk.
+    /// Derives the stream for a disk.
     pub(crate) const fn for_disk(seed: u64) -> Random {
         Random(SplitMix64::new(seed ^ 0x6a09_e667_f3bc_c909))
     }
@@ -27,17 +28,17 @@ impl Random {
         self.0.next_u64()
     }
 
-    /// A number below `bound`, or zero if that is zero.
+    /// Returns a number in `0..bound`, or zero if `bound` is zero.
     pub const fn below(&mut self, bound: u64) -> u64 {
         self.0.next_below(bound)
     }
 
-    /// A number from `low` to `high`, both included.
+    /// Returns a number in `low..=high`.
     pub const fn between(&mut self, low: u64, high: u64) -> u64 {
         low + self.below(high.saturating_sub(low).saturating_add(1))
     }
 
-    /// A number from `low` to `high`, with each order of magnitude equally likely.
+    /// Returns a number in `low..=high`, with each order of magnitude equally likely.
     pub(crate) const fn log_uniform(&mut self, low: u64, high: u64) -> u64 {
         let low = if low == 0 { 1 } else { low };
         let octaves = (high / low).ilog2() as u64;
@@ -46,12 +47,13 @@ impl Random {
         if value < high { value } else { high }
     }
 
-    /// Whether an event happens that has this probability, in thousandths.
+    /// Returns true with a probability of `probability / 1000`.
     pub const fn permille(&mut self, probability: u64) -> bool {
         self.below(1000) < probability
     }
 
-    /// The same in millionths. An event that never happens uses no random number.
+    /// Returns true with a probability of `probability / 1_000_000`. A probability of zero consumes
+    /// no random number.
     pub(crate) const fn per_million(&mut self, probability: u32) -> bool {
         probability > 0 && self.below(1_000_000) < probability as u64
     }
@@ -60,7 +62,7 @@ impl Random {
         self.next_u64() & 1 == 1
     }
 
-    /// One of these, or `None` if there are none.
+    /// Returns a random element, or `None` if `items` is empty.
     pub fn pick<'a, T>(&mut self, items: &'a [T]) -> Option<&'a T> {
         items.get(self.below(items.len() as u64) as usize)
     }

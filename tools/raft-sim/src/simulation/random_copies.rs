@@ -1,5 +1,6 @@
-//! The fault `Copies`: rounds of rollbacks, clones of one or all nodes, power cuts, partitions and replaced members,
-//! in any order. After each round the clones stop, and the nodes must reach one log by themselves.
+//! The fault `Copies`: rounds of rollbacks, clones of one or all nodes, power losses, partitions
+//! and member replacements, in random order. After each round the clones are stopped, and the nodes
+//! must converge to one log without help.
 
 use raft_consensus::Raft;
 use raft_model::{Configuration, LogId, MemberInfo};
@@ -11,10 +12,9 @@ use super::process::CrashKind;
 use super::quorum::is_quorum;
 use super::{Simulation, recorder};
 
-/// With more rounds, a node might reach its limit of quarantined folders.
+/// With more rounds, a node might reach its limit of quarantine directories.
 const ROUNDS: usize = 2;
 
-/// How long the nodes may take to reach one log, in nanoseconds.
 const CONVERGENCE_TIMEOUT_NANOS: u64 = 120 * SECOND;
 
 impl Simulation {
@@ -27,9 +27,9 @@ impl Simulation {
             let mut losses = 0;
             for _ in 0..self.faults.rng.between(3, 10) {
                 losses += self.inject_copy_fault();
-                // Only one copy at a time is sure to cost no write.
+                // Writes are guaranteed to survive only one copy at a time.
                 self.forks.has_undetected_copy_voted |= losses > 1;
-                // The checks of one history don't follow the clones of this world, which may become members.
+                // The single-history checks don't track these clones, which may become members.
                 self.is_forked |= losses > 1 || self.hosts.iter().any(|host| host.is_intruder);
                 let delay = self.faults.rng.log_uniform(SECOND / 50, 4 * SECOND);
                 self.run_for(delay);
@@ -45,7 +45,7 @@ impl Simulation {
         Ok(())
     }
 
-    /// Returns how many directories were lost or doubled.
+    /// Injects one random fault. Returns the number of directories that were lost or duplicated.
     fn inject_copy_fault(&mut self) -> usize {
         let node_count = self.node_count();
         let host_id = self.faults.rng.below(node_count as u64) as usize;
@@ -94,7 +94,8 @@ impl Simulation {
         1
     }
 
-    /// The victim serves with half of the others, and then on its image with the other half. Forks seldom come by chance.
+    /// Runs the victim with half of its peers, and then from its old image with the other half.
+    /// This provokes a fork, which rarely happens by chance.
     fn swap_majority(&mut self, victim: usize) -> usize {
         let node_count = self.node_count();
         let peers = Vec::from_iter((1..node_count).map(|offset| (victim + offset) % node_count));
@@ -121,7 +122,8 @@ impl Simulation {
         for &original in originals {
             let Some(image) = self.backups.get(&original).cloned() else { continue };
             let clone = self.install_intruder(node_count + original, original, &image);
-            // One direction connects two clones. The other leads to the original.
+            // Between two clones, dialing in one direction reaches the clone, and in the other
+            // direction the original.
             let later_originals = originals.iter().filter(|other| **other > original);
             self.network
                 .borrow_mut()
@@ -133,7 +135,7 @@ impl Simulation {
         originals.len()
     }
 
-    /// Clones of all nodes must not disturb a healthy cluster.
+    /// Checks that clones of all nodes don't disturb a healthy cluster.
     fn run_restore_rehearsal(&mut self) -> Result<(), CheckError> {
         let host_ids = Vec::from_iter(0..self.node_count());
         let is_idle = self.faults.rng.flip_coin();
@@ -155,7 +157,8 @@ impl Simulation {
         })
     }
 
-    /// An operator stops the processes that `health` names as second claimants.
+    /// Stops all clones, as an operator would after `health` has reported them as duplicate
+    /// processes.
     pub(super) fn stop_clones(&mut self) {
         self.network.borrow_mut().route_overrides.clear();
         for clone in self.node_count()..self.hosts.len() {
@@ -166,8 +169,8 @@ impl Simulation {
         }
     }
 
-    /// Starts all nodes. They must reach one log, which has all that a serving majority had committed. Returns false if
-    /// they need an operator instead, and say so.
+    /// Starts all nodes, which must converge to one log with every entry that a serving majority
+    /// had committed. Returns false if they correctly report that they need an operator instead.
     pub(super) fn reconverge(&mut self) -> Result<bool, CheckError> {
         self.stop_clones();
         self.run_for(OBSERVATION_NANOS);
@@ -225,7 +228,8 @@ impl Simulation {
         Some(&self.hosts[host_id]).filter(|host| !matches!(host.state, HostState::Retired(_)))
     }
 
-    /// Only a person can choose between two sides that both have a majority or both lack one, or give up a voter.
+    /// Checks that a failure to converge is justified. Only an operator can give up a lost voter,
+    /// or choose between two sides of a fork that both have a majority or both lack one.
     fn check_operator_is_needed(&self) -> Result<(), CheckError> {
         let has_reason = |host: &SimHost, code| {
             host.driver()

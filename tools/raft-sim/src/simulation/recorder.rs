@@ -1,5 +1,6 @@
-//! Collects the log lines of the nodes for timelines and for the markers of rare states, and what
-//! was heard on their connections.
+//! A thread-local recorder for the current simulation. It captures the nodes' log lines for the
+//! timeline, counts markers (rare states that were reached), and collects the events observed on
+//! the nodes' connections.
 
 use std::borrow::Cow;
 use std::cell::RefCell;
@@ -15,7 +16,7 @@ thread_local! {
     static RECORDING: RefCell<Recording> = RefCell::default();
 }
 
-/// Everything that was written in this world and not taken yet.
+/// Everything that was recorded in this simulation and hasn't been taken yet.
 #[derive(Debug, Default)]
 struct Recording {
     keeps_lines: bool,
@@ -25,20 +26,20 @@ struct Recording {
     markers: BTreeMap<MarkerKey, u64>,
 }
 
-/// An event of a node, and the reason that it gives.
+/// Identifies a marker by the name and the reason of a log event.
 pub(crate) type MarkerKey = (&'static str, &'static str);
 
 struct RecordingLogger;
 
-/// Begins a new page. With `keeps_lines` the text of every line is kept.
+/// Starts a new recording. With `keeps_lines`, the text of every log line is kept.
 pub(crate) fn start(keeps_lines: bool) {
-    // If the log writer was already set, it is the same one.
+    // If a logger is already installed, it is this one.
     let _ = log::set_logger(&RecordingLogger);
     log::set_max_level(LevelFilter::Debug);
     RECORDING.set(Recording { keeps_lines, ..Recording::default() });
 }
 
-/// The log lines since the last call.
+/// Takes the log lines written since the last call.
 pub(crate) fn take_lines() -> Vec<String> {
     RECORDING.with_borrow_mut(|recording| std::mem::take(&mut recording.lines))
 }
@@ -50,34 +51,33 @@ pub(crate) fn add_to_timeline(line: String) {
 pub(crate) fn take_timeline() -> Vec<String> {
     let take = |recording: &RefCell<Recording>| match recording.try_borrow_mut() {
         Ok(mut recording) => std::mem::take(&mut recording.timeline),
-        // A node was writing when it ended.
+        // A node panicked while it was logging.
         Err(_) => Vec::new(),
     };
     RECORDING.with(take)
 }
 
-/// Something was heard on a connection.
 pub(crate) fn record_event(event: ObservedEvent) {
     RECORDING.with_borrow_mut(|recording| recording.events.push(event));
 }
 
-/// What was heard since the last call.
+/// Takes the events observed since the last call.
 pub(crate) fn take_events() -> Vec<ObservedEvent> {
     RECORDING.with_borrow_mut(|recording| std::mem::take(&mut recording.events))
 }
 
-/// How often each marker was reached since the last call.
+/// Takes the marker counts accumulated since the last call.
 pub(crate) fn take_markers() -> BTreeMap<MarkerKey, u64> {
     RECORDING.with_borrow_mut(|recording| std::mem::take(&mut recording.markers))
 }
 
-/// Notes that a marker was reached.
+/// Records that a marker was reached.
 pub(crate) fn mark(event: &'static str, reason: &'static str) {
     RECORDING
         .with_borrow_mut(|recording| *recording.markers.entry((event, reason)).or_default() += 1);
 }
 
-/// The same for a marker of [`super::regression_markers`].
+/// Records that one of the markers in [`super::regression_markers`] was reached.
 pub(crate) fn mark_regression(name: &'static str) {
     mark("case", name);
 }
@@ -126,7 +126,7 @@ impl Log for RecordingLogger {
     fn flush(&self) {}
 }
 
-/// Reads the key-value pairs of one line.
+/// Visits the key-value fields of one log record.
 struct FieldVisitor {
     reason: Option<String>,
     text: Option<String>,

@@ -1,4 +1,5 @@
-//! The end of a world: nothing fails any more, and the cluster must recover.
+//! The final phases of a simulation: all faults stop, the cluster must recover, and the final
+//! checks run.
 
 use std::time::Duration;
 
@@ -15,23 +16,24 @@ use super::process::CrashKind;
 use super::recorder;
 use super::{Fault, Simulation, SimulationPhase};
 
-/// How many election timeouts it may take until there is a leader.
+/// The number of election timeouts allowed for electing a leader.
 const LEADER_ELECTION_TIMEOUTS: u32 = 10;
 
-/// How many election timeouts it may take until all nodes are equal and all calls answered.
+/// The number of election timeouts allowed for all nodes to converge and all calls to complete.
 const CONVERGENCE_TIMEOUTS: u32 = 100;
 
-/// How long the effects of earlier faults may last: connections that have to time out, and pauses
-/// after failed calls.
+/// How long the effects of earlier faults may last, such as connections that have to time out and
+/// backoff after failed dials.
 const SETTLE_TIME: Duration = Duration::from_secs(20);
 
-/// Operations of a disk that take longer than this aren't waited for.
+/// A process whose disk operations would take longer than this is restarted instead of awaited.
 const MAX_DISK_WAIT_NANOS: u64 = 500_000_000;
 
-/// The same while there is no leader: failed calls are repeated after two seconds at most.
+/// How long the effects of earlier faults may delay the first leader. A failed dial is retried
+/// within two seconds.
 const RECONNECT_ALLOWANCE: Duration = Duration::from_secs(4);
 
-/// As much again for each old address at which nodes may still call a node that has moved.
+/// Extra time for dialing each stale address of a node that has moved.
 const STALE_ADDRESS_ALLOWANCE: Duration = Duration::from_secs(6);
 
 /// How often the recovery is checked.
@@ -73,7 +75,7 @@ impl Simulation {
             host.disk.heal(self.now);
             host.paused_until = host.paused_until.min(self.now);
             if host.state == HostState::Stopped {
-                // A process begins later if its disk is still busy with operations of the last
+                // The start is delayed while the disk is still busy with operations of the previous
                 // process.
                 let at = host.disk_busy_until.max(self.now);
                 self.healed_at = self.healed_at.max(at);
@@ -87,7 +89,7 @@ impl Simulation {
         self.queue.push(self.now + CHECK_INTERVAL_NANOS, SimEvent::CheckRecovery);
     }
 
-    /// Kills the process of a machine, if there is one.
+    /// Kills the process on a host, if there is one.
     pub(super) fn kill_if_alive(&mut self, host_id: usize, crash_kind: CrashKind) {
         if self.hosts[host_id].is_alive() {
             self.kill(host_id, crash_kind);
@@ -106,12 +108,12 @@ impl Simulation {
         } else {
             RECONNECT_ALLOWANCE
         };
-        // Clients that seldom call may be pausing, and a call that began before may fail.
+        // A slow client may be between calls, and a call that started before the faults ended may
+        // fail.
         let max_think_time =
             self.clients.iter().map(SimClient::max_think_time).max().unwrap_or_default();
         if !self.scenario.limits_data_loss {
-            // Too much may be lost for the cluster to recover. But no node may have broken a
-            // promise.
+            // Too much data may be lost for the cluster to recover, so only safety is checked.
             if elapsed > SETTLE_TIME {
                 self.phase = SimulationPhase::Finished;
                 return self.check_history();
@@ -126,7 +128,8 @@ impl Simulation {
                     if self.clients.iter().any(|client| client.transfers_leadership) {
                         recorder::mark_regression("has transfers while an applicant waits");
                     }
-                    // A leader replaces a member only after it has itself missed it for seconds.
+                    // A leader replaces a member only after it has seen no sign of that member for
+                    // several seconds, so leadership must stay put.
                     self.clients.iter_mut().for_each(|client| client.transfers_leadership = false);
                 }
                 let is_repaired = has_leader && !self.needs_repair() && !self.has_waiting_joiner();
@@ -195,13 +198,13 @@ impl Simulation {
         raft.log_id_at(raft.commit_index()).map(|id| id.term) == raft.leadership_term()
     }
 
-    /// Whether all running nodes have the same state and know it.
+    /// Whether all running members have committed and applied the leader's whole log.
     fn has_converged(&self) -> bool {
         let (Some(leader), Some(raft)) = (self.leader_host(), self.leader_raft()) else {
             return false;
         };
         let (last, (_, members)) = (raft.last_log_id(), raft.configuration());
-        // A change of the members that has begun must finish.
+        // A membership change in progress must complete.
         !members.is_joint()
             && !members.is_prepared()
             && self.has_newest_feature_level(leader)
@@ -214,13 +217,12 @@ impl Simulation {
             })
     }
 
-    /// Whether a machine must have the common state at the end.
+    /// Whether a host must have the same state as the rest of the cluster at the end.
     fn must_converge(&self, host_id: usize) -> bool {
         let host = &self.hosts[host_id];
         !host.is_retired() && (self.is_member(host_id) || self.has_vacancy_for(host_id))
     }
 
-    /// The checks at the end.
     fn run_final_checks(&mut self) {
         self.phase = SimulationPhase::Finished;
         let hashes: Vec<u128> = self.member_drivers().map(Driver::state_hash).collect();
@@ -241,13 +243,13 @@ impl Simulation {
         host_ids.filter_map(|host_id| self.hosts[host_id].driver())
     }
 
-    /// Records what the store contains in the end, and checks the workers and the gates against that.
+    /// Records the final contents of the store, and checks the workers and the gates against them.
     #[cfg(feature = "store")]
     fn check_store(&mut self) -> Result<(), String> {
         let Some(driver) = self.member_drivers().next() else { return Ok(()) };
         let view = raft_kv_server::kv_state_machine(driver).view();
         let time_us = self.now / 1000;
-        // The changes by payments are checked by their own rules.
+        // Payments have a checker of their own, so their keys are excluded.
         let recorded = view.range(b"").filter(|(key, _)| key < &&b"t"[..]);
         self.history.record_final_state(time_us, view.applied().index, recorded);
         self.check_batches(&view)?;

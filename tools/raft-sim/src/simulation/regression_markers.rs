@@ -1,4 +1,5 @@
-//! The markers of states in which a seed once had a finding. tests/suites/seeds/cases.txt pins a seed for each.
+//! Markers (coverage counters) for states in which a seed once failed. tests/suites/seeds/cases.txt
+//! pins a regression seed for each.
 
 use raft_model::Index;
 use raft_storage::FileWork;
@@ -31,7 +32,7 @@ pub(super) const MARKERS: &[&str] = &[
 ];
 
 impl Simulation {
-    /// Marks the states that no fault or check comes across.
+    /// Records the markers for states that no fault or check encounters by itself.
     pub(super) fn mark_regression_states(&self) {
         for (host_id, host) in self.hosts.iter().enumerate() {
             let Some(raft) = host.raft() else { continue };
@@ -51,7 +52,8 @@ impl Simulation {
         }
     }
 
-    /// Marks a chunk of a snapshot that leaves no room for a second one within `MaxUnpersistedBytes`.
+    /// Records a marker if a snapshot chunk is so large that two of them exceed
+    /// `MaxUnpersistedBytes`.
     pub(super) fn mark_large_chunk(&self, work: &FileWork) {
         if let FileWork::StoreChunk { offset, bytes, .. } = work
             && *offset > 0

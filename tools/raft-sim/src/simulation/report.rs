@@ -1,15 +1,15 @@
-//! The result of a world.
+//! The result of a simulation run.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-/// A check that has failed.
+/// A failed check, such as a violated invariant.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Violation {
-    /// When it failed, in simulated time.
+    /// The simulated time at which the check failed.
     pub at: Duration,
-    /// What is wrong.
+    /// A description of the violation.
     pub text: String,
 }
 
@@ -19,27 +19,27 @@ impl fmt::Display for Violation {
     }
 }
 
-/// The result of a world.
+/// The result of a simulation run.
 #[derive(Clone, Debug)]
 pub struct RunReport {
-    /// The seed of the world.
+    /// The seed of the simulation.
     pub seed: u64,
     /// A hash of everything that happened. Equal runs have equal hashes.
     pub hash: u64,
     /// The check that failed, if one did.
     pub violation: Option<Violation>,
-    /// The checks of the history that were given up, one in each line.
+    /// The history checks that were abandoned without a verdict, one per element.
     pub undecided_checks: Vec<String>,
-    /// How many network pieces, disk operations and timers the world had.
+    /// The number of network events, disk operations and timers that were processed.
     pub steps: u64,
     /// How much simulated time has passed.
     pub simulated_time: Duration,
     /// How many entries were committed.
     pub commits: u64,
-    /// How many calls of clients were answered.
+    /// How many client calls received a response.
     pub response_count: u64,
-    /// How often each marker was reached.
+    /// How often each marker (a rare state) was reached.
     pub markers: BTreeMap<&'static str, u64>,
-    /// What happened, one event in each line, if it was recorded.
+    /// One line for each event, if the timeline was recorded.
     pub timeline: Vec<String>,
 }

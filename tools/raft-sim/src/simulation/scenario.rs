@@ -1,4 +1,5 @@
-//! What a seed chooses: the size of the world, its faults, and how frequent they are.
+//! The parameters that a seed determines: the size of the cluster, its settings, and the kinds and
+//! frequency of faults.
 
 use std::fmt;
 use std::time::Duration;
@@ -9,21 +10,21 @@ use raft_state::kv::FEATURE_LEVEL;
 use super::network::NetworkConditions;
 use super::random::Random;
 
-/// With so many `RecentBytes`, the history is too long for the answer to one poll.
+/// With this `RecentBytes` setting, the change history doesn't fit into one poll response.
 const LONG_HISTORY_BYTES: u64 = 4 << 20;
 
-/// The kinds of faults. A seed has each kind or not.
+/// The kinds of faults. A seed enables a subset of them.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, ValueEnum)]
 pub enum Fault {
-    /// Long delays, low bandwidth, writes that arrive in pieces.
+    /// Long delays, low bandwidth, and writes that arrive in fragments.
     Delays,
     /// Connections that break, at both ends or at one.
     Breaks,
-    /// Links that are cut, in one or both directions.
+    /// Network partitions, in one or both directions.
     Cuts,
     /// Processes that are killed and started again.
     Crashes,
-    /// Machines that lose their power.
+    /// Hosts that lose power.
     PowerCuts,
     /// Processes that are paused for a while.
     Pauses,
@@ -35,75 +36,78 @@ pub enum Fault {
     DiskErrors,
     /// Disks that fill up.
     FullDisks,
-    /// Flipped bits.
+    /// Bit rot: flipped bits on disk.
     Rot,
-    /// Writes that go to the place of another page of their file.
+    /// Misdirected writes, which land on the wrong page of their file.
     Misdirects,
     /// Files that disappear while the node is down.
     LostFiles,
     /// A node that loses its directory.
     Wipes,
-    /// An old copy of a node's directory that is restored.
+    /// Rollbacks: an old copy of a node's directory is restored.
     Backups,
     /// A copy of a node's directory that runs as a second process.
     Clones,
-    /// Processes that are asked to shut down, and leadership transfers.
+    /// Graceful shutdowns and leadership transfers.
     Stops,
-    /// Changes of the members: other nodes vote, and nodes are added and removed. Then no disk
-    /// loses durable data, because every other voter may be needed. Only together with
-    /// [`Fault::Wipes`], any one member at a time may lose its data.
+    /// Membership changes: nodes are added, removed, promoted and demoted. No disk then loses
+    /// durable data, because every other voter may be needed. Combined with [`Fault::Wipes`], one
+    /// member at a time may lose its data.
     Changes,
-    /// Nodes that return at another address, or exchange their addresses.
+    /// Address changes: nodes restart at another address, or swap addresses.
     Moves,
-    /// A node that the others can never call. It hears only what arrives on its own calls.
+    /// Firewalls: one node accepts no inbound connections, and receives messages only on the
+    /// connections that it dials.
     Walls,
-    /// Machines that never return after the faults end: a minority, chosen from those that may lose
-    /// durable data.
+    /// Permanent host losses: a minority, chosen from the hosts that may lose durable data, never
+    /// returns after the faults end.
     Losses,
     /// An initial member that crashes before it has stored the bootstrap entry, and returns much
     /// later.
     Latecomers,
-    /// Nodes that form a cluster as soon as there is a quorum, while links are cut and initial
-    /// members crash. Then no disk loses durable data: no node bootstraps a cluster beside nodes
-    /// with data.
+    /// Competing bootstraps: nodes bootstrap a cluster as soon as there is a quorum, while links
+    /// are cut and initial members crash. No disk then loses durable data, so that no node
+    /// bootstraps a cluster next to nodes with data.
     #[value(name = "foundings")]
     Bootstraps,
     /// Nodes of an earlier version, which are upgraded one by one.
     Upgrades,
-    /// Leaders whose latest entries are replaced, and processes that are killed soon after that, or
-    /// before their log has begun anew after a snapshot.
+    /// Leaders whose latest entries are overwritten, and processes that are killed soon after that,
+    /// or before their log has been reset after a snapshot.
     Interruptions,
-    /// Workers send batches of Redis commands, and some jobs of the executor thread take long.
+    /// Worker clients send batches of Redis commands, and some jobs of the executor thread are
+    /// slow.
     Executions,
-    /// Workers send the calls of etcd's API, read earlier revisions and poll for changes.
+    /// Worker clients call the etcd API, read earlier revisions and poll for changes.
     Etcd,
-    /// The leader of a healthy cluster fails, or only seems to, and the time until the next one
-    /// commits is checked. Such a world has no other faults.
+    /// Failover drills: the leader of a healthy cluster fails, or only seems to, and the time until
+    /// the next leader commits is checked. Excludes all other faults.
     Drills,
     /// Nodes have priorities, so leadership moves to the preferred ones.
     Priorities,
-    /// Most clients share the client library's dispatcher, with its lookout.
+    /// Most clients share a dispatcher of the client library, along with its leader probe.
     Dispatchers,
-    /// Two gates serve Redis clients that pipeline, wait, subscribe, retry and leave.
+    /// Two gates serve Redis clients that pipeline, block, subscribe, retry and disconnect.
     Gates,
-    /// Nodes that start take long to apply their logs. In some of these worlds only crashes and stops
-    /// happen besides, and it is checked how long clients wait.
+    /// Restarted nodes are slow to apply their logs. In some of these simulations the only other
+    /// faults are crashes and shutdowns, and the clients' waiting time is checked.
     SlowReplays,
-    /// Nodes join and take their places again by themselves, usually without any operator. Such a
-    /// world always has `changes` and `wipes`.
+    /// Nodes join and rejoin automatically, usually without an operator. Implies `changes` and
+    /// `wipes`.
     AutoJoins,
     /// One accident with an old copy, a clone, a late volume or a second cluster hits three nodes,
-    /// and nothing is excused. Such a world has no other faults.
+    /// and no check is relaxed. Excludes all other faults.
     Accidents,
-    /// Archivers write to a target that loses, delays and refuses. Such a world has no other faults,
-    /// and only a model of the nodes.
+    /// Archivers write to a target that loses files, and delays and rejects requests. Excludes all
+    /// other faults, and uses only a model of the nodes.
     Archives,
-    /// Rollbacks, clones of one or all nodes, power cuts, partitions and replaced members, in any
-    /// order, so that the log often forks. Such a world has no other faults.
+    /// Rollbacks, clones of one or all nodes, power losses, partitions and member replacements in
+    /// random order, so that the log often forks. Excludes all other faults.
     Copies,
 }
 
-/// The kinds that a calm world may have. It always has the first two, so that nodes replay their logs.
+/// The faults that a calm scenario (see `is_calm`) may have. It always has the first two, so that
+/// nodes replay their logs.
 const CALM_FAULTS: [Fault; 8] = [
     Fault::Crashes,
     Fault::Stops,
@@ -116,7 +120,7 @@ const CALM_FAULTS: [Fault; 8] = [
 ];
 
 impl Fault {
-    /// All kinds.
+    /// Returns all fault kinds.
     #[must_use]
     pub fn all() -> &'static [Fault] {
         Fault::value_variants()
@@ -128,16 +132,15 @@ impl Fault {
         self.to_possible_value().expect("none is skipped").get_name().to_owned()
     }
 
-    /// The number of worlds in a thousand that have this fault.
+    /// Returns the share of simulations that have this fault, in permille.
     const fn probability_permille(self) -> u64 {
         match self {
-            // In these worlds the other nodes are without one for long.
+            // This fault leaves the cluster one node short for a long time.
             Fault::Latecomers => 150,
-            // Here too, and nodes that bootstrap a cluster by quorum can't have disks that lose
-            // data.
+            // So does this one, which also rules out disks that lose data.
             Fault::Bootstraps => 100,
             Fault::AutoJoins => 120,
-            // Most worlds should be of the newest version alone.
+            // Most simulations should run only the newest version.
             Fault::Upgrades => 200,
             Fault::Drills | Fault::Archives => 40,
             Fault::Accidents | Fault::Copies => 60,
@@ -149,23 +152,24 @@ impl Fault {
     }
 }
 
-/// Values that the user chose instead of random ones.
+/// Values that the user specified instead of letting the seed choose them.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ScenarioOverrides {
     /// The number of nodes.
     pub nodes: Option<usize>,
     /// The number of clients.
     pub clients: Option<usize>,
-    /// How long faults happen, in simulated time.
+    /// How long faults are injected, in simulated time.
     pub duration: Option<Duration>,
-    /// The faults that may happen. The seed chooses among them as it does without this.
+    /// The allowed faults. The seed chooses among them as it would without this restriction.
     pub faults: Option<Vec<Fault>>,
-    /// Without the atlas, more may fail than a cluster can survive. Then nodes must refuse to work,
-    /// and the cluster needn't recover at the end.
+    /// Disables the fault *atlas*, the rule that confines data loss to a minority. More may then
+    /// fail than a cluster can survive, in which case nodes must stop serving and the cluster
+    /// needn't recover at the end.
     pub no_atlas: bool,
 }
 
-/// A world as its seed chooses it.
+/// The parameters of a simulation, derived from its seed.
 #[derive(Clone, Debug)]
 pub struct Scenario {
     /// The seed.
@@ -176,17 +180,18 @@ pub struct Scenario {
     pub spares: usize,
     /// The number of clients.
     pub clients: usize,
-    /// How long faults happen.
+    /// How long faults are injected.
     pub duration: Duration,
-    /// The faults that happen.
+    /// The enabled faults.
     pub faults: Vec<Fault>,
-    /// Whether there is always a good copy of everything committed.
+    /// Whether data loss is limited so that every committed entry keeps an intact copy.
+    /// `--no-atlas` clears this.
     pub limits_data_loss: bool,
     /// The name of the state machine that the nodes run; `None` for the store.
     pub(crate) machine_name: Option<&'static str>,
     pub(crate) election_timeout: Duration,
     pub(crate) heartbeat_interval: Duration,
-    /// Whether reads may use leases. Then clocks differ by nearly as much as is allowed.
+    /// Whether reads may use leases. If so, clocks drift by nearly as much as leases tolerate.
     pub(crate) lease_reads: bool,
     pub(crate) segment_bytes: u64,
     pub(crate) max_batch_bytes: u64,
@@ -195,17 +200,17 @@ pub struct Scenario {
     pub(crate) recent_bytes: u64,
     pub(crate) snapshots: SnapshotSettings,
     pub(crate) network_conditions: NetworkConditions,
-    /// The average pause between two faults, in nanoseconds.
+    /// The mean time between two faults, in nanoseconds.
     pub(crate) fault_interval: u64,
-    /// Whether logs are short, so that a node that was away for a while needs a snapshot.
+    /// Whether logs are short, so that a node that was offline for a while needs a snapshot.
     pub(crate) has_short_logs: bool,
-    /// Whether replays are slow, and nothing but crashes and stops can keep clients waiting.
+    /// Whether replays are slow, and only crashes and shutdowns can keep clients waiting.
     pub(crate) is_calm: bool,
     pub(crate) key_count: u64,
     pub(crate) value_bytes: u64,
-    /// The average pause of a client between two operations, in nanoseconds.
+    /// A client's mean think time between two operations.
     pub(crate) think_nanos: u64,
-    /// The shortest and the usual longest duration of a sync, in microseconds.
+    /// The minimum and the typical maximum duration of a sync, in microseconds.
     pub(crate) sync_us: (u64, u64),
 }
 
@@ -220,7 +225,7 @@ pub(crate) struct SnapshotSettings {
 }
 
 impl Scenario {
-    /// Creates the world of a seed.
+    /// Generates the scenario for a seed.
     #[must_use]
     #[cfg(feature = "store")]
     pub fn generate(seed: u64, overrides: &ScenarioOverrides) -> Scenario {
@@ -249,11 +254,12 @@ impl Scenario {
         let segment_bytes = rng.log_uniform(8 << 10, 256 << 10) & !4095;
         let segment_bytes = match has_short_logs {
             true => 8 << 10,
-            // What replaces entries then usually follows them in the same file.
+            // With large segments, replacement entries usually follow the overwritten ones in the
+            // same file.
             false if faults.contains(&Fault::Interruptions) => 256 << 10,
             false => segment_bytes,
         };
-        // Some worlds write so much that a node that was away for a while needs a snapshot.
+        // Some simulations write so much that a node that was offline for a while needs a snapshot.
         let is_write_heavy = Random::stream(seed, "values").permille(250);
         let spares = choose_spare_count(seed, &faults);
         let max_value_bytes = if is_write_heavy { segment_bytes / 4 } else { 2048 };
@@ -274,7 +280,7 @@ impl Scenario {
             segment_bytes,
             max_batch_bytes: rng.log_uniform(1 << 10, if has_short_logs { 8 } else { 256 } << 10),
             max_inflight_bytes: if has_short_logs {
-                // A snapshot is sent in many pieces.
+                // A small window splits a snapshot into many chunks.
                 lag_rng.log_uniform(4 << 10, 32 << 10)
             } else {
                 rng.log_uniform(4 << 10, 1 << 20)
@@ -305,8 +311,8 @@ impl Scenario {
         }
     }
 
-    /// Creates the world of a seed for a program's own machine. It always has crashes and
-    /// partitions, and logs so short that a node that was away needs a snapshot.
+    /// Generates the scenario for a custom state machine. It always has crashes and partitions, and
+    /// logs so short that a node that was offline needs a snapshot.
     pub(super) fn for_custom_machine(machine_name: &'static str, seed: u64) -> Scenario {
         let faults = vec![Fault::Delays, Fault::Breaks, Fault::Pauses, Fault::Clocks];
         let overrides = ScenarioOverrides {
@@ -316,7 +322,8 @@ impl Scenario {
         };
         let mut scenario = Scenario::generate_for(Some(machine_name), seed, &overrides);
         scenario.faults.extend([Fault::Cuts, Fault::Crashes, Fault::PowerCuts]);
-        // Times are in election timeouts, so that every seed does about as much work.
+        // Times scale with the election timeout, so that every seed does about the same amount of
+        // work.
         let election_timeout = scenario.election_timeout.as_nanos() as u64;
         Scenario {
             duration: 80 * scenario.election_timeout,
@@ -340,33 +347,36 @@ impl Scenario {
         self.machine_name.is_none()
     }
 
-    /// Whether nodes keep many changes. Then the clients of etcd write large values.
+    /// Whether nodes keep a long change history. If so, the etcd clients write large values.
     pub(super) const fn has_long_history(&self) -> bool {
         self.recent_bytes >= LONG_HISTORY_BYTES
     }
 
-    /// How many more clients this fault adds: none where committed data may be lost.
+    /// Returns the number of worker clients that this fault adds, which is zero if committed data
+    /// may be lost.
     pub(super) fn worker_count_for(&self, fault: Fault) -> usize {
         if self.has_fault(fault) && self.limits_data_loss { 3 } else { 0 }
     }
 
-    /// How many more clients send what the leader executes. Those of etcd's API are the last ones.
+    /// Returns the number of workers: extra clients whose requests run on the leader's executor.
+    /// The etcd workers come last.
     pub(super) fn worker_count(&self) -> usize {
         self.worker_count_for(Fault::Executions) + self.worker_count_for(Fault::Etcd)
     }
 
-    /// Whether there are gates: not where committed data may be lost, or nodes are too old for them.
+    /// Whether there are gates. There are none if committed data may be lost, or if nodes may be
+    /// too old for them.
     pub(super) fn has_gates(&self) -> bool {
         self.has_fault(Fault::Gates) && self.limits_data_loss && !self.has_fault(Fault::Upgrades)
     }
 
-    /// The number of clients, with the workers. These are the last ones.
+    /// Returns the number of clients, including the workers, which come last.
     pub(super) fn total_clients(&self) -> usize {
         self.clients + self.worker_count()
     }
 
-    /// The election timeout in a machine's raft.ini. With leases the files differ: each voter
-    /// decides for itself what it promises.
+    /// Returns the election timeout in a host's raft.ini. With leases it varies between hosts,
+    /// since each voter decides the length of its own lease grants.
     pub(crate) fn host_election_timeout(&self, host_id: usize) -> Duration {
         let mut rng = Random::stream(self.seed, &format!("timeout {host_id}"));
         let varies = self.lease_reads && !self.has_fault(Fault::Drills);
@@ -374,24 +384,25 @@ impl Scenario {
         self.election_timeout * percent as u32 / 100
     }
 
-    /// Whether a machine's raft.ini allows lease reads. In one of the files that may be missing.
+    /// Whether a host's raft.ini allows lease reads. Individual hosts may lack the setting.
     pub(crate) fn host_allows_lease_reads(&self, host_id: usize) -> bool {
         let mut rng = Random::stream(self.seed, &format!("leases {host_id}"));
         self.lease_reads && (rng.permille(850) || self.has_fault(Fault::Drills))
     }
 
-    /// The priority of a node, counted from 0. Some are equal.
+    /// Returns the priority of the node with this zero-based index. Priorities may be equal.
     pub(crate) fn node_priority(&self, node_index: usize) -> u16 {
         let priority = Random::stream(self.seed, &format!("priority {node_index}")).between(0, 3);
         if self.has_fault(Fault::Priorities) { priority as u16 } else { 0 }
     }
 
-    /// Whether a machine's node handles small snapshots and entries as it does large ones.
+    /// Whether a host's node uses the code paths for large snapshots and entries even for small
+    /// ones.
     pub(crate) fn treats_as_large(&self, host_id: usize) -> bool {
         Random::stream(self.seed, &format!("memory {host_id}")).permille(400)
     }
 
-    /// The highest feature level that a machine's program supports at first.
+    /// Returns the highest feature level that a host's binary supports before any upgrade.
     pub(crate) fn initial_feature_level(&self, host_id: usize) -> u32 {
         let newest = u64::from(FEATURE_LEVEL);
         let older = Random::stream(self.seed, "earlier version").between(1, newest - 1) as u32;
@@ -399,7 +410,8 @@ impl Scenario {
         if self.has_fault(Fault::Upgrades) && is_older { older } else { FEATURE_LEVEL }
     }
 
-    /// How many entries a machine keeps before its snapshots. The raft.ini files may differ.
+    /// Returns the number of entries that a host keeps before its snapshots. It may vary between
+    /// hosts.
     pub(crate) fn keep_entries(&self, host_id: usize) -> u64 {
         let mut rng = Random::stream(self.seed, &format!("file {host_id}"));
         // If most logs are short, a node with a long one sends entries instead of a snapshot.
@@ -408,21 +420,21 @@ impl Scenario {
         if rng.permille(500) && self.runs_store() { per_host } else { self.snapshots.keep_entries }
     }
 
-    /// Whether the disk of any member, one at a time, may lose durable data, so that operators
-    /// replace it. Not in worlds with several bootstraps: there a node that seems to belong to the
-    /// cluster may not have stored anything yet.
+    /// Whether any member, one at a time, may lose durable data and be replaced by operators.
+    /// Competing bootstraps rule that out, because a node that seems to belong to the cluster may
+    /// not have stored anything yet.
     pub(crate) fn may_lose_members(&self) -> bool {
         let has_both = self.has_fault(Fault::Changes) && self.has_fault(Fault::Wipes);
         self.limits_data_loss && has_both && !self.has_fault(Fault::Bootstraps)
     }
 
-    /// Whether this fault happens.
+    /// Whether this fault is enabled.
     #[must_use]
     pub fn has_fault(&self, fault: Fault) -> bool {
         self.faults.contains(&fault)
     }
 
-    /// By how many millionths a node's clock may run fast or slow.
+    /// Returns the maximum drift of a node's clock, in parts per million.
     pub(crate) fn max_drift_ppm(&self) -> u64 {
         match (self.has_fault(Fault::Clocks), self.lease_reads) {
             (false, _) => 0,
@@ -432,8 +444,9 @@ impl Scenario {
     }
 }
 
-/// Chooses the faults, and whether logs are short. Then nodes that were away need a snapshot again and
-/// again, and there are fewer other faults, so that much is written meanwhile.
+/// Chooses the faults, and whether logs are short. With short logs, nodes that were offline
+/// frequently need a snapshot, and there are fewer other faults, so that many entries are written
+/// in the meantime.
 fn choose_faults(
     seed: u64,
     overrides: &ScenarioOverrides,
@@ -498,12 +511,12 @@ fn choose_spare_count(seed: u64, faults: &[Fault]) -> usize {
     if !faults.contains(&Fault::Changes) {
         return 0;
     }
-    // Of three nodes only one may be lost, so none can be removed.
+    // A three-node cluster can lose only one node, so without a spare none could be removed.
     let min = u64::from(faults.contains(&Fault::Wipes));
     Random::stream(seed, "spares").between(min, 2) as usize
 }
 
-/// How long these faults must last at least to have their effects.
+/// Returns the minimum duration that these faults need to take effect.
 fn min_duration_secs(faults: &[Fault]) -> u64 {
     match faults {
         [Fault::Drills] => 60,
@@ -525,9 +538,9 @@ fn generate_snapshot_settings(rng: &mut Random) -> SnapshotSettings {
     }
 }
 
-/// Chooses snapshots that follow each other closely. For members that lag, the leader keeps next to
-/// nothing of the log, or the entries of some seconds, or everything. With the last, a node needs a
-/// snapshot only when it meets another leader.
+/// Generates settings for frequent snapshots. For lagging members, the leader retains almost none
+/// of the log, a few seconds of it, or all of it. In the last case, a node needs a snapshot only
+/// after a leader change.
 fn generate_short_log_settings(rng: &mut Random) -> SnapshotSettings {
     SnapshotSettings {
         min_log_bytes: rng.log_uniform(500, 4_000),

@@ -1,4 +1,5 @@
-//! The surroundings of a simulated node: network, clock, randomness, and the work for its disk.
+//! The simulated I/O of a node: network, clock, randomness, and the work for its background
+//! threads.
 
 use std::cell::{Cell, RefCell};
 use std::io::{self, ErrorKind, IoSlice, Read, Write};
@@ -17,7 +18,7 @@ use super::random::Random;
 use super::recorder;
 use super::tap::{ObservedEvent, TapDirection, WireTap};
 
-/// The network, shared by all that have a connection.
+/// The network, shared by all owners of a connection.
 pub(crate) type SharedNetwork = Rc<RefCell<Network>>;
 
 /// One end of a connection.
@@ -26,14 +27,14 @@ pub(crate) struct SimStream {
     network: SharedNetwork,
     pub(crate) connection_id: usize,
     side: usize,
-    /// Listens to what a node sends at this end.
+    /// Observes the bytes that a node sends from this end.
     outbound_tap: Option<WireTap>,
-    /// Listens to what a node receives from another.
+    /// Observes the bytes that a node receives from another node.
     inbound_tap: Option<WireTap>,
 }
 
 impl SimStream {
-    /// Calls the machine with the address `address_index`, if there is one.
+    /// Dials the host at this address. Returns `None` if there is none.
     pub(crate) fn dial(
         network: &SharedNetwork,
         owner: SocketOwner,
@@ -43,7 +44,7 @@ impl SimStream {
         let connection_id = network.borrow_mut().dial(owner, address_index, ack_timeout)?;
         let (outbound_tap, inbound_tap) = match owner {
             SocketOwner::Host(_) => {
-                // It is known who answers when the call has arrived.
+                // The actual peer is known only once the connection attempt has arrived.
                 (
                     Some(WireTap::new(TapDirection::ToNode(address_index))),
                     Some(WireTap::new(TapDirection::FromHost(address_index))),
@@ -69,7 +70,7 @@ impl SimStream {
 
 impl Drop for SimStream {
     fn drop(&mut self) {
-        // During a panic the network may be in use.
+        // The network may still be borrowed during a panic.
         if let Ok(mut network) = self.network.try_borrow_mut() {
             network.close(self.connection_id, self.side);
         }
@@ -122,7 +123,7 @@ impl Write for SimStream {
     }
 }
 
-/// The surroundings of one process.
+/// The I/O environment of one process.
 pub(crate) struct SimIo {
     pub(crate) network: SharedNetwork,
     pub(crate) host_id: usize,

@@ -1,8 +1,9 @@
-//! Slow replays: a node that starts takes many election timeouts to apply its log. Meanwhile it stores entries
-//! and votes, so it may be elected.
+//! The fault `SlowReplays`: a restarted node takes many election timeouts to apply its log.
+//! Meanwhile it stores entries and votes, so it may be elected.
 //!
-//! In a *calm* world, only crashes and stops disturb the cluster. There it is known how long clients may have to
-//! wait while a node could serve them. That is checked twice in each election timeout.
+//! In a *calm* scenario, only crashes and shutdowns disturb the cluster. That bounds how long
+//! clients may have to wait while some node could serve them. The bound is checked twice per
+//! election timeout.
 
 use raft_model::{Index, Term};
 use raft_server::driver::Driver;
@@ -12,35 +13,37 @@ use super::host::SimHost;
 use super::random::Random;
 use super::{Fault, Scenario, Simulation, recorder};
 
-/// The least and the most election timeouts that a slow replay takes. The most is below the time after which a
-/// node takes its disk for stalled.
+/// The minimum and maximum duration of a slow replay, in election timeouts. The maximum is below
+/// the time after which a node considers its disk stalled.
 const REPLAY_TIMEOUTS: (u64, u64) = (4, 20);
 
-/// How many of a thousand replays are slow.
+/// The share of replays that are slow, in permille.
 const SLOW_PERMILLE: u64 = 700;
 
-/// How many checks in a row may find no node that serves. That allows for a lease and several split votes.
+/// The number of consecutive checks that may find no serving node. It allows for a lease and
+/// several split votes.
 const MAX_UNAVAILABLE_CHECKS: u32 = 14;
 
-/// How many of these may find the same leader, which still replays its log.
+/// The number of consecutive checks that may find the same leader still replaying its log.
 const MAX_REPLAYING_LEADER_CHECKS: u32 = 3;
 
 #[derive(Debug)]
 pub(super) struct SlowReplayState {
     rng: Random,
-    /// `None` if the last check found a node that serves, or none that could.
+    /// `None` if the last check found a serving node, or no node that could serve.
     outage: Option<ServiceOutage>,
 }
 
-/// A time in which no node serves clients, although one could.
+/// A period in which no node serves clients, although one could.
 #[derive(Clone, Copy, Debug)]
 struct ServiceOutage {
-    /// How many processes had ended when it began. The next end is a new fault, and begins a new wait.
+    /// The number of process exits before the outage started. Another exit is a new fault, and
+    /// starts a new outage.
     exit_count: u64,
     checks: u32,
-    /// The term of the leader at the last check, if that replayed its log.
+    /// The leader's term at the last check, if the leader was replaying its log.
     replaying_leader: Option<Term>,
-    /// How many checks in a row have found that leader.
+    /// The number of consecutive checks that found that leader.
     leader_checks: u32,
 }
 
@@ -51,7 +54,8 @@ impl SlowReplayState {
 }
 
 impl Simulation {
-    /// How much longer the file thread takes for this work, if it is the first read of a replay.
+    /// Returns the extra time that the file thread takes for this work, if it is the first read of
+    /// a replay.
     pub(super) fn choose_replay_delay(&mut self, host_id: usize, work: &FileWork) -> u64 {
         let FileWork::ReadEntries { first, .. } = work else { return 0 };
         let is_active = self.is_fault_active(Fault::SlowReplays);
@@ -71,7 +75,7 @@ impl Simulation {
         delay
     }
 
-    /// In a calm world, checks that clients don't wait for long while a node could serve them.
+    /// In a calm scenario, checks that clients don't wait long while a node could serve them.
     pub(super) fn check_availability(&mut self) {
         let previous = self.replays.outage.take();
         if !self.scenario.is_calm || !self.is_bootstrapped() || self.is_leader_serving() {
@@ -112,9 +116,10 @@ impl Simulation {
         })
     }
 
-    /// A node that has applied all that any running node has to replay, if a majority runs. It must need
-    /// no entry from a disk that is busy with a replay. There is none while a node stops, since a leader
-    /// may then take its time to answer requests.
+    /// Returns a node that could serve clients, provided that a majority is running. It must have
+    /// applied everything that any running node has to replay, and need no entry from a disk that
+    /// is busy with a replay. Returns `None` while a node is shutting down, since a leader may then
+    /// delay its responses.
     fn find_ready_node(&self) -> Option<usize> {
         let running = || self.hosts.iter().filter(|host| host.driver().is_some());
         let is_stopping = |host: &SimHost| {
@@ -137,7 +142,8 @@ impl Simulation {
         })
     }
 
-    /// Whether a node lacks an entry that the leader got after its start, but has dropped from memory since.
+    /// Whether a node lacks an entry that the replaying leader received after its start but has
+    /// since evicted from memory.
     fn needs_disk_of_replaying_leader(&self, host: &SimHost) -> bool {
         let leader = self.leader_host().map(|host_id| &self.hosts[host_id]);
         let replaying = leader.filter(|leader| is_replaying(leader)).and_then(SimHost::raft);
@@ -150,8 +156,8 @@ impl Simulation {
     }
 }
 
-/// Whether a node hasn't applied the log that its process began with. The bootstrap entry alone needs no
-/// replay.
+/// Whether a node has yet to apply the log that it had at startup. The bootstrap entry alone needs
+/// no replay.
 pub(super) fn is_replaying(host: &SimHost) -> bool {
     let last = host.process.last_index_at_start;
     last > Index(1) && applied_index(host) < last

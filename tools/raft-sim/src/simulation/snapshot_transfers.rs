@@ -1,17 +1,17 @@
-//! Faults during a snapshot transfer. Transfers are rare and short, so random faults seldom meet
-//! one.
+//! Targeted faults during snapshot transfers. Transfers are rare and short, so random faults seldom
+//! hit one.
 
 use raft_storage::FileWork;
 
 use super::event_queue::SimEvent;
 use super::{Fault, Simulation, SimulationPhase};
 
-/// Faults that may lead to another leader.
+/// The faults that may cause a leader change.
 const LEADER_FAULTS: [Fault; 5] =
     [Fault::Crashes, Fault::PowerCuts, Fault::Pauses, Fault::Cuts, Fault::Stops];
 
 impl Simulation {
-    /// A node begins to receive a snapshot.
+    /// Injects faults when a node starts receiving a snapshot.
     pub(super) fn on_snapshot_receiving(&mut self, host_id: usize) {
         if self.phase != SimulationPhase::Faulty {
             return;
@@ -29,7 +29,7 @@ impl Simulation {
         }
     }
 
-    /// How much longer than its disk the file thread takes for this work.
+    /// Returns the time that the file thread takes for this work in addition to the disk's latency.
     pub(super) fn choose_file_delay(&mut self, host_id: usize, work: &FileWork) -> u64 {
         if self.phase != SimulationPhase::Faulty {
             return 0;
@@ -46,9 +46,9 @@ impl Simulation {
         }
     }
 
-    /// A node begins to load the snapshot that it has received. Returns whether that takes long.
-    /// Meanwhile another leader, which has kept more of its log, may send entries that overtake the
-    /// snapshot.
+    /// Injects faults when a node starts loading a received snapshot, and returns whether the load
+    /// is slow. During a slow load, a new leader that has retained more of its log may send entries
+    /// that overtake the snapshot.
     fn inject_load_faults(&mut self, host_id: usize) -> bool {
         if self.faults.rng.permille(300) {
             self.corrupt_snapshot(host_id);
@@ -61,8 +61,8 @@ impl Simulation {
         is_slow
     }
 
-    /// A node begins its log anew after the snapshot that it has received. Sometimes it crashes
-    /// before that is done.
+    /// Called when a node resets its log after receiving a snapshot. Sometimes crashes the node
+    /// before the reset completes.
     pub(super) fn on_log_reset(&mut self, host_id: usize) {
         let crash_kind = self.choose_crash_kind().filter(|_| self.faults.rng.permille(300));
         let Some(crash_kind) = crash_kind else { return };
@@ -71,13 +71,14 @@ impl Simulation {
         }
     }
 
-    /// Whether the file thread may be slow. In worlds with many snapshot transfers it always may.
+    /// Whether the file thread may be slow. That is always allowed in simulations with many
+    /// snapshot transfers.
     fn allows_slow_files(&self) -> bool {
         let is_enabled = |fault: &Fault| self.scenario.has_fault(*fault);
         self.scenario.has_short_logs || [Fault::SlowDisks, Fault::Pauses].iter().any(is_enabled)
     }
 
-    /// Causes a fault at the leader that may lead to another leader.
+    /// Injects a fault on the leader that may cause a leader change.
     pub(super) fn disrupt_leader(&mut self) {
         let kinds: Vec<Fault> =
             LEADER_FAULTS.into_iter().filter(|fault| self.scenario.has_fault(*fault)).collect();

@@ -1,7 +1,9 @@
-//! The files of a program's machine on disk. It uses the real file system, so each host gets a temporary directory.
+//! The files of a custom on-disk state machine. It uses the real file system, so each host gets a
+//! temporary directory.
 //!
-//! The simulator can't see the machine's syncs, and assumes that there are none. It copies the files at random
-//! moments, also within a batch or a restore, and a power cut sets them back to the last copy.
+//! The simulator can't see the state machine's syncs, and assumes that there are none. It copies
+//! the files at random moments, even during a batch or a restore, and a power loss reverts them to
+//! the latest copy.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -13,7 +15,7 @@ use super::process::CrashKind;
 use super::random::Random;
 use super::recorder;
 
-/// At how many of a thousand moments the files reach the disk.
+/// The probability, in permille, that the files reach the disk at each opportunity.
 const WRITE_BACK_PERMILLE: u64 = 80;
 
 const EXPECT_TEMP_DIR: &str = "the temporary directory is usable";
@@ -23,7 +25,7 @@ type FileTree = BTreeMap<PathBuf, Option<Vec<u8>>>;
 
 pub(super) struct StateMachineFiles {
     root: TempDir,
-    /// What the disk of each host holds.
+    /// The durable files of each host.
     durable: BTreeMap<usize, FileTree>,
     rng: Random,
 }
@@ -38,21 +40,22 @@ impl StateMachineFiles {
         }
     }
 
-    /// The directory of a host, which this creates if it is missing.
+    /// Returns the directory of a host, creating it if necessary.
     pub(super) fn directory(&self, host_id: usize) -> PathBuf {
         let path = self.root.path().join(host_id.to_string());
         fs::create_dir_all(&path).expect(EXPECT_TEMP_DIR);
         path
     }
 
-    /// The system may write a host's cache back now.
+    /// Occasionally makes the host's current files durable, like a writeback of the page cache.
     pub(super) fn maybe_write_back(&mut self, host_id: usize) {
         if self.rng.permille(WRITE_BACK_PERMILLE) {
             self.durable.insert(host_id, self.read_tree(host_id));
         }
     }
 
-    /// Calls `drop_process`, and undoes what the machine does when it is dropped: a real crash gives it no time.
+    /// Calls `drop_process`, and undoes any writes that the state machine makes when dropped, since
+    /// a real crash leaves no time for them.
     pub(super) fn crash(&self, host_id: usize, crash_kind: CrashKind, drop_process: impl FnOnce()) {
         let written = self.read_tree(host_id);
         drop_process();

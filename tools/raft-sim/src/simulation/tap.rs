@@ -1,6 +1,6 @@
-//! Listens to what nodes send and receive, at the moment when bytes leave a node or are read by it.
-//! A decision inside a node isn't a promise yet: the node doesn't send it before it is durable, and
-//! may forget it until then.
+//! A wire tap that observes the bytes that nodes write to and read from their sockets. The checks
+//! use the wire because a decision inside a node isn't binding yet: the node doesn't send it before
+//! it is durable, and may lose it until then.
 
 use raft_model::{Boot, Incarnation, Index, LogId, Member, NodeId, PeerMatch, Term};
 use raft_wire::{
@@ -9,79 +9,79 @@ use raft_wire::{
 
 use super::recorder;
 
-/// The magic number of a handshake and its length.
+/// The size of the magic number and the length field of a handshake.
 const HELLO_HEADER_BYTES: usize = 12;
 
 /// The size of one `PeerMatch` in a heartbeat: node, incarnation, match, boot.
 const PEER_MATCH_BYTES: usize = 2 + 16 + 8 + 8;
 
-/// Something that was heard on a connection.
+/// An event observed on a node's connections or in its log output.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) enum ObservedEvent {
-    /// The node received a handshake from the process on this machine.
+    /// The node received a handshake from the process on this host.
     HelloReceived { host_id: usize, peer: Box<PeerInfo> },
-    /// The node admits the sender of the last handshake.
+    /// The node admitted the sender of the last handshake.
     PeerAdmitted,
-    /// The node sends a message of this term to the node `to`, counted from 0.
+    /// The node sent a message in this term to the node with the zero-based index `to`.
     MessageSent { to: usize, term: Term, claim: DurabilityClaim },
-    /// The node answers a client.
+    /// The node responded to a client.
     ResponseSent(ObservedResponse),
-    /// The node begins to receive a snapshot.
+    /// The node started receiving a snapshot.
     SnapshotReceiving,
-    /// The node bootstraps a cluster.
+    /// The node bootstrapped a cluster.
     Bootstrapped,
-    /// The node logs that it adds an empty node by `AutoJoin`.
+    /// The node started adding an empty node through `AutoJoin`.
     AutoJoinStarted,
-    /// The node stops voting because of what another has said about its directory.
+    /// The node stopped voting because of a peer's report about its directory.
     DoubtRaised,
-    /// That doubt ends.
+    /// The node resumed voting.
     DoubtCleared,
-    /// Another configuration is now in force at the node.
+    /// A new configuration took effect on the node.
     ConfigurationChanged,
-    /// The node transfers leadership.
+    /// The node is transferring leadership.
     LeadershipTransfer,
-    /// It does so because of the other node's priority.
+    /// The node is transferring leadership because the target has a higher priority.
     PriorityTransfer,
-    /// A read from another node fails.
+    /// A read from another node failed.
     ReadFailed,
-    /// The node sends or receives the leader's match indexes of the members.
+    /// The node sent or received the leader's match indexes for the members.
     MatchIndexes { term: Term, commit: Index, matches: Vec<PeerMatch> },
 }
 
-/// The promise that a message between nodes contains.
+/// The state that a Raft message implies is durable on its sender.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum DurabilityClaim {
-    /// The sender stands for election, and so has voted for itself.
+    /// The sender is campaigning, and so has voted for itself.
     SelfVote,
     /// The sender grants its vote.
     Vote,
-    /// The sender has the leader's log up to here, and it is durable.
+    /// The sender has durably stored the leader's log up to this index.
     Durable(Index),
-    /// The sender is in this term.
+    /// The message implies only the sender's term.
     TermOnly,
 }
 
-/// The promise in an answer to a client.
+/// The log position that a client response claims is committed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum ObservedResponse {
-    /// This entry is committed.
+    /// The write was committed as this entry.
     Write(LogId),
-    /// The read shows the state after this entry.
+    /// The read reflects the state after this entry.
     Read(Index),
 }
 
-/// The other end of a connection.
+/// The direction and remote end of the traffic that a tap observes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum TapDirection {
-    /// The node with this number, counted from 0.
+    /// Outbound, to the node with this zero-based index.
     ToNode(usize),
-    /// A client.
+    /// Outbound, to a client.
     ToClient,
-    /// The process on this machine. The node receives from it.
+    /// Inbound, from the process on this host.
     FromHost(usize),
 }
 
-/// Listens to one direction of a connection.
+/// Observes one direction of a connection.
 #[derive(Debug)]
 pub(crate) struct WireTap {
     direction: TapDirection,
@@ -93,8 +93,6 @@ pub(crate) struct WireTap {
 }
 
 impl WireTap {
-    /// Listens to what a node sends to another node or a client, or to what it receives from a
-    /// machine.
     pub(crate) fn new(direction: TapDirection) -> WireTap {
         WireTap {
             direction,
@@ -105,7 +103,8 @@ impl WireTap {
         }
     }
 
-    /// The other end may turn out not to be the one that was called.
+    /// Updates the remote end, which may differ from the one that was dialed. It has no effect
+    /// after the handshake.
     pub(crate) const fn correct_peer(&mut self, direction: TapDirection) {
         if !self.has_seen_hello {
             self.direction = direction;
@@ -126,7 +125,7 @@ impl WireTap {
         }
     }
 
-    /// The wanted part of a handshake or frame has arrived.
+    /// Called when the needed prefix of a handshake or frame is in the buffer.
     fn process_buffer(&mut self) {
         let needed_len =
             if self.has_seen_hello { self.frame_prefix_len() } else { self.hello_len() };
@@ -157,7 +156,7 @@ impl WireTap {
         FrameKind::from_number(self.buffer[8])
     }
 
-    /// How many bytes of this frame are needed.
+    /// Returns the number of leading bytes of this frame that the tap needs.
     fn frame_prefix_len(&self) -> usize {
         let body_len = match self.frame_kind() {
             Some(FrameKind::Heartbeat) => {
@@ -228,7 +227,7 @@ impl WireTap {
                 let claim = match self.frame_kind() {
                     Some(FrameKind::Vote) => DurabilityClaim::SelfVote,
                     Some(FrameKind::VoteReply) if body[8] != 0 => DurabilityClaim::Vote,
-                    // A reply other than a conflict says how much is durable.
+                    // Every reply except a conflict reports the durable index.
                     Some(FrameKind::AppendReply) if body[8] != 2 => {
                         DurabilityClaim::Durable(Index(u64_at(17)))
                     }
@@ -251,7 +250,6 @@ impl WireTap {
     }
 }
 
-/// Reads a little-endian number.
 pub(super) fn decode_uint_le(field: &[u8]) -> u64 {
     field.iter().rev().fold(0, |sum, byte| sum << 8 | u64::from(*byte))
 }

@@ -1,9 +1,9 @@
-//! Records what happens, as a hash and as lines of text.
+//! Records the events of a run, as a hash for determinism checks and as a readable timeline.
 
 use super::network::NetworkEvent;
 use super::recorder;
 
-/// What has happened so far.
+/// The running hash of all events so far.
 #[derive(Debug)]
 pub(crate) struct Trace {
     hash: u64,
@@ -48,7 +48,7 @@ impl Trace {
         recorder::add_to_timeline(format!("{:>12.6}  {source}  {}", now as f64 / 1e9, message()));
     }
 
-    /// Takes in the log lines of a node since the last call.
+    /// Moves the log lines written since the last call to the timeline, attributed to this host.
     pub(crate) fn collect_log_lines(&mut self, now: u64, host_id: usize) {
         if self.is_verbose {
             for line in recorder::take_lines() {

@@ -1,7 +1,9 @@
-//! Nodes of an earlier version, which operators upgrade one by one while faults happen.
+//! The fault `Upgrades`: operators upgrade nodes of an earlier version one by one, amid other
+//! faults.
 //!
-//! The sources of that version aren't here: such a node is one that supports only an earlier feature
-//! level. What it couldn't read must never reach it, unless it is added to the cluster too late.
+//! The code of the earlier version isn't available here, so an old node is modelled as one that
+//! supports only a lower feature level. It must never receive data that it couldn't read, unless it
+//! joins the cluster after the level was raised.
 
 use raft_model::{EntryKind, EntryRef, Member};
 use raft_server::driver::Driver;
@@ -18,8 +20,8 @@ use super::random::Random;
 use super::{Fault, Simulation, SimulationPhase, recorder};
 
 impl Simulation {
-    /// Plans when each node of the earlier version is upgraded. Some keep it as long as there are
-    /// faults.
+    /// Schedules the upgrade of each old node. Some nodes keep the earlier version until the faults
+    /// end.
     pub(super) fn schedule_upgrades(&mut self) {
         let mut rng = Random::stream(self.scenario.seed, "times of upgrades");
         let window = self.scenario.duration.as_nanos() as u64 / 100 * rng.between(10, 150);
@@ -30,7 +32,7 @@ impl Simulation {
         }
     }
 
-    /// An operator replaces the program on a machine and restarts the node.
+    /// Replaces the binary on a host and restarts the node.
     pub(super) fn upgrade(&mut self, host_id: usize) {
         if self.phase != SimulationPhase::Faulty
             || self.hosts[host_id].feature_level == FEATURE_LEVEL
@@ -48,20 +50,19 @@ impl Simulation {
         }
     }
 
-    /// The highest feature level that the node with this machine's number supports. A copy of its
-    /// directory runs with the same program.
+    /// Returns the highest feature level that this host's node supports. A clone runs the same
+    /// binary as its original.
     pub(super) fn supported_feature_level(&self, host_id: usize) -> u32 {
         self.hosts[self.hosts[host_id].node_index()].feature_level
     }
 
-    /// Whether the process of a machine is of the earlier version.
     pub(super) fn runs_earlier_version(&mut self, host_id: usize) -> bool {
         let server = self.hosts[host_id].server.as_mut();
         server.is_some_and(|server| server.io().feature_level < FEATURE_LEVEL)
     }
 
-    /// A node gives its log thread some work. A leader must write no command of a higher feature
-    /// level than the cluster's, and must not raise that above what a member supports.
+    /// Checks the entries that a node submits to its log thread. A leader must not write a command
+    /// above the cluster's feature level, nor raise that level above what a member supports.
     pub(super) fn check_feature_levels(
         &self,
         host_id: usize,
@@ -119,8 +120,8 @@ impl Simulation {
         }
     }
 
-    /// A node of the earlier version that was added after the feature level had been raised ends at
-    /// the entry that raised it, and is upgraded.
+    /// Handles an old node that joined after the feature level was raised. It exits at the entry
+    /// that raised the level, and is upgraded.
     pub(super) fn upgrade_if_too_old(&mut self, host_id: usize) {
         let Some(server) = self.hosts[host_id].server.as_mut() else { return };
         let supported = server.io().feature_level;
@@ -134,8 +135,8 @@ impl Simulation {
         self.crash_and_restart(host_id, CrashKind::ProcessKill);
     }
 
-    /// Whether the cluster has the newest feature level, unless a member is missing that would have
-    /// to support it.
+    /// Whether the cluster has reached the newest feature level. Also true if a member is down,
+    /// since every member has to support the level.
     pub(super) fn has_newest_feature_level(&self, leader: usize) -> bool {
         let Some(driver) = self.hosts[leader].driver() else { return false };
         let (_, configuration) = driver.raft().configuration();
@@ -146,7 +147,7 @@ impl Simulation {
         is_missing || driver.state().feature_level() == FEATURE_LEVEL
     }
 
-    /// The machine that has this member's own directory.
+    /// Returns the host that has this member's original directory.
     fn find_host_id(&self, member: Member) -> Option<usize> {
         let host_id = usize::from(member.id.number()) - 1;
         (self.ledgers.member(host_id) == Some(member)).then_some(host_id)

@@ -1,6 +1,6 @@
-//! What changes of the members must guarantee. A node that becomes a voter has nearly the whole
-//! log, since otherwise nothing is committed until it does. And without faults, no node ends the
-//! term of a leader that most voters know.
+//! Checks the availability guarantees of membership changes. A node that becomes a voter must have
+//! nearly the whole log, since commits could otherwise stall until it catches up. And without
+//! faults, no node may depose a leader that is in contact with a majority of voters.
 
 use std::collections::VecDeque;
 
@@ -10,31 +10,31 @@ use super::invariants::CheckError;
 use super::quorum::is_quorum;
 use super::{Simulation, SimulationPhase};
 
-/// How many checks of a leader are remembered. There are two in each election timeout. A node has
-/// caught up if it has all entries that existed two timeouts ago.
+/// The number of samples kept for each node. Two are taken per election timeout. A node has caught
+/// up if it has all entries that existed two timeouts ago.
 const SAMPLE_COUNT: usize = 8;
 
-/// What is known of a node that leads.
+/// The recent observations of one node.
 #[derive(Clone, Debug, Default)]
 pub(super) struct VoterCheckState {
-    /// The end of its log at the last checks, and the term in which it led.
+    /// The node's term as leader, and its last log index, at each recent sample.
     log_end_samples: VecDeque<(Option<Term>, Index)>,
-    /// Its configuration after its last turn.
+    /// The index of the node's configuration after its last iteration.
     config_index: Index,
-    /// The term in which it led at the last check, and its configuration, if no node had a reason
-    /// to end that term.
+    /// The leader's term and configuration index at the last sample, if no node had a reason to
+    /// depose it.
     stable_leadership: Option<(Term, Index)>,
-    /// The last term in which it transferred leadership, or began to.
+    /// The last term in which the node started a leadership transfer.
     last_transfer_term: Option<Term>,
-    /// When it last heard a leader, as it knew after its last turn.
+    /// When the node last received a message from a leader, as of its last iteration.
     last_leader_contact: Option<u64>,
 }
 
 impl Simulation {
-    /// Checks all nodes, twice in each election timeout.
+    /// Samples all nodes. It is called twice per election timeout.
     pub(super) fn sample_leadership(&mut self) {
         for host_id in 0..self.hosts.len() {
-            // When it goes on, it may finish a turn for which it has read the clock long ago.
+            // When the node resumes, it may finish an iteration with a stale clock reading.
             if self.hosts[host_id].paused_until > self.now {
                 self.voter_checks[host_id].log_end_samples.clear();
             }
@@ -50,11 +50,11 @@ impl Simulation {
         }
     }
 
-    /// The term of a leader that no node has a reason to replace: most voters have just heard from
-    /// it, there are no faults, no node is in a later term, and neither a leadership transfer nor a
-    /// change of the members is in progress. An answer of the voters proves nothing, because it may
-    /// have been sent before the faults ended. So may the request to take over, from a transfer
-    /// that was given up since.
+    /// Returns the term and configuration index of a leader that no node has a reason to replace: a
+    /// majority of voters has just received a message from it, there are no faults, no node is in a
+    /// later term, and no leadership transfer or membership change is in progress. Responses from
+    /// the voters prove nothing, because they may have been sent before the faults ended. The same
+    /// applies to a `TimeoutNow` from a transfer that has since been aborted.
     fn stable_leadership(&self, host_id: usize) -> Option<(Term, Index)> {
         let term = self.observed[host_id].leader_term?;
         if self.voter_checks[host_id].last_transfer_term == Some(term) {
@@ -86,7 +86,7 @@ impl Simulation {
         (is_voter && has_quorum_contact).then_some((term, index))
     }
 
-    /// A leader transfers leadership, for whatever reason.
+    /// Called when a leader transfers leadership, for any reason.
     pub(super) fn on_leadership_transfer(&mut self, host_id: usize) {
         let term = self.hosts[host_id].raft().and_then(|raft| raft.leadership_term());
         let state = &mut self.voter_checks[host_id];
@@ -94,12 +94,12 @@ impl Simulation {
         self.maybe_delay_leadership_transfer(host_id);
     }
 
-    /// Checks a node after one of its turns.
+    /// Checks a node after an event loop iteration.
     pub(super) fn check_voters(&mut self, host_id: usize) -> Result<(), CheckError> {
         let Some(raft) = self.hosts[host_id].raft() else { return Ok(()) };
         let (index, configuration) = raft.configuration();
         let (leader_term, term) = (raft.leadership_term(), self.observed[host_id].term);
-        // A node that led itself in an earlier term may not have heard this one's leader yet.
+        // A former leader may not have received anything from the current term's leader yet.
         let since_contact = raft.term_and_leader().1.and_then(|_| raft.since_leader_contact());
         let since_contact = since_contact.map(|elapsed| elapsed.as_nanos() as u64);
         let last_contact = since_contact.map(|elapsed| self.now.saturating_sub(elapsed));

@@ -1,5 +1,6 @@
-//! Watches all keys by the client library's own rules. The versions of the keys show whether a
-//! change was missed or reported twice. Some watches also tell which entry created each key.
+//! A client that watches all keys, using the real watch logic of the client library. Key versions
+//! reveal whether a change was missed or reported twice. Some watches also report which entry
+//! created each key.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -21,15 +22,15 @@ use super::recorder;
 use super::scenario::Scenario;
 use super::sim_io::SharedNetwork;
 
-/// How long the watcher waits after its watch has ended, before it begins another one.
+/// The delay between the end of one watch and the start of the next.
 const RESTART_DELAY: Duration = Duration::from_millis(100);
 
-/// What a watch has reported of a key.
+/// The state of a key, as reported by a watch.
 #[derive(Clone, Copy, Debug)]
 struct ReportedKey {
-    /// Its version; 0 if the key doesn't exist.
+    /// The key's version, or 0 if the key doesn't exist.
     version: u64,
-    /// Which entry created it, if the watch tells that.
+    /// The entry that created the key, if the watch reports it.
     created: Option<Index>,
 }
 
@@ -42,22 +43,22 @@ pub(crate) struct Watcher {
     query: WatchQuery,
     call: WatchCall,
     connection: Option<ClientConnection>,
-    /// The number of the last request for changes, and of the last request of any kind.
+    /// The id of the last request for changes. `last_request_id` covers requests of any kind.
     watch_request_id: u64,
     last_request_id: u64,
-    /// Whether the watch has ended or hasn't begun.
+    /// Whether the watch has ended or hasn't started yet.
     is_stopped: bool,
-    /// Whether it has lost its connection since a change was reported.
+    /// Whether the connection was lost since the last reported change.
     is_resuming: bool,
-    /// What was reported of each key last.
+    /// The last reported state of each key.
     keys: BTreeMap<Vec<u8>, ReportedKey>,
-    /// A change that can't follow the one before it.
+    /// Describes the first change that was inconsistent with its predecessor.
     pub(crate) violation: Option<String>,
     pub(super) timer: Timer,
 }
 
 impl Watcher {
-    /// Creates a watcher, which is the client `client_index` for the network.
+    /// Creates a watcher with this client index in the network.
     pub(crate) fn new(scenario: &Scenario, client_index: usize) -> Watcher {
         let mut rng = Random::stream(scenario.seed, &format!("watcher {client_index}"));
         let node_ids = 1..=scenario.nodes + scenario.spares;
@@ -86,7 +87,7 @@ impl Watcher {
         }
     }
 
-    /// Its time has come: begins a watch, or handles a timeout of the present one.
+    /// Handles the timer: starts a watch, or notifies the current one that time has passed.
     pub(crate) fn handle_timeout(&mut self, network: &SharedNetwork) {
         if self.is_stopped {
             self.is_stopped = false;
@@ -98,7 +99,7 @@ impl Watcher {
         }
     }
 
-    /// Something has happened to the connection with this number.
+    /// Handles a readiness event on a connection.
     pub(crate) fn on_readiness(&mut self, network: &SharedNetwork, connection_id: usize) {
         while let Some(connection) = &mut self.connection
             && let Some(connection_event) = connection.poll(connection_id)
@@ -155,7 +156,7 @@ impl Watcher {
             }
             WatchAction::Wait { until: deadline } => deadline,
             WatchAction::Pause { until: deadline } => {
-                // No reply is expected during a pause.
+                // No reply is expected during the backoff.
                 self.connection = None;
                 deadline
             }
@@ -183,7 +184,8 @@ impl Watcher {
         self.timer.set(deadline.as_nanos());
     }
 
-    /// If the connection doesn't take the bytes, the next wake-up shows that it is lost.
+    /// Sends the next request. If the connection doesn't accept the bytes, the next wake-up reveals
+    /// that it is lost.
     fn send_request(&mut self, network: &SharedNetwork) {
         self.last_request_id += 1;
         if !self.call.is_listening() {
@@ -196,7 +198,7 @@ impl Watcher {
         }
     }
 
-    /// Checks that a change can follow the last one of its key.
+    /// Checks that a change is consistent with the previous change of its key.
     fn check_change(&mut self, event: &KeyEvent, details: Option<&KeyDetails>) {
         let KeyEvent { index, key, kind } = event;
         let version = match kind {
@@ -205,7 +207,7 @@ impl Watcher {
         };
         let current = ReportedKey { version, created: details.map(|details| details.created) };
         let previous = self.keys.insert(key.clone(), current);
-        // What there was before the watch began isn't known.
+        // The state before the watch started is unknown.
         let is_consistent = previous.is_none_or(|previous| current.can_follow(previous));
         let is_created_here = current.created.is_none_or(|created| created == *index);
         if !(is_consistent && (is_created_here || version > 1)) && self.violation.is_none() {
@@ -218,10 +220,10 @@ impl Watcher {
 }
 
 impl ReportedKey {
-    /// Whether one change can lead from `previous` to this. Each write increases the version by one,
-    /// and a deletion resets it. Until then, the key keeps its creation index.
+    /// Whether a single change can lead from `previous` to this state. Each write increments the
+    /// version, and a deletion resets it. The key keeps its creation index until it is deleted.
     fn can_follow(self, previous: ReportedKey) -> bool {
-        // Below feature level 5, the cluster forgets that index with the second write.
+        // Below feature level 5, the cluster discards the creation index at the second write.
         let is_creation_unknown = self.version == 2 && self.created == Some(UNKNOWN_CREATION);
         let has_same_creation =
             previous.created.is_none() || self.created == previous.created || is_creation_unknown;

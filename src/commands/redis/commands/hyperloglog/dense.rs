@@ -1,5 +1,6 @@
-//! The dense encoding: 6 bits for each register. A *group* of three bytes is a little-endian number
-//! with four registers, the first one in its lowest bits.
+//! The dense HyperLogLog encoding, with 6 bits per register. Each three-byte *group* is a
+//! little-endian number that holds four registers, the first in its lowest bits. The value of a
+//! register is its *rank*.
 
 use super::hash::REGISTER_COUNT;
 
@@ -9,7 +10,7 @@ const RANK_MASK: u32 = (1 << RANK_BITS) - 1;
 const GROUP_BYTES: usize = 3;
 const REGISTERS_PER_GROUP: usize = 4;
 
-/// The length of every body that the functions here get.
+/// The length of a dense body. Every `body` passed to this module has this length.
 pub(super) const BODY_BYTES: usize = REGISTER_COUNT / REGISTERS_PER_GROUP * GROUP_BYTES;
 
 fn unpack([low, middle, high]: [u8; GROUP_BYTES]) -> [u8; REGISTERS_PER_GROUP] {
@@ -23,13 +24,13 @@ fn pack(ranks: [u8; REGISTERS_PER_GROUP]) -> [u8; GROUP_BYTES] {
     [low, middle, high]
 }
 
-/// The ranks of all registers, in order.
+/// Iterates over the ranks of all registers, in order.
 pub(super) fn ranks(body: &[u8]) -> impl Iterator<Item = u8> {
     let (groups, _) = body.as_chunks();
     groups.iter().copied().flat_map(unpack)
 }
 
-/// Raises a register to `rank`, and returns whether it was lower.
+/// Raises the register at `index` to `rank` if it is lower, and returns whether it changed.
 pub(super) fn update_register(body: &mut [u8], index: usize, rank: u8) -> bool {
     let (groups, _) = body.as_chunks_mut();
     let group = &mut groups[index / REGISTERS_PER_GROUP];

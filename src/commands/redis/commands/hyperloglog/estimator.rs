@@ -1,13 +1,13 @@
-//! Estimates the number of distinct elements from the registers, with Otmar Ertl's estimator.
+//! Estimates a HyperLogLog's cardinality from its registers, using Otmar Ertl's estimator.
 //!
-//! The floating-point operations have the same order as in Redis, so that both round alike.
+//! The floating-point operations are in the same order as in Redis, so that rounding is identical.
 
 use std::f64::consts::LOG2_E;
 
 use super::hash::{MAX_RANK, REGISTER_COUNT};
 
-/// How many registers have each rank. Only a damaged value has ranks above [`MAX_RANK`]; the
-/// estimate ignores them.
+/// The number of registers with each rank (register value). Only a corrupt sketch has ranks above
+/// [`MAX_RANK`]; the estimate ignores them.
 pub(super) type RankHistogram = [u32; 64];
 
 pub(super) const EMPTY_HISTOGRAM: RankHistogram = [0; 64];
@@ -29,7 +29,8 @@ pub(super) fn estimate_cardinality(histogram: &RankHistogram) -> i64 {
     (ALPHA * register_count * register_count / sum).round() as i64
 }
 
-/// The term for empty registers, whose share is x: `x + sum(x^(2^k) * 2^(k-1))` for k from 1.
+/// The correction term for empty registers, where x is the fraction of registers that are empty:
+/// `x + sum(x^(2^k) * 2^(k-1))` for k >= 1.
 fn sigma(fraction: f64) -> f64 {
     if fraction == 1.0 {
         return f64::INFINITY;
@@ -48,8 +49,8 @@ fn sigma(fraction: f64) -> f64 {
     }
 }
 
-/// The term for saturated registers, where x is the share of the others:
-/// `(1 - x - sum((1 - x^(2^-k))^2 * 2^-k)) / 3` for k from 1.
+/// The correction term for saturated registers, where x is the fraction of registers that are not
+/// saturated: `(1 - x - sum((1 - x^(2^-k))^2 * 2^-k)) / 3` for k >= 1.
 fn tau(fraction: f64) -> f64 {
     if fraction == 0.0 {
         return 0.0;

@@ -1,4 +1,4 @@
-//! A HyperLogLog as Redis stores it in a string: a *sketch*.
+//! The format in which Redis stores a HyperLogLog (a *sketch*) in a string.
 //!
 //! | Bytes | Content |
 //! |---|---|
@@ -23,12 +23,13 @@ const ENCODING_OFFSET: usize = 4;
 const DENSE: u8 = 0;
 const SPARSE: u8 = 1;
 
-/// In the last byte of the header.
+/// Marks the cached count as stale. The flag is in the last byte of the header.
 const STALE_FLAG: u8 = 0x80;
 
 pub(super) const DENSE_BYTES: usize = HEADER_BYTES + dense::BODY_BYTES;
 
-/// A sparse sketch becomes dense rather than grow beyond this: Redis' default `hll-sparse-max-bytes`.
+/// A sparse sketch that would grow beyond this size is converted to dense. This is Redis' default
+/// `hll-sparse-max-bytes`.
 const MAX_SPARSE_BYTES: usize = 3000;
 
 /// A sketch with a valid header. A sparse body may still be corrupt.
@@ -45,7 +46,7 @@ impl<'a> Sketch<'a> {
         Sketch { header, body: sparse::empty_body().into() }
     }
 
-    /// `None` if the string isn't a HyperLogLog.
+    /// Returns `None` if `value` is not a HyperLogLog.
     pub(super) fn parse(value: &'a [u8]) -> Option<Sketch<'a>> {
         let (header, body) = value.split_first_chunk::<HEADER_BYTES>()?;
         let is_valid_encoding = match header[ENCODING_OFFSET] {
@@ -57,7 +58,7 @@ impl<'a> Sketch<'a> {
         is_valid.then_some(Sketch { header: *header, body: body.into() })
     }
 
-    /// The string to store after a change. Its cached count is marked as stale.
+    /// Encodes the sketch for storing after an update, and marks its cached count as stale.
     pub(super) fn into_bytes(mut self) -> Vec<u8> {
         self.header[HEADER_BYTES - 1] |= STALE_FLAG;
         [&self.header[..], &self.body].concat()
@@ -71,21 +72,21 @@ impl<'a> Sketch<'a> {
         self.body.len()
     }
 
-    /// The count in the header that was parsed; `None` if it is stale.
+    /// Returns the count cached in the parsed header, or `None` if it is stale.
     pub(super) fn cached_count(&self) -> Option<i64> {
         let count = i64::from_le_bytes(*self.header.last_chunk()?);
         // The stale flag is the sign bit.
         (count >= 0).then_some(count)
     }
 
-    /// Estimates the count from the registers.
+    /// Estimates the cardinality from the registers.
     pub(super) fn count(&self) -> Result<i64, CorruptSketchError> {
         let mut histogram = EMPTY_HISTOGRAM;
         self.for_each_run(|indexes, rank| histogram[usize::from(rank)] += indexes.len() as u32)?;
         Ok(estimate_cardinality(&histogram))
     }
 
-    /// Raises a register to `rank`, and returns whether it was lower.
+    /// Raises the register at `index` to `rank` if it is lower, and returns whether it changed.
     pub(super) fn update_register(
         &mut self,
         index: usize,
@@ -119,7 +120,7 @@ impl<'a> Sketch<'a> {
         Ok(())
     }
 
-    /// Calls `visit` with the index and the rank of each register that isn't 0.
+    /// Calls `visit` with the index and rank of each nonzero register.
     fn for_each_nonzero_register(
         &self,
         mut visit: impl FnMut(usize, u8),
@@ -131,7 +132,8 @@ impl<'a> Sketch<'a> {
         })
     }
 
-    /// Each register of a dense sketch counts as a run.
+    /// Calls `visit` with the index range and rank of each run of equal registers. In a dense
+    /// sketch, every register is its own run.
     fn for_each_run(
         &self,
         mut visit: impl FnMut(Range<usize>, u8),
@@ -146,7 +148,7 @@ impl<'a> Sketch<'a> {
     }
 }
 
-/// The union of some sketches.
+/// The union of several sketches.
 pub(super) struct SketchUnion {
     /// For each register, its highest rank in any of the sketches.
     pub(super) ranks: Vec<u8>,
@@ -172,8 +174,9 @@ impl SketchUnion {
     }
 }
 
-/// The registers of a HyperLogLog, a byte for each; `None` if the string isn't an intact one. Unlike
-/// the string, they don't depend on the encoding or the cached count.
+/// Returns the registers of a HyperLogLog, one byte each, or `None` if `value` is not a valid
+/// HyperLogLog. Unlike the stored string, the result doesn't depend on the encoding or the cached
+/// count.
 pub fn hyperloglog_registers(value: &[u8]) -> Option<Vec<u8>> {
     let sketch = Sketch::parse(value)?;
     let mut union = SketchUnion::empty();

@@ -1,17 +1,18 @@
-//! Maps an element to a register and a rank. Stored values depend on this, so it must never change.
+//! Maps an element to a HyperLogLog register and a rank. Stored values depend on this mapping, so
+//! it must never change.
 
-/// The low bits of a hash choose the register.
+/// The number of low hash bits that select the register.
 const INDEX_BITS: u32 = 14;
 
 pub(super) const REGISTER_COUNT: usize = 1 << INDEX_BITS;
 
-/// The rank of a hash whose other bits are all zero.
+/// The rank of a hash whose bits above the index are all zero.
 pub(super) const MAX_RANK: u8 = (u64::BITS - INDEX_BITS + 1) as u8;
 
 /// The seed that Redis uses.
 const SEED: u64 = 0xadc8_3b19;
 
-/// The index of an element's register, and its rank: the position, from 1, of the lowest set bit in
+/// Returns an element's register index and its rank: the 1-based position of the lowest set bit in
 /// the rest of its hash.
 pub(super) fn index_and_rank(element: &[u8]) -> (usize, u8) {
     let hash = murmur_64a(element);

@@ -1,8 +1,10 @@
-//! The commands for HyperLogLogs, which estimate how many distinct elements they were given.
+//! The HyperLogLog commands. A HyperLogLog, or *sketch*, estimates the number of distinct elements
+//! added to it.
 //!
-//! The hash of an element chooses one of 16,384 *registers*, and gives a *rank*: rank n has the
-//! probability 2^-n. Each register keeps the highest rank that it has seen. The registers are stored
-//! in a string with the same bytes as in Redis, so `GET` and `SET` move them between the two.
+//! The hash of an element selects one of 16,384 *registers* and yields a *rank*, where rank n has
+//! probability 2^-n. Each register keeps the highest rank that it has seen. The registers are
+//! stored in a string that is byte-compatible with Redis, so `GET` and `SET` can move a sketch
+//! between Redis and this store.
 
 mod dense;
 mod estimator;
@@ -31,14 +33,14 @@ use crate::redis::{Args, Reply};
 const WRONG_TYPE_MESSAGE: &str = "WRONGTYPE Key is not a valid HyperLogLog string value.";
 const CORRUPT_MESSAGE: &str = "INVALIDOBJ Corrupted HLL object detected";
 
-/// Decoding this many bytes of registers is one step of the budget.
+/// Decoding this many bytes of registers costs one step of the work budget.
 const BYTES_PER_STEP: usize = 16;
 
-/// A change takes a copy of the body, its dense form, and the new value.
+/// An update allocates a copy of the body, its dense form, and the new value.
 const COPIES_PER_UPDATE: usize = 3;
 
-/// A row has the name, the [arity](CommandSpec::arity), which words are keys, the handler, the usage and
-/// a summary.
+/// The command table. Each row lists the name, [arity](CommandSpec::arity), key positions, handler,
+/// usage and summary.
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[CommandSpec] = &[
     write("pfadd", -2, ONE_KEY, pfadd,
@@ -60,7 +62,7 @@ fn pfadd(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
     let key = args.next_key()?;
     keyspace.check_permission(AccessRight::Write, &key)?;
     let existing_sketch = load_sketch(keyspace, &key)?;
-    // Creating the key is a change, even without elements.
+    // Creating the key counts as a change, even if no elements are given.
     let mut has_changed = existing_sketch.is_none();
     let mut sketch = existing_sketch.unwrap_or_else(Sketch::empty);
     reserve_for_update(keyspace, &sketch)?;
@@ -79,7 +81,7 @@ fn pfadd(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
 
 /// `PFCOUNT key [key ...]`
 ///
-/// Unlike Redis, it doesn't cache the count in the value: that would take an entry of the log.
+/// Unlike Redis, this doesn't cache the count in the value, because that would require a log entry.
 fn pfcount(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
     let keys = args.remaining_keys()?;
     let [key] = &keys[..] else {
@@ -105,7 +107,7 @@ fn pfmerge(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
     if union.has_dense_source {
         sketch.make_dense()?;
     }
-    // Raising a register of a sparse sketch takes a search, so those that stay are skipped.
+    // Updating a register of a sparse sketch requires a search, so unchanged registers are skipped.
     let old_registers = load_union(keyspace, &keys[..1])?;
     for (index, rank) in union.ranks.into_iter().enumerate() {
         if rank > old_registers.ranks[index] {
@@ -114,12 +116,12 @@ fn pfmerge(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
     }
     let value = sketch.into_bytes();
     store_sketch(keyspace, destination, &value)?;
-    // Redis has no event "pfmerge".
+    // Redis has no "pfmerge" event.
     keyspace.notify(EventClass::String, "pfadd", destination)?;
     Ok(Reply::OK)
 }
 
-/// The sketch of a key; `None` if the key is absent.
+/// Returns the sketch stored at `key`, or `None` if the key doesn't exist.
 fn load_sketch<'a>(keyspace: &'a Keyspace<'_>, key: &[u8]) -> Result<Option<Sketch<'a>>> {
     let Some(value) = keyspace.get_string(key)? else { return Ok(None) };
     match Sketch::parse(value) {
@@ -128,7 +130,8 @@ fn load_sketch<'a>(keyspace: &'a Keyspace<'_>, key: &[u8]) -> Result<Option<Sket
     }
 }
 
-/// Absent keys count as empty. The steps include one pass of the caller over the result.
+/// Returns the union of the sketches at `keys`, treating missing keys as empty. The work charged
+/// includes one pass over the result by the caller.
 fn load_union(keyspace: &Keyspace<'_>, keys: &[Bytes]) -> Result<SketchUnion> {
     keyspace.reserve(REGISTER_COUNT)?;
     keyspace.charge_steps(REGISTER_COUNT / BYTES_PER_STEP)?;
@@ -146,34 +149,35 @@ fn decoding_steps(sketch: &Sketch<'_>) -> usize {
     sketch.body_len() / BYTES_PER_STEP
 }
 
-/// Counts the memory and the work of the copies that a change makes.
+/// Reserves the memory and charges the work for the copies that an update makes.
 fn reserve_for_update(keyspace: &Keyspace<'_>, sketch: &Sketch<'_>) -> Result<()> {
     keyspace.reserve(COPIES_PER_UPDATE * sketch.body_len().max(DENSE_BYTES))?;
     keyspace.charge_visit(COPIES_PER_UPDATE * sketch.body_len())
 }
 
-/// [`Sketch::update_register`], counted as work.
+/// Calls [`Sketch::update_register`] and charges its cost to the work budget.
 fn update_register(
     keyspace: &Keyspace<'_>,
     sketch: &mut Sketch<'_>,
     index: usize,
     rank: u8,
 ) -> Result<bool> {
-    // The search in a sparse sketch decodes half of it on average.
+    // Searching a sparse sketch decodes half of it on average.
     let search_steps = if sketch.is_dense() { 0 } else { decoding_steps(sketch) / 2 };
     keyspace.charge_steps(1 + search_steps)?;
     Ok(sketch.update_register(index, rank)?)
 }
 
-/// Writes a value, as patches where that pays. The key keeps its time to live.
+/// Writes an encoded sketch, logging only the changed ranges (patches) where that is worthwhile.
+/// The key keeps its TTL.
 fn store_sketch(keyspace: &mut Keyspace<'_>, key: &[u8], value: &[u8]) -> Result<()> {
     let old = keyspace.get_string(key)?.unwrap_or_default();
     match changed_ranges(old, value) {
         None => keyspace.put(key, value, Ttl::Keep),
-        // A `PFMERGE` that adds nothing is still a write, which `WATCH` must notice.
+        // A `PFMERGE` that adds nothing is still a write, which `WATCH` must detect.
         Some(ranges) if ranges.is_empty() => keyspace.patch(key, value, 0..1),
-        // Together the ranges cover all differences. If `patch` logs the whole value for one of
-        // them, the later ones change nothing.
+        // Together, the ranges cover all differences. If `patch` logs the whole value for one
+        // range, the later ranges change nothing.
         Some(ranges) => ranges.into_iter().try_for_each(|range| keyspace.patch(key, value, range)),
     }
 }

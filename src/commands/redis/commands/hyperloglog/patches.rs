@@ -1,17 +1,18 @@
-//! Finds the parts of a sketch that a command has changed, so that the log needn't hold all of it.
+//! Finds the byte ranges of a HyperLogLog that a command changed, so that the log can store them as
+//! *patches* instead of storing the whole value.
 
 use std::ops::Range;
 
 /// Values are compared in blocks of this length.
 const BLOCK_BYTES: usize = 32;
 
-/// Every node copies and hashes the whole value for each patch. So changes that are this close
-/// share a patch, and a command makes only a few.
+/// Every node copies and hashes the whole value for each patch, so changes within this distance
+/// share a patch, and the number of patches per command is limited.
 const MAX_GAP_BYTES: usize = 512;
 const MAX_PATCHES: usize = 4;
 
-/// The ranges of `new` that turn `old` into it, in ascending order. `None` if the value has shrunk,
-/// which a patch can't express.
+/// Returns the ranges of `new` that must be written over `old` to produce `new`, in ascending
+/// order. Returns `None` if the value has shrunk, which a patch can't express.
 pub(super) fn changed_ranges(old: &[u8], new: &[u8]) -> Option<Vec<Range<usize>>> {
     if new.len() < old.len() {
         return None;
@@ -28,7 +29,7 @@ pub(super) fn changed_ranges(old: &[u8], new: &[u8]) -> Option<Vec<Range<usize>>
         }
     }
     if ranges.len() > MAX_PATCHES {
-        // One patch covers them all.
+        // Fall back to a single patch that covers all ranges.
         ranges[0].end = ranges[ranges.len() - 1].end;
         ranges.truncate(1);
     }

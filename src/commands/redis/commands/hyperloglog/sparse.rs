@@ -1,4 +1,5 @@
-//! The sparse encoding: a sequence of *runs* of registers with the same rank.
+//! The sparse HyperLogLog encoding: a sequence of *runs* of registers with the same rank (register
+//! value).
 //!
 //! | Bits | Rank | Registers |
 //! |---|---|---|
@@ -6,8 +7,8 @@
 //! | `01nnnnnn nnnnnnnn` | 0 | n + 1, up to 16,384 |
 //! | `1rrrrrnn` | r + 1, up to 32 | n + 1, up to 4 |
 //!
-//! The same registers can be cut into runs in several ways. [`update_register`] splits and joins runs where
-//! Redis does, so the same commands give the same bytes.
+//! The same registers can be divided into runs in several ways. [`update_register`] splits and
+//! merges runs exactly as Redis does, so the same commands produce the same bytes.
 
 use std::ops::Range;
 
@@ -20,10 +21,10 @@ const MAX_SHORT_ZERO_RUN_LEN: usize = 64;
 const MAX_VALUE_RUN_LEN: u8 = 4;
 const MAX_SPARSE_RANK: u8 = 32;
 
-/// How often Redis tries to join two runs after a change.
+/// The number of times that Redis tries to merge adjacent runs after an update.
 const MERGE_ATTEMPTS: usize = 5;
 
-/// The runs don't cover exactly all registers.
+/// The runs of a sparse sketch don't add up to exactly the number of registers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct CorruptSketchError;
 
@@ -31,7 +32,8 @@ pub(super) struct CorruptSketchError;
 pub(super) enum UpdateOutcome {
     Changed,
     Unchanged,
-    /// The rank is too high, or the body would get too long. Nothing has changed.
+    /// The rank is too high for the sparse encoding, or the body would grow too large. The body is
+    /// unchanged.
     NeedsDense,
 }
 
@@ -42,7 +44,8 @@ struct RegisterRun {
 }
 
 impl RegisterRun {
-    /// The run at this offset, and the offset of the next. `None` if no whole run is left.
+    /// Returns the run at `offset` and the offset of the next run, or `None` if no complete run
+    /// remains.
     fn decode(body: &[u8], offset: usize) -> Option<(RegisterRun, usize)> {
         let first_byte = *body.get(offset)?;
         if first_byte >= VALUE_RUN_TAG {
@@ -71,7 +74,8 @@ impl RegisterRun {
         }
     }
 
-    /// One run for both, if their rank is the same and not 0, and a run can be that long.
+    /// Merges two runs if they have the same nonzero rank and their combined length fits in one
+    /// run.
     fn try_merge(self, next: RegisterRun) -> Option<RegisterRun> {
         let length = self.length + next.length;
         let fits = length <= usize::from(MAX_VALUE_RUN_LEN);
@@ -79,20 +83,20 @@ impl RegisterRun {
     }
 }
 
-/// Encodes these runs, without the empty ones.
+/// Encodes `runs`, skipping empty runs.
 fn encode_runs(runs: &[RegisterRun]) -> Vec<u8> {
     let mut bytes = Vec::new();
     runs.iter().for_each(|run| run.encode(&mut bytes));
     bytes
 }
 
-/// The body in which all registers are 0.
+/// Returns a body in which all registers are 0.
 pub(super) fn empty_body() -> Vec<u8> {
     encode_runs(&[RegisterRun { rank: 0, length: REGISTER_COUNT }])
 }
 
-/// Calls `visit` with the indexes and the rank of each run. It gets only valid indexes, even if the
-/// body is corrupt.
+/// Calls `visit` with the index range and rank of each run. The indexes are always in bounds, even
+/// if the body is corrupt.
 pub(super) fn for_each_run(
     body: &[u8],
     mut visit: impl FnMut(Range<usize>, u8),
@@ -112,8 +116,8 @@ pub(super) fn for_each_run(
     if start == REGISTER_COUNT { Ok(()) } else { Err(CorruptSketchError) }
 }
 
-/// Raises a register to `rank`, unless the body would grow beyond `max_bytes`. Like Redis, it
-/// doesn't notice damage after that register.
+/// Raises the register at `index` to `rank`, unless the body would grow beyond `max_bytes`. As in
+/// Redis, corruption after that register is not detected.
 pub(super) fn update_register(
     body: &mut Vec<u8>,
     index: usize,
@@ -125,7 +129,7 @@ pub(super) fn update_register(
     }
     let mut previous_offset = 0;
     let mut offset = 0;
-    // The number of registers between the start of the run at `offset` and the wanted one.
+    // The target register's index relative to the start of the run at `offset`.
     let mut index_in_run = index;
     let (run, old_range) = loop {
         let (run, next_offset) = RegisterRun::decode(body, offset).ok_or(CorruptSketchError)?;
@@ -145,7 +149,7 @@ pub(super) fn update_register(
         RegisterRun { length: 1, rank },
         RegisterRun { length: run.length - index_in_run - 1, ..run },
     ]);
-    // Redis checks the length before it joins runs, and only if the body grows.
+    // Redis checks the length before merging runs, and only if the body grows.
     let growth = replacement.len().saturating_sub(old_range.len());
     if growth > 0 && body.len() + growth > max_bytes {
         return Ok(UpdateOutcome::NeedsDense);
@@ -155,13 +159,13 @@ pub(super) fn update_register(
     Ok(UpdateOutcome::Changed)
 }
 
-/// Joins neighbours among the first few runs from `offset` on.
+/// Merges adjacent runs among the first few that start at `offset`.
 fn merge_runs(body: &mut Vec<u8>, mut offset: usize) {
     for _ in 0..MERGE_ATTEMPTS {
         let Some((run, next_offset)) = RegisterRun::decode(body, offset) else { return };
         let Some((next, end)) = RegisterRun::decode(body, next_offset) else { return };
         if let Some(merged_run) = run.try_merge(next) {
-            // The offset stays, since the joined run may take the following one, too.
+            // Don't advance, since the merged run may also absorb the following run.
             body.splice(offset..end, encode_runs(&[merged_run]));
         } else {
             offset = next_offset;

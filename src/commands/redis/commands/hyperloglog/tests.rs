@@ -1,4 +1,5 @@
-//! Tests of the sketch without a store. `tests/suites/redis` compares the commands with a real Redis.
+//! Unit tests for the HyperLogLog sketch, without a store. `tests/suites/redis` compares the
+//! commands with a real Redis.
 
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -88,7 +89,8 @@ fn runs_must_cover_exactly_all_registers() {
     }
 }
 
-/// Mostly close registers and low ranks, so that runs are split and joined.
+/// Generates `(index, rank)` updates. Most use nearby registers and low ranks, so that runs are
+/// split and merged.
 fn register_updates() -> impl Strategy<Value = Vec<(usize, u8)>> {
     let index = prop_oneof![0..20_usize, 0..REGISTER_COUNT, REGISTER_COUNT - 20..REGISTER_COUNT];
     let rank = prop_oneof![50 => 1..4_u8, 1 => 1..=MAX_RANK];

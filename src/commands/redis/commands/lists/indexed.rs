@@ -1,4 +1,5 @@
-//! The commands that address the elements of a list by index. A negative index counts from the back.
+//! The commands that access list elements by index. A negative index counts from the back; a *rank*
+//! always counts from the front.
 
 use raft_state::kv::MapKind::List;
 use raft_state::kv::{AccessRight, Map};
@@ -11,7 +12,7 @@ use crate::redis::notifications::EventClass;
 use crate::redis::reply::ReplyShape;
 use crate::redis::{Args, Reply};
 
-/// The field and the element at an index.
+/// Returns the stored field and the element at `index`.
 fn entry_at(list: Map<'_>, index: i64) -> Option<(&[u8], &[u8])> {
     let rank = if index < 0 { index + list.len() as i64 } else { index };
     list.nth(usize::try_from(rank).ok()?)
@@ -75,7 +76,7 @@ pub(super) fn ltrim(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result 
     let stop = args.next_integer()?;
     let len = keyspace.get_map(&key, List)?.len();
     let retained_ranks = index_range(start, stop, len);
-    // The back goes first, so that the ranks at the front stay valid.
+    // Trim the back first, so that the ranks at the front stay valid.
     keyspace.remove_ranks(&key, List, retained_ranks.end..len)?;
     keyspace.remove_ranks(&key, List, 0..retained_ranks.start)?;
     if len > 0 {

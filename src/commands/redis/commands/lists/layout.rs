@@ -1,19 +1,19 @@
-//! How a list is stored in a map: each element is the value of a field, and that field is its
-//! *position*. This is a stored format.
+//! The storage layout of a list in an ordered map: each element is the value of a field, and the
+//! field encodes the element's *position*. This is a persistent format.
 //!
-//! A position is a sequence of numbers, and positions are ordered like the sections of a book. A
-//! pushed element gets one number, beyond that of its neighbour. Only an element that is inserted
-//! needs more: between 5 and 6 comes 5.0, before that 5.-1, and after it 5.1. So an insertion moves
-//! no other element.
+//! A position is a sequence of numbers, and positions are ordered like the section numbers of a
+//! book. A pushed element gets a single number, just beyond its neighbour's. Only an element
+//! inserted in the middle needs more: 5.0 comes between 5 and 6, 5.-1 before 5.0, and 5.1 after it.
+//! An insertion therefore doesn't move other elements.
 //!
-//! Each number is encoded as a head byte and its `n` lowest bytes, big-endian:
+//! Each number is encoded as a header byte followed by its `n` lowest bytes, big-endian:
 //!
 //! ```text
 //! number >= 0:  0x80 + n | n bytes       0 = 80      255 = 81 ff
 //! number <  0:  0x7f - n | n bytes      -1 = 7f     -257 = 7d fe ff
 //! ```
 //!
-//! `n` is as small as possible, so the encoded bytes sort in the order of the numbers.
+//! `n` is as small as possible, so the encoded bytes sort in numeric order.
 
 use std::iter;
 use std::ops::Range;
@@ -26,25 +26,25 @@ use crate::redis::commands::pop::CollectionEnd;
 use crate::redis::error::Result;
 use crate::redis::keyspace::Keyspace;
 
-/// The head bytes of the numbers 0 and -1.
+/// The header bytes of the numbers 0 and -1.
 const NON_NEGATIVE_HEADER: u8 = 0x80;
 const NEGATIVE_HEADER: u8 = 0x7f;
 
 /// If an inserted element's position has more numbers than this, its neighbours are renumbered.
 const MAX_DEPTH: usize = 16;
 
-/// A renumbering covers at most 2^`MAX_HEIGHT` elements with at most this many bytes, so that it
-/// fits an entry of the log.
+/// A renumbering covers at most 2^`MAX_HEIGHT` elements and `MAX_RENUMBERED_BYTES` bytes, so that
+/// it fits in one log entry.
 const MAX_HEIGHT: usize = 14;
 const MAX_RENUMBERED_BYTES: usize = 1 << 20;
 
-/// The work of finding both ends of a section in the map.
+/// The work budget cost of finding both ends of a section in the map.
 const SECTION_STEPS: usize = 8;
 
 fn encode_position(position: &[i64]) -> Vec<u8> {
     let mut field = Vec::new();
     for &number in position {
-        // Leading bytes that only repeat the sign are left out.
+        // Leading bytes that only extend the sign are omitted.
         let sign_bits = if number < 0 { number.leading_ones() } else { number.leading_zeros() };
         let skipped_bytes = sign_bits as usize / 8;
         let bytes = &number.to_be_bytes()[skipped_bytes..];
@@ -66,7 +66,7 @@ fn decode_position(field: &[u8]) -> impl Iterator<Item = i64> {
         let is_negative = header <= NEGATIVE_HEADER;
         let length =
             if is_negative { NEGATIVE_HEADER - header } else { header - NON_NEGATIVE_HEADER };
-        // Beginning with all bits set restores the leading bytes of a negative number.
+        // Starting with all bits set sign-extends a negative number.
         let mut number: i64 = if is_negative { -1 } else { 0 };
         for byte in bytes.by_ref().take(length.into()) {
             number = (number << 8) | i64::from(byte);
@@ -75,16 +75,18 @@ fn decode_position(field: &[u8]) -> impl Iterator<Item = i64> {
     })
 }
 
-/// A position as text, such as `5.-1`. `None` if these bytes are no position.
+/// Formats an encoded position, for example as `5.-1`. Returns `None` if `field` is not a valid
+/// position.
 pub(in crate::redis) fn format_position(field: &[u8]) -> Option<String> {
     let position: Vec<i64> = decode_position(field).collect();
     let numbers: Vec<String> = position.iter().map(i64::to_string).collect();
     (!field.is_empty() && encode_position(&position) == field).then(|| numbers.join("."))
 }
 
-/// A short position between those in two fields. An empty field stands for an end of the list.
+/// Returns a short position between the encoded positions `before` and `after`. An empty slice
+/// represents an end of the list.
 ///
-/// For example, between 5 and 9 it is 7, between 5 and 6 it is 5.0, and between 5.0 and 6 it is 5.1.
+/// For example, the result is 7 between 5 and 9, 5.0 between 5 and 6, and 5.1 between 5.0 and 6.
 fn position_between(before: &[u8], after: &[u8]) -> Vec<i64> {
     let mut before = decode_position(before);
     let mut after = decode_position(after);
@@ -99,7 +101,7 @@ fn position_between(before: &[u8], after: &[u8]) -> Vec<i64> {
                 // No number lies between these two, so go one level deeper.
                 position.push(low);
                 if low != high {
-                    // The position is less than `after` already, whatever numbers follow.
+                    // The position is already less than `after`, whatever numbers follow.
                     after = decode_position(&[]);
                 }
             }
@@ -109,7 +111,7 @@ fn position_between(before: &[u8], after: &[u8]) -> Vec<i64> {
     position
 }
 
-/// Inserts an element so that `rank` elements are before it.
+/// Inserts `element` so that `rank` elements precede it.
 pub(super) fn insert(
     keyspace: &mut Keyspace<'_>,
     key: &[u8],
@@ -128,16 +130,16 @@ pub(super) fn insert(
     Ok(())
 }
 
-/// The elements whose positions begin with the same numbers.
+/// The elements whose positions share a prefix.
 struct ListSection {
-    /// Those numbers, encoded.
+    /// The shared prefix, encoded.
     prefix: Vec<u8>,
     ranks: Range<usize>,
 }
 
-/// The smallest section around a position that has few elements for its height. The height is how
-/// many numbers of the position the section's prefix leaves out, and "few" means at most 2^height. The position
-/// must have more than `MAX_HEIGHT` numbers.
+/// Returns the smallest section around `position` that is sparse, meaning that it has at most
+/// 2^height elements. A section's height is the count of trailing numbers of `position` that its
+/// prefix omits. `position` must have more than `MAX_HEIGHT` numbers.
 fn find_sparse_section(list: Map<'_>, position: &[i64]) -> Option<ListSection> {
     (2..=MAX_HEIGHT).find_map(|height| {
         let prefix = encode_position(&position[..position.len() - height]);
@@ -147,15 +149,15 @@ fn find_sparse_section(list: Map<'_>, position: &[i64]) -> Option<ListSection> {
     })
 }
 
-/// Shortens a position that has grown long because insertions went between the latest two again and
-/// again.
+/// Shortens a position that has grown long through repeated insertions between the two most
+/// recently inserted elements.
 ///
-/// As in a scapegoat tree, it flattens a sparse section: the elements of the section `5` become 5,
-/// 5.0, 5.1 and so on. So an insertion renumbers a logarithmic number of elements on average.
+/// As in a scapegoat tree, this flattens a sparse section: the elements of section `5` become 5,
+/// 5.0, 5.1 and so on. On average, an insertion renumbers a logarithmic number of elements.
 fn renumber_around(keyspace: &mut Keyspace<'_>, key: &[u8], position: &[i64]) -> Result<()> {
     let list = keyspace.get_map(key, List)?;
     keyspace.charge_steps(SECTION_STEPS * MAX_HEIGHT)?;
-    // A long position only wastes memory, so it may stay if no section is suitable.
+    // A long position only wastes memory, so it can be left as is if no section is suitable.
     let Some(ListSection { prefix, ranks }) = find_sparse_section(list, position) else {
         return Ok(());
     };
@@ -170,7 +172,8 @@ fn renumber_around(keyspace: &mut Keyspace<'_>, key: &[u8], position: &[i64]) ->
         fields.map(|(_, element)| keyspace.copy_bytes(element)).collect::<Result<Vec<_>>>()?;
     let Some((first, rest)) = elements.split_first() else { return Ok(()) };
 
-    // The first element moves before the others are removed: a key is deleted with its last field.
+    // Write the first element before removing the rest, because removing the last field would
+    // delete the key.
     keyspace.set_field(key, List, &prefix, first)?;
     let ranks = keyspace.get_map(key, List)?.prefix_ranks(&prefix);
     keyspace.remove_ranks(key, List, ranks.start + 1..ranks.end)?;
@@ -181,7 +184,7 @@ fn renumber_around(keyspace: &mut Keyspace<'_>, key: &[u8], position: &[i64]) ->
     Ok(())
 }
 
-/// Removes up to `count` elements at an end, and returns them, the outermost first.
+/// Removes up to `count` elements from `end`, and returns them in pop order.
 pub(super) fn pop(
     keyspace: &mut Keyspace<'_>,
     key: &[u8],

@@ -1,4 +1,4 @@
-//! The commands for lists. [`layout`] says how a list is stored in a map.
+//! The list commands. [`layout`] describes how a list is stored in a map.
 
 mod indexed;
 pub(super) mod layout;
@@ -8,8 +8,8 @@ mod search;
 use super::pop::ALL_BUT_LAST;
 use crate::redis::table::{CommandSpec, KeySpec, ONE_KEY, TWO_KEYS, blocking, read, write};
 
-/// A row has the name, the [arity](CommandSpec::arity), which words are keys, the handler, the usage and
-/// a summary.
+/// The command table. Each row lists the name, [arity](CommandSpec::arity), key positions, handler,
+/// usage and summary.
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[CommandSpec] = &[
     blocking("blmove", 6, TWO_KEYS, queue::lmove, (

@@ -14,7 +14,7 @@ use crate::redis::{ArgError, Args, Reply, WaitCondition};
 
 const LEFT_RIGHT: EndNames = EndNames { front: "LEFT", back: "RIGHT" };
 
-/// The names of the keyspace notifications.
+/// The event names for keyspace notifications.
 const PUSH_EVENTS: EndNames = EndNames { front: "lpush", back: "rpush" };
 const POP_EVENTS: EndNames = EndNames { front: "lpop", back: "rpop" };
 
@@ -45,7 +45,7 @@ pub(super) fn rpushx(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result
     push(keyspace, args, CollectionEnd::Back, IfAbsent::Skip)
 }
 
-/// Pushes the elements one after the other, and replies with the new length.
+/// Pushes the elements in order, and replies with the new length.
 fn push(
     keyspace: &mut Keyspace<'_>,
     args: &mut Args<'_>,
@@ -82,7 +82,7 @@ pub(super) fn rpop(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
     pop(keyspace, args, CollectionEnd::Back, "rpop")
 }
 
-/// Without a count the reply is one element, and with a count an array.
+/// Replies with a single element, or with an array if a count is given.
 fn pop(
     keyspace: &mut Keyspace<'_>,
     args: &mut Args<'_>,
@@ -152,7 +152,7 @@ fn pop_multiple(keyspace: &mut Keyspace<'_>, request: &PopRequest) -> Result {
     })
 }
 
-/// A request to pop an element from one list and push it to another, or to the same.
+/// A request to pop an element from one list and push it onto another, which may be the same list.
 struct MoveRequest {
     source: Bytes,
     destination: Bytes,
@@ -162,7 +162,7 @@ struct MoveRequest {
 
 /// `LMOVE source destination LEFT|RIGHT LEFT|RIGHT`
 ///
-/// `BLMOVE` is the same, with a timeout as its last word.
+/// Also handles `BLMOVE`, which has a timeout as its last argument.
 pub(super) fn lmove(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
     let source = args.next_key()?;
     let destination = args.next_key()?;
@@ -174,7 +174,7 @@ pub(super) fn lmove(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result 
 
 /// `RPOPLPUSH source destination`
 ///
-/// `BRPOPLPUSH` is the same, with a timeout as its last word.
+/// Also handles `BRPOPLPUSH`, which has a timeout as its last argument.
 pub(super) fn rpoplpush(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
     let source = args.next_key()?;
     let destination = args.next_key()?;
@@ -184,8 +184,8 @@ pub(super) fn rpoplpush(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Res
     move_element(keyspace, request, timeout_arg)
 }
 
-/// Moves an element, and replies with it. If there is none, a request with a timeout lets its
-/// client wait.
+/// Moves an element and replies with it. If no element is available, a request with a timeout
+/// blocks its client.
 fn move_element(
     keyspace: &mut Keyspace<'_>,
     request: MoveRequest,
@@ -199,7 +199,7 @@ fn move_element(
     keyspace.check_permission(AccessRight::Write, &destination)?;
     let source_list = keyspace.get_map(&source, List)?;
     let element = match from.iterate(source_list.iter()).next() {
-        // Clients that are blocked on the source already come first.
+        // Clients that are already blocked on the source take priority.
         Some((_, element)) if keyspace.has_unclaimed_element(&source, source_list) => element,
         _ if timeout_arg.is_none() => return Ok(Reply::Null),
         _ => {

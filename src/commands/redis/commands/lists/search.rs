@@ -15,18 +15,19 @@ use crate::redis::{ArgError, Args, Reply};
 
 const UNLIMITED: usize = usize::MAX;
 
-/// A linear search.
+/// A linear search from one end of a list.
 struct ListSearch<'a> {
     target: &'a [u8],
     from: CollectionEnd,
-    /// The search ends after it has compared so many elements.
+    /// The search stops after comparing this many elements.
     max_comparisons: usize,
-    /// It also ends when it has found so many.
+    /// The search stops after finding this many matches.
     max_matches: usize,
 }
 
 impl ListSearch<'_> {
-    /// The ranks of the matches, in the order in which they were found.
+    /// Returns the ranks (indexes from the front) of the matches, in the order in which they were
+    /// found.
     fn find_matches(&self, keyspace: &Keyspace<'_>, list: Map<'_>) -> Result<Vec<usize>> {
         let ranks = self.from.ranks(self.max_comparisons, list.len());
         let elements = self.from.iterate(list.range(ranks.clone()));
@@ -45,14 +46,15 @@ impl ListSearch<'_> {
     }
 }
 
-/// A negative count or rank asks for a search from the back.
+/// A negative count or rank selects a search from the back.
 const fn starting_end(signed_count: i64) -> CollectionEnd {
     if signed_count < 0 { CollectionEnd::Back } else { CollectionEnd::Front }
 }
 
 /// `LINSERT key BEFORE|AFTER pivot element`
 ///
-/// Replies with the new length, with 0 if the list doesn't exist, or with -1 if it lacks the pivot.
+/// Replies with the new length, with 0 if the list doesn't exist, or with -1 if the pivot is not
+/// found.
 pub(super) fn linsert(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
     let key = args.next_key()?;
     let side = CollectionEnd::parse(args, EndNames { front: "BEFORE", back: "AFTER" })?;
@@ -93,8 +95,8 @@ pub(super) fn lrem(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
     };
     let mut ranks = search.find_matches(keyspace, list)?;
     ranks.sort_unstable();
-    // A run of neighbours is removed as one change. The last run goes first, so that the other
-    // ranks stay valid.
+    // Each run of adjacent matches is removed as one range. Runs are removed from back to front, so
+    // that the remaining ranks stay valid.
     for run in ranks.chunk_by(|rank, next| rank + 1 == *next).rev() {
         keyspace.remove_ranks(&key, List, run[0]..run[0] + run.len())?;
     }
@@ -105,10 +107,10 @@ pub(super) fn lrem(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
 }
 
 struct LposOptions {
-    /// `RANK`: the number of the first match that is reported. 1 is the first from the front, -1
+    /// `RANK`: the first match to report. 1 is the first match from the front, and -1 the first
     /// from the back.
     first_match: i64,
-    /// `COUNT`: how many matches are reported. With this option the reply is an array.
+    /// `COUNT`: the number of matches to report. With this option, the reply is an array.
     count: Option<usize>,
     /// `MAXLEN`
     max_comparisons: usize,
@@ -155,7 +157,7 @@ pub(super) fn lpos(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
     let list = keyspace.get_map(&key, List)?;
     let mut indexes = Vec::new();
     for rank in search.find_matches(keyspace, list)?.into_iter().skip(skipped_matches) {
-        // Charge each index to the budget for replies, like an empty element.
+        // Charge each index to the reply budget as if it were an empty element.
         keyspace.copy_bytes(&[])?;
         indexes.push(Reply::count(rank));
     }

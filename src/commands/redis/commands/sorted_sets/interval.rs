@@ -1,4 +1,4 @@
-//! Parses the two words that bound a range of a sorted set, and finds the members between them.
+//! Parses the two bounds of a sorted set range, and finds the members between them.
 //!
 //! | Order | Included | Excluded | Unbounded |
 //! |---|---|---|---|
@@ -21,12 +21,12 @@ use crate::redis::{ArgError, parse_integer};
 pub(super) enum RangeKind {
     Rank,
     Score,
-    /// The bytes of the members.
+    /// The members themselves, compared bytewise.
     Lex,
 }
 
 pub(super) enum MemberInterval {
-    /// Both are included, and a negative one counts from the back.
+    /// Both indexes are inclusive. A negative index counts from the back.
     Indexes {
         first: i64,
         last: i64,
@@ -38,7 +38,7 @@ pub(super) enum MemberInterval {
 }
 
 impl MemberInterval {
-    /// Parses two bounds. The first word is the one that is nearer to the end `from`.
+    /// Parses two bounds, given in iteration order: `start` is the bound closer to the end `from`.
     pub(super) fn parse(
         [start, stop]: &[Bytes; 2],
         range_kind: RangeKind,
@@ -57,7 +57,8 @@ impl MemberInterval {
             RangeKind::Score => IntervalBound::parse_score,
             RangeKind::Lex => IntervalBound::parse_member,
         };
-        // To exclude its own value, a minimum lies after the members with that value, and a maximum before them.
+        // An exclusive minimum lies after the members equal to it, and an exclusive maximum before
+        // them.
         let min =
             parse_bound(min, if is_exclusive(min) { BoundSide::After } else { BoundSide::Before })?;
         let max =
@@ -65,7 +66,7 @@ impl MemberInterval {
         Ok(MemberInterval::Between { min, max })
     }
 
-    /// The ranks of the members within it.
+    /// Returns the ranks of the members in the interval.
     pub(super) fn ranks(&self, members: SortedSetView<'_>) -> Range<usize> {
         match self {
             MemberInterval::Indexes { first, last } => index_range(*first, *last, members.len()),
@@ -82,7 +83,8 @@ fn is_exclusive(arg: &[u8]) -> bool {
     arg.starts_with(b"(")
 }
 
-/// Parses an index that counts from this end, and converts it to one that counts from the front.
+/// Parses an index that counts from the end `from`, and converts it to an index in front-to-back
+/// order.
 fn parse_index(arg: &[u8], from: CollectionEnd) -> Result<i64> {
     let index = parse_integer(arg).ok_or(ArgError::NotAnInteger)?;
     Ok(match from {
@@ -103,7 +105,7 @@ pub(super) enum IntervalBound {
 impl IntervalBound {
     fn parse_score(arg: &Bytes, side: BoundSide) -> Result<IntervalBound> {
         let text = arg.strip_prefix(b"(").unwrap_or(arg);
-        // Unlike a member's score, a bound may be empty, begin with spaces, or overflow.
+        // Unlike a member's score, a bound may be empty, have leading whitespace, or overflow.
         let score = match str::from_utf8(text.trim_ascii_start()) {
             _ if text.is_empty() => Some(0.0),
             Ok(text) => text.parse::<f64>().ok(),
@@ -124,7 +126,7 @@ impl IntervalBound {
         }
     }
 
-    /// How many members are before it.
+    /// Returns the number of members before this bound.
     fn rank(&self, members: SortedSetView<'_>) -> usize {
         match self {
             IntervalBound::Score(score, side) => members.score_rank(*score, *side),
@@ -135,7 +137,7 @@ impl IntervalBound {
     }
 }
 
-/// How many members are before the boundary on one side of the name `bound`.
+/// Returns the number of members before the boundary on the given `side` of the member `bound`.
 fn lexicographic_rank(members: SortedSetView<'_>, bound: &[u8], side: BoundSide) -> usize {
     let member_at = |rank: usize| members.range(rank..rank + 1).next().unwrap_or_default();
     let (_, lowest_score) = member_at(0);
@@ -143,8 +145,8 @@ fn lexicographic_rank(members: SortedSetView<'_>, bound: &[u8], side: BoundSide)
     if lowest_score == highest_score {
         return members.rank(lowest_score, bound, side);
     }
-    // Redis promises nothing if the scores differ, but it finds the right place if they rise with
-    // the names. A binary search does that, too.
+    // Redis leaves the result unspecified if the scores differ, but it finds the right position if
+    // score order agrees with lexicographic order. So does a binary search.
     let mut low = 0;
     let mut high = members.len();
     while low < high {

@@ -1,15 +1,17 @@
-//! How a sorted set is stored in a map. This is a stored format. Each member has two fields:
+//! The storage layout of a sorted set in an ordered map. This is a persistent format. Each member
+//! has two fields:
 //!
 //! | Index | Field | Value |
 //! |---|---|---|
 //! | by member | `m`, 3 bytes of the member's hash, member | score |
 //! | by score | `s`, score, member | empty |
 //!
-//! So the second half of the map has the members in the order of the set. The *rank* of a member is
-//! the number of members before it.
+//! The second half of the map, the score index, therefore lists the members in sorted order. The
+//! *rank* of a member is the number of members before it.
 //!
-//! A score is the 8 bytes of an `f64`, big-endian, with the sign bit inverted, or all bits if it is
-//! negative. These bytes sort in the order of the numbers. -0 is stored as 0.
+//! A score is encoded as the 8 big-endian bytes of an `f64`, with the sign bit inverted, or with
+//! all bits inverted if the score is negative. The encoded bytes sort in numeric order. -0 is
+//! stored as 0.
 
 use std::ops::Range;
 
@@ -45,7 +47,7 @@ fn encode_score(score: f64) -> u64 {
     if score < 0.0 { !score.to_bits() } else { score.to_bits() | SIGN_BIT }
 }
 
-/// The score at the beginning of these bytes; 0 if they are too few.
+/// Decodes the score at the start of `bytes`. Returns 0 if `bytes` is too short.
 pub(in crate::redis) fn decode_score(bytes: &[u8]) -> f64 {
     let Some(encoded) = bytes.first_chunk() else { return 0.0 };
     let encoded = u64::from_be_bytes(*encoded);
@@ -61,19 +63,19 @@ fn score_field(encoded_score: u64, member: &[u8]) -> Vec<u8> {
     [SCORE_INDEX_PREFIX, &encoded_score.to_be_bytes(), member].concat()
 }
 
-/// Whether a field has the form of those in the index by score.
+/// Returns whether `field` has the layout of a score index field.
 pub(in crate::redis) fn is_score_field(field: &[u8]) -> bool {
     field.starts_with(SCORE_INDEX_PREFIX) && field.len() >= SCORE_INDEX_PREFIX.len() + SCORE_BYTES
 }
 
-/// The member and the score in a field of the index by score.
+/// Returns the member and the score in a score index field.
 pub(super) fn parse_score_field(field: &[u8]) -> (&[u8], f64) {
     let score_and_member = field.get(SCORE_INDEX_PREFIX.len()..).unwrap_or_default();
     let member = score_and_member.get(SCORE_BYTES..).unwrap_or_default();
     (member, decode_score(score_and_member))
 }
 
-/// Lists the members in these fields of the index by score.
+/// Describes a reply that lists the members in the score index fields at `ranks`.
 pub(super) fn member_listing(ranks: RankSelection, with_scores: bool) -> Listing {
     if with_scores {
         Listing { shape: ReplyShape::Pairs, ranks, to_item: scored_member_item }
@@ -92,7 +94,7 @@ fn member_item<'a>(field: &'a [u8], _value: &'a [u8]) -> ReplyItem<'a> {
     ReplyItem::Bulk(member)
 }
 
-/// The members of a sorted set, for reading. There are none if the key is absent.
+/// A read-only view of a sorted set. It is empty if the key doesn't exist.
 #[derive(Clone, Copy)]
 pub(super) struct SortedSetView<'a>(pub(super) Map<'a>);
 
@@ -101,7 +103,8 @@ impl<'a> SortedSetView<'a> {
         keyspace.get_map(key, SortedSet).map(SortedSetView)
     }
 
-    /// The number of members, which is also where the index by score begins in the map.
+    /// Returns the number of members, which is also the position at which the score index starts in
+    /// the map.
     pub(super) fn len(self) -> usize {
         self.0.len() / 2
     }
@@ -110,7 +113,7 @@ impl<'a> SortedSetView<'a> {
         self.0.get(&member_field(member)).map(decode_score)
     }
 
-    /// How many members are before the boundary on one side of this member with this score.
+    /// Returns the number of members before the boundary on the given `side` of `(score, member)`.
     pub(super) fn rank(self, score: f64, member: &[u8], side: BoundSide) -> usize {
         let field = score_field(encode_score(score), member);
         let rank_in_map = match side {
@@ -120,7 +123,8 @@ impl<'a> SortedSetView<'a> {
         rank_in_map.saturating_sub(self.len())
     }
 
-    /// How many members are before the boundary on one side of all members with this score.
+    /// Returns the number of members before the boundary on the given `side` of all members with
+    /// `score`.
     pub(super) fn score_rank(self, score: f64, side: BoundSide) -> usize {
         let encoded = match side {
             BoundSide::Before => encode_score(score),
@@ -131,7 +135,7 @@ impl<'a> SortedSetView<'a> {
         rank_in_map.saturating_sub(self.len())
     }
 
-    /// The members of these ranks, with their scores.
+    /// Iterates over the members at `ranks`, with their scores.
     pub(super) fn range(
         self,
         ranks: Range<usize>,
@@ -140,12 +144,12 @@ impl<'a> SortedSetView<'a> {
         fields.map(|(field, _)| parse_score_field(field))
     }
 
-    /// Where the members of these ranks are in the map's index by score.
+    /// Converts member ranks to the positions of their score index fields in the map.
     pub(super) fn score_field_ranks(self, ranks: &Range<usize>) -> Range<usize> {
         self.len() + ranks.start..self.len() + ranks.end
     }
 
-    /// Copies the members of these ranks, beginning at one end.
+    /// Copies the members at `ranks`, starting at the end `from`.
     pub(super) fn copy_range(
         self,
         keyspace: &Keyspace<'_>,
@@ -160,7 +164,8 @@ impl<'a> SortedSetView<'a> {
     }
 }
 
-/// The members in order, without the first `offset` ones, as [elements](crate::redis::elements).
+/// Iterates over the members in order as [elements](crate::redis::elements), skipping the first
+/// `offset`.
 pub(in crate::redis) fn scored_members(
     map: Map<'_>,
     offset: usize,
@@ -172,7 +177,7 @@ pub(in crate::redis) fn scored_members(
         .map(|(member, score)| vec![Bytes::copy_from_slice(member), format_double(score).into()])
 }
 
-/// Gives a member a new score. `old_score` is `None` if the member is new.
+/// Sets a member's score. `old_score` is `None` if the member is new.
 pub(super) fn set_score(
     keyspace: &mut Keyspace<'_>,
     key: &[u8],
@@ -196,7 +201,7 @@ pub(super) fn remove(keyspace: &mut Keyspace<'_>, key: &[u8], member: &[u8]) -> 
     keyspace.remove_field(key, SortedSet, &member_field(member))
 }
 
-/// Removes the members of these ranks, which must exist.
+/// Removes the members at `ranks`, which must be in bounds.
 pub(super) fn remove_ranks(
     keyspace: &mut Keyspace<'_>,
     key: &[u8],
@@ -208,7 +213,7 @@ pub(super) fn remove_ranks(
         return Ok(());
     }
     let removed = members.copy_range(keyspace, ranks.clone(), CollectionEnd::Front)?;
-    // The members are neighbours in the index by score, but scattered in the index by member.
+    // The members are adjacent in the score index, but scattered across the member index.
     let score_field_ranks = members.score_field_ranks(&ranks);
     keyspace.remove_ranks(key, SortedSet, score_field_ranks)?;
     for (member, _) in removed {
@@ -217,7 +222,7 @@ pub(super) fn remove_ranks(
     Ok(())
 }
 
-/// Replaces a key of any type with a sorted set of these members, which must be distinct.
+/// Replaces a key of any type with a sorted set of `members`, which must be distinct.
 pub(super) fn replace(
     keyspace: &mut Keyspace<'_>,
     key: &[u8],

@@ -1,4 +1,4 @@
-//! The commands that add, remove or look up single members of a sorted set.
+//! The commands that add, remove or look up individual members of a sorted set.
 
 use bytes::Bytes;
 use raft_state::kv::AccessRight;
@@ -32,7 +32,8 @@ struct ZaddOptions {
 }
 
 impl ZaddOptions {
-    /// Consumes options up to the first word that isn't one, and adds them to those that are set.
+    /// Consumes the leading option flags, and sets them in addition to the flags that are already
+    /// set.
     fn parse_flags(&mut self, args: &mut Args<'_>) {
         loop {
             if args.consume_option("NX") {
@@ -53,7 +54,8 @@ impl ZaddOptions {
         }
     }
 
-    /// Checks that the options suit each other and the number of words that follow them.
+    /// Checks that the options are compatible with each other and with the number of remaining
+    /// arguments.
     fn validate(&self, remaining_args: usize) -> Result<()> {
         if remaining_args == 0 || !remaining_args.is_multiple_of(2) {
             return Err(ArgError::Syntax.into());
@@ -77,7 +79,7 @@ impl ZaddOptions {
         Ok(())
     }
 
-    /// The score that a member gets; `None` if the options leave it alone.
+    /// Returns the member's new score, or `None` if the options prevent the update.
     fn new_score(&self, old_score: Option<f64>, score_arg: f64) -> Result<Option<f64>> {
         let Some(old_score) = old_score else {
             return Ok(if self.only_existing { None } else { Some(score_arg) });
@@ -89,7 +91,7 @@ impl ZaddOptions {
         {
             return Ok(None);
         }
-        // That is the sum of both infinities.
+        // NaN results from `inf + -inf`.
         if new_score.is_nan() {
             return Err(CommandError::generic("resulting score is not a number (NaN)"));
         }
@@ -123,7 +125,7 @@ fn add_members(
 
     let mut count = 0;
     let mut has_changed = false;
-    // The reply with `INCR`, which allows only one member.
+    // The reply for `INCR`, which allows only one member.
     let mut last_score = None;
     for (score_arg, member) in pairs {
         keyspace.charge_visit(member.len())?;
@@ -212,7 +214,7 @@ pub(super) fn zrevrank(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Resu
     reply_with_rank(keyspace, args, CollectionEnd::Back, "zrevrank")
 }
 
-/// Replies with the number of members between this end and the requested member.
+/// Replies with the rank of the requested member, counted from `end`.
 fn reply_with_rank(
     keyspace: &Keyspace<'_>,
     args: &mut Args<'_>,

@@ -1,4 +1,4 @@
-//! The commands for sorted sets. [`layout`] says how a sorted set is stored in a map.
+//! The sorted set commands. [`layout`] describes how a sorted set is stored in a map.
 
 mod interval;
 pub(super) mod layout;
@@ -14,8 +14,8 @@ use crate::redis::Reply;
 use crate::redis::table::KeySpec::{Counted, DestinationAndCounted};
 use crate::redis::table::{CommandSpec, ONE_KEY, TWO_KEYS, blocking, read, write};
 
-/// A row has the name, the [arity](CommandSpec::arity), which words are keys, the handler, the usage and
-/// a summary.
+/// The command table. Each row lists the name, [arity](CommandSpec::arity), key positions, handler,
+/// usage and summary.
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[CommandSpec] = &[
     blocking("bzmpop", -5, Counted(2), queue::bzmpop, (
@@ -112,7 +112,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
     )),
 ];
 
-/// The reply of a command that has the option `WITHSCORES`.
+/// Builds the reply of a command that supports `WITHSCORES`.
 fn members_reply(members: Vec<ScoredMember>, with_scores: bool) -> Reply {
     if with_scores {
         return pairs_reply(members);
@@ -120,7 +120,7 @@ fn members_reply(members: Vec<ScoredMember>, with_scores: bool) -> Reply {
     Reply::Array(members.into_iter().map(|(member, _)| Reply::Bulk(member)).collect())
 }
 
-/// The members with their scores.
+/// Builds a reply of member-score pairs.
 fn pairs_reply(members: Vec<ScoredMember>) -> Reply {
     let pairs =
         members.into_iter().map(|(member, score)| (Reply::Bulk(member), Reply::Double(score)));

@@ -1,4 +1,4 @@
-//! The commands that pop the members with the lowest or the highest scores.
+//! The commands that pop the members with the lowest or highest scores from a sorted set.
 
 use raft_state::kv::MapKind::SortedSet;
 
@@ -13,10 +13,10 @@ use crate::redis::{ArgError, Args, Reply};
 
 const MIN_MAX: EndNames = EndNames { front: "MIN", back: "MAX" };
 
-/// The names of the keyspace notifications.
+/// The event names for keyspace notifications.
 const POP_EVENTS: EndNames = EndNames { front: "zpopmin", back: "zpopmax" };
 
-/// Removes up to `count` members at an end, and returns them, the outermost first.
+/// Removes up to `count` members from `end`, and returns them in pop order.
 fn pop_members(
     keyspace: &mut Keyspace<'_>,
     key: &[u8],
@@ -37,7 +37,7 @@ fn to_reply_pair((member, score): ScoredMember) -> [Reply; 2] {
     [Reply::Bulk(member), Reply::Double(score)]
 }
 
-/// Pops one member, and returns `[member, score]`; nothing if the set is empty.
+/// Pops one member and returns `[member, score]`, or an empty vector if the set is empty.
 fn pop_one(keyspace: &mut Keyspace<'_>, key: &[u8], end: CollectionEnd) -> Result<Vec<Reply>> {
     let popped = pop_members(keyspace, key, end, 1)?;
     Ok(popped.into_iter().flat_map(to_reply_pair).collect())

@@ -122,34 +122,36 @@ fn reply_with_range(keyspace: &Keyspace<'_>, args: &mut Args<'_>, syntax: RangeS
     keyspace.listing_reply(&query.key, members.0, layout::member_listing(ranks, query.with_scores))
 }
 
-/// Which options of `ZRANGE` a command has.
+/// Which `ZRANGE` options a command accepts.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum RangeSyntax {
-    /// All of them.
+    /// All options.
     Zrange,
-    /// All but `WITHSCORES`.
+    /// All options except `WITHSCORES`.
     ZrangeStore,
-    /// An older command, whose name takes the place of `BYSCORE`, `BYLEX` and `REV`.
+    /// A legacy command, such as `ZREVRANGEBYSCORE`, whose name replaces the options `BYSCORE`,
+    /// `BYLEX` and `REV`.
     Legacy(RangeKind, CollectionEnd),
 }
 
 struct RangeQuery {
     key: Bytes,
     interval: MemberInterval,
-    /// The end at which the reply begins.
+    /// The end at which the reply starts.
     from: CollectionEnd,
     with_scores: bool,
-    /// `LIMIT`: how many members of the interval are skipped, and how many are taken then.
+    /// `LIMIT`: the number of members in the interval to skip, and the number to return after them.
     offset: usize,
     count: usize,
 }
 
 impl RangeQuery {
-    /// Parses the words of `ZRANGE`.
+    /// Parses the arguments of `ZRANGE` or one of its variants.
     fn parse(args: &mut Args<'_>, syntax: RangeSyntax) -> Result<RangeQuery> {
         let key = args.next_key()?;
         let bounds = [args.next()?, args.next()?];
-        // `BYSCORE`, `BYLEX` and `REV` are accepted only while these are `None`: once, and not in an older command.
+        // `BYSCORE`, `BYLEX` and `REV` are accepted only while their variable is `None`: at most
+        // once, and never in a legacy command.
         let (mut range_kind, mut from) = match syntax {
             RangeSyntax::Legacy(range_kind, from) => (Some(range_kind), Some(from)),
             RangeSyntax::Zrange | RangeSyntax::ZrangeStore => (None, None),
@@ -191,7 +193,7 @@ impl RangeQuery {
             ));
         }
         let interval = MemberInterval::parse(&bounds, range_kind, from)?;
-        // A negative offset skips all members, and a negative count takes all.
+        // A negative offset skips all members, and a negative count means no limit.
         let offset = usize::try_from(offset).unwrap_or(usize::MAX);
         let count = usize::try_from(count).unwrap_or(usize::MAX);
         Ok(RangeQuery { key, interval, from, with_scores, offset, count })

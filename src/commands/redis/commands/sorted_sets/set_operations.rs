@@ -1,4 +1,4 @@
-//! Unions, intersections and differences of sorted sets. A plain set may be an input, too.
+//! Unions, intersections and differences of sorted sets. Plain sets are also accepted as inputs.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -15,13 +15,13 @@ use crate::redis::error::{CommandError, Result};
 use crate::redis::keyspace::Keyspace;
 use crate::redis::{ArgError, Args, Reply};
 
-/// The work of finding a member in a tree.
+/// The work budget cost of finding a member in a tree.
 const LOOKUP_STEPS: usize = 8;
 
 /// The score of each member of a plain set.
 const PLAIN_SET_SCORE: f64 = 1.0;
 
-/// A member that is still in the store, with its score.
+/// A member borrowed from the store, with its score.
 type MemberRef<'a> = (&'a [u8], f64);
 
 /// `ZUNION numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]`
@@ -90,7 +90,7 @@ fn store_result(
     Ok(Reply::count(members.len()))
 }
 
-/// Copies members out of the store, in the order of a sorted set.
+/// Copies members out of the store, sorted by score and then by member.
 fn sorted_copy(
     keyspace: &Keyspace<'_>,
     mut members: Vec<MemberRef<'_>>,
@@ -103,7 +103,7 @@ fn cmp_by_score_then_member(
     (left_member, left_score): &MemberRef<'_>,
     (right_member, right_score): &MemberRef<'_>,
 ) -> Ordering {
-    // Adding 0 turns -0 into 0, which `total_cmp` would tell apart.
+    // Adding 0 turns -0 into 0; `total_cmp` would otherwise distinguish them.
     let by_score = (left_score + 0.0).total_cmp(&(right_score + 0.0));
     by_score.then_with(|| left_member.cmp(right_member))
 }
@@ -115,7 +115,7 @@ enum SetOpKind {
     Difference,
 }
 
-/// What a command does with the result. That decides which options it has.
+/// What a command does with the result, which determines the options that it accepts.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum OutputMode {
     Reply,
@@ -151,12 +151,12 @@ impl ScoreAggregate {
     }
 }
 
-/// In Redis, infinity times 0 and the sum of both infinities count as 0.
+/// Redis treats `inf * 0` and `inf + -inf` as 0.
 fn nan_as_zero(score: f64) -> f64 {
     if score.is_nan() { 0.0 } else { score }
 }
 
-/// A sorted set or plain set, and the factor for its scores.
+/// An input sorted set or plain set, with the weight by which its scores are multiplied.
 struct WeightedSet<'a> {
     map: Map<'a>,
     weight: f64,
@@ -171,7 +171,7 @@ impl<'a> WeightedSet<'a> {
         Ok(WeightedSet { map, weight: 1.0 })
     }
 
-    /// `None` for a plain set.
+    /// Returns `None` for a plain set.
     fn as_sorted_set(&self) -> Option<SortedSetView<'a>> {
         (self.map.kind() == MapKind::SortedSet).then_some(SortedSetView(self.map))
     }
@@ -180,7 +180,7 @@ impl<'a> WeightedSet<'a> {
         self.map.element_count()
     }
 
-    /// The members with their weighted scores.
+    /// Iterates over the members with their weighted scores.
     fn members(&self) -> impl Iterator<Item = MemberRef<'a>> {
         let members: Box<dyn Iterator<Item = MemberRef<'a>> + 'a> = match self.as_sorted_set() {
             Some(members) => Box::new(members.range(0..members.len())),
@@ -193,7 +193,7 @@ impl<'a> WeightedSet<'a> {
         members.map(|(member, score)| (member, nan_as_zero(score * self.weight)))
     }
 
-    /// The weighted score of a member.
+    /// Returns the weighted score of `member`, or `None` if the set doesn't contain it.
     fn score(&self, keyspace: &Keyspace<'_>, member: &[u8]) -> Result<Option<f64>> {
         charge_lookup(keyspace, member)?;
         let score = match self.as_sorted_set() {
@@ -211,16 +211,16 @@ fn charge_lookup(keyspace: &Keyspace<'_>, member: &[u8]) -> Result<()> {
 
 struct SetOpQuery<'a> {
     operation: SetOpKind,
-    /// There is at least one.
+    /// Never empty.
     inputs: Vec<WeightedSet<'a>>,
     aggregate: ScoreAggregate,
     with_scores: bool,
-    /// An intersection ends when it has this many members, unless this is 0.
+    /// An intersection stops once it has this many members. 0 means no limit.
     limit: usize,
 }
 
 impl<'a> SetOpQuery<'a> {
-    /// Parses `numkeys key [key ...]` and the options, and looks the keys up.
+    /// Parses `numkeys key [key ...]` and the options, and looks up the keys.
     fn parse(
         keyspace: &'a Keyspace<'_>,
         args: &mut Args<'_>,
@@ -278,7 +278,7 @@ impl<'a> SetOpQuery<'a> {
         Ok(())
     }
 
-    /// The members of the result, in no particular order.
+    /// Returns the members of the result, in no particular order.
     fn evaluate(&self, keyspace: &Keyspace<'_>) -> Result<Vec<MemberRef<'a>>> {
         match self.operation {
             SetOpKind::Union => self.compute_union(keyspace),
@@ -302,8 +302,8 @@ impl<'a> SetOpQuery<'a> {
         Ok(scores.into_iter().collect())
     }
 
-    /// Keeps the members of the first input that all others have, or for a difference, that no
-    /// other has.
+    /// Returns the members of the first input that are in all other inputs (for an intersection) or
+    /// in none of them (for a difference).
     fn filter_first_input(&self, keyspace: &Keyspace<'_>) -> Result<Vec<MemberRef<'a>>> {
         let mut result = Vec::new();
         'members: for (member, mut score) in self.inputs[0].members() {

@@ -1,5 +1,5 @@
-//! `XCLAIM` and `XAUTOCLAIM`, with which a consumer takes over the pending entries of another that
-//! has stalled.
+//! `XCLAIM` and `XAUTOCLAIM`, with which a consumer takes over the pending (delivered but
+//! unacknowledged) entries of a stalled consumer.
 
 use bytes::Bytes;
 
@@ -12,24 +12,24 @@ use crate::redis::error::{CommandError, Result};
 use crate::redis::keyspace::Keyspace;
 use crate::redis::{ArgError, Args, Reply, parse_integer, quote_arg};
 
-/// The `COUNT` of `XAUTOCLAIM`: its default, and the greatest that Redis accepts.
+/// The default `COUNT` of `XAUTOCLAIM`, and the maximum that Redis accepts.
 const DEFAULT_CLAIM_COUNT: usize = 100;
 const MAX_CLAIM_COUNT: i64 = i64::MAX / 16;
 
-/// `XAUTOCLAIM` looks at this many pending entries for each one that it may claim.
+/// `XAUTOCLAIM` examines at most `COUNT` times this many pending entries.
 const ATTEMPTS_PER_CLAIM: usize = 10;
 
 /// The options of a claim, and its results so far.
 #[derive(Default)]
 struct ClaimOperation {
     consumer: Bytes,
-    /// Only an entry that was delivered at least this many milliseconds ago is claimed.
+    /// Only entries delivered at least this many milliseconds ago are claimed.
     min_idle_ms: i64,
-    /// The time of delivery that is recorded.
+    /// The delivery time to record.
     delivered_at: i64,
-    /// `RETRYCOUNT`: replaces the number of deliveries.
+    /// `RETRYCOUNT`: overrides the delivery count.
     delivery_count: Option<i64>,
-    /// `FORCE`: an entry that isn't pending is claimed, too.
+    /// `FORCE`: also claim entries that are not pending.
     force: bool,
     /// `JUSTID`: the reply has only ids, and the claim doesn't count as a delivery.
     ids_only: bool,
@@ -41,14 +41,14 @@ struct ClaimOperation {
 }
 
 impl ClaimOperation {
-    /// Parses `consumer min-idle-time`. `error_message` is the text for an invalid time.
+    /// Parses `consumer min-idle-time`. Fails with `error_message` if the time is invalid.
     fn parse(args: &mut Args<'_>, now: i64, error_message: &'static str) -> Result<ClaimOperation> {
         let consumer = args.next()?;
         let min_idle_ms = read_integer_or(args, error_message)?;
         Ok(ClaimOperation { consumer, min_idle_ms, delivered_at: now, ..ClaimOperation::default() })
     }
 
-    /// Parses the options of `XCLAIM`, and returns the `LASTID`; 0-0 if there is none.
+    /// Parses the options of `XCLAIM`, and returns the `LASTID`, or 0-0 if it is not given.
     fn parse_xclaim_options(&mut self, args: &mut Args<'_>, now: i64) -> Result<StreamId> {
         let mut last_id = StreamId::ZERO;
         while !args.is_empty() {
@@ -74,14 +74,14 @@ impl ClaimOperation {
                 )));
             }
         }
-        // An impossible time is no error, since the client's clock may be wrong.
+        // An out-of-range time is not an error, since the client's clock may be wrong.
         if !(0..=now).contains(&self.delivered_at) {
             self.delivered_at = now;
         }
         Ok(last_id)
     }
 
-    /// Claims one entry, if the options allow that.
+    /// Claims the entry `id` if the options allow it.
     fn try_claim(
         &mut self,
         keyspace: &mut Keyspace<'_>,
@@ -90,7 +90,8 @@ impl ClaimOperation {
         id: StreamId,
     ) -> Result<()> {
         let Some(entry) = stream.entry(keyspace, id)? else {
-            // The entry has been deleted, so nobody can process it. If it is still pending, that ends here.
+            // The entry has been deleted, so no consumer can process it. Remove it from the pending
+            // list if it is still there.
             let was_pending = group.acknowledge(keyspace, id)?;
             if was_pending {
                 self.deleted_ids.push(id.to_reply());
@@ -101,7 +102,7 @@ impl ClaimOperation {
             Some(previous) if elapsed_ms(keyspace, previous.delivered_at) >= self.min_idle_ms => {
                 previous.delivery_count
             }
-            // As in Redis, an entry that `FORCE` makes pending begins with one delivery.
+            // As in Redis, an entry that `FORCE` makes pending starts with a delivery count of 1.
             None if self.force => 1,
             // The entry isn't pending, or hasn't been idle for long enough.
             _ => return Ok(()),
@@ -138,7 +139,7 @@ pub(super) fn xclaim(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result
     let (stream, mut group) = open_group(keyspace, key, &group_name)?;
     let now = keyspace.batch.wall_clock_ms;
     let mut claim = ClaimOperation::parse(args, now, "Invalid min-idle-time argument for XCLAIM")?;
-    // The options begin at the first word that is no id.
+    // The options start at the first argument that is not an id.
     let ids: Vec<StreamId> =
         args.remaining().iter().map_while(|arg| StreamId::parse(arg).ok()).collect();
     let mut options = Args::new(&args.remaining()[ids.len()..], keyspace.database);
@@ -155,8 +156,8 @@ pub(super) fn xclaim(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result
 
 /// `XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID]`
 ///
-/// Replies with `[cursor, claimed entries, dropped ids]`. The cursor is the next `start`, or 0-0 at
-/// the end.
+/// Replies with `[cursor, claimed entries, deleted ids]`. The cursor is the next `start`, or 0-0
+/// once the scan is complete.
 pub(super) fn xautoclaim(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
     let key = args.next_key()?;
     let group_name = args.next()?;
@@ -186,7 +187,7 @@ pub(super) fn xautoclaim(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Re
             break;
         }
         claim.try_claim(keyspace, &stream, &group, id)?;
-        // The attempt has changed the map, so no iterator survives it.
+        // Claiming modifies the map, so an iterator can't be held across it.
         next_id = group.pending_ids(keyspace, OwnerFilter::Any, id.range_after())?.next();
     }
     claim.touch_consumer(keyspace, &group)?;

@@ -1,12 +1,12 @@
-//! The encodings within the fields and values of a stream. They are part of
-//! [its stored format](super::layout).
+//! The encodings used in the stored fields and values of a stream. They are part of its [persistent
+//! format](super::layout).
 //!
 //! | Item | Encoding |
 //! |---|---|
-//! | number | unsigned LEB128: 7 bits in each byte, lowest first; the top bit says that more follow |
-//! | optional number | 0 for none, otherwise the number plus 1 |
-//! | id | two numbers: milliseconds and sequence |
-//! | counted bytes | their length as a number, then the bytes |
+//! | varint | unsigned LEB128: 7 bits per byte, lowest first; the top bit is set if more follow |
+//! | optional integer | a varint: 0 for none, otherwise the integer plus 1 |
+//! | id | two varints: milliseconds and sequence number |
+//! | length-prefixed bytes | the length as a varint, then the bytes |
 
 use super::id::StreamId;
 
@@ -17,7 +17,7 @@ const LEB128_CONTINUATION_BIT: u8 = 0x80;
 pub(super) struct FieldWriter(Vec<u8>);
 
 impl FieldWriter {
-    /// Begins a field with its tag.
+    /// Starts a field with its tag.
     pub(super) fn with_tag(tag: u8) -> FieldWriter {
         FieldWriter(vec![tag])
     }
@@ -51,7 +51,7 @@ impl FieldWriter {
         self.put_varint(bytes.len() as u64).put_raw(bytes)
     }
 
-    /// Appends bytes without their length, so they must be the last item.
+    /// Appends bytes without a length prefix, so they must be the last item.
     pub(super) fn put_raw(mut self, bytes: &[u8]) -> FieldWriter {
         self.0.extend_from_slice(bytes);
         self
@@ -62,7 +62,8 @@ impl FieldWriter {
     }
 }
 
-/// Reads what [`FieldWriter`] wrote. It never fails: a missing number is 0, and missing bytes are empty.
+/// Decodes the output of a [`FieldWriter`]. Reads never fail: a missing number reads as 0, and
+/// missing bytes as empty.
 pub(super) struct FieldReader<'a>(&'a [u8]);
 
 impl<'a> FieldReader<'a> {

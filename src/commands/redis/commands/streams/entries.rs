@@ -14,10 +14,10 @@ use crate::redis::keyspace::Keyspace;
 use crate::redis::notifications::EventClass;
 use crate::redis::{ArgError, Args, Reply};
 
-/// The id that `XADD` is asked to use.
+/// The id argument of `XADD`.
 #[derive(Clone, Copy, PartialEq)]
 enum RequestedId {
-    /// `*`: the present time, or later if the stream is ahead of the clock.
+    /// `*`: the current time, or a later id if the stream is ahead of the clock.
     Auto,
     /// `5-*`: the next sequence number in this millisecond.
     AutoSequence(u64),
@@ -37,7 +37,7 @@ impl RequestedId {
         StreamId::parse(arg).map(RequestedId::Explicit)
     }
 
-    /// The id of the new entry. It must be greater than the stream's last one.
+    /// Returns the id of the new entry, which must be greater than the stream's `last_id`.
     fn resolve(self, last_id: StreamId, now_ms: i64) -> Result<StreamId> {
         let Some(min_id) = last_id.next() else {
             return Err(CommandError::generic(
@@ -70,7 +70,7 @@ pub(super) fn xadd(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
             break;
         }
     }
-    // The first word that is no option is the id.
+    // The first argument that is not an option is the id.
     let requested_id =
         if args.is_empty() { None } else { Some(RequestedId::parse(&args.next()?)?) };
     trim.validate()?;
@@ -137,7 +137,8 @@ pub(super) fn xrevrange(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Res
     reply_with_range(keyspace, args, key, StreamId::parse_range(&start, &end)?, CollectionEnd::Back)
 }
 
-/// Parses `[COUNT count]`, and replies with the entries that have these ids, beginning at one end.
+/// Parses `[COUNT count]`, and replies with the entries in the range `ids`, starting at the end
+/// `from`.
 fn reply_with_range(
     keyspace: &Keyspace<'_>,
     args: &mut Args<'_>,
@@ -222,7 +223,7 @@ pub(super) fn xsetid(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result
     if let Some(count) = entries_added {
         stream.meta.entries_added = count;
     }
-    // As in Redis, `MAXDELETEDID 0-0` is the same as no such option.
+    // As in Redis, `MAXDELETEDID 0-0` is the same as omitting the option.
     if max_deleted_id != StreamId::ZERO {
         stream.meta.max_deleted_id = max_deleted_id;
     }

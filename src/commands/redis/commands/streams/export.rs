@@ -1,5 +1,5 @@
-//! Lists the parts of a stream as [elements](crate::redis::elements), from which an import can
-//! restore it.
+//! Exports the stored records of a stream as [elements](crate::redis::elements), from which an
+//! import can restore the stream.
 
 use bytes::Bytes;
 use raft_state::kv::Map;
@@ -9,13 +9,13 @@ use super::layout::{
     ConsumerState, GroupProgress, PendingEntry, StreamEntry, StreamMeta, id_from_field, tag,
 };
 
-/// The order in which an import must restore the parts.
+/// The record tags, in the order in which an import must restore their records.
 const EXPORT_ORDER: &[u8] = &[tag::GROUP, tag::PENDING, tag::CONSUMER, tag::ENTRY, tag::META];
 
-/// Stands for a number that is unknown.
+/// The placeholder for an unknown number.
 const UNKNOWN: i64 = -1;
 
-/// The elements of a stream, without the first `offset` ones.
+/// Iterates over the elements of a stream, skipping the first `offset`.
 pub(in crate::redis) fn stream_elements(
     map: Map<'_>,
     offset: usize,
@@ -23,7 +23,7 @@ pub(in crate::redis) fn stream_elements(
     elements_with_tags(map, EXPORT_ORDER, offset)
 }
 
-/// Only those elements that are the stream's entries.
+/// Iterates over only the elements that represent stream entries.
 pub(in crate::redis) fn stream_entries(map: Map<'_>) -> impl Iterator<Item = Vec<Bytes>> {
     elements_with_tags(map, &[tag::ENTRY], 0)
 }
@@ -42,7 +42,7 @@ fn elements_with_tags(
     fields.map(|(field, value)| field_to_element(field, value))
 }
 
-/// Converts one field of [the layout](super::layout) to the words of an element.
+/// Converts one [stored field](super::layout) to an element, which is a list of strings.
 fn field_to_element(field: &[u8], value: &[u8]) -> Vec<Bytes> {
     let copy = Bytes::copy_from_slice;
     let number = |number: i64| Bytes::from(number.to_string());
@@ -83,7 +83,7 @@ fn field_to_element(field: &[u8], value: &[u8]) -> Vec<Bytes> {
             element.extend(entry.names_and_values().map(copy));
             element
         }
-        // Only the head is left.
+        // The only remaining record type is the metadata.
         _ => {
             let head = StreamMeta::decode(value);
             let last_id = head.last_id.to_text().into();

@@ -1,4 +1,5 @@
-//! What the change of a [stored field](super::layout) of a stream means.
+//! Translates changes to a stream's [stored fields](super::layout) back into Redis commands, for
+//! displaying log entries.
 
 use super::codec::FieldReader;
 use super::layout::{GroupProgress, PendingEntry, StreamEntry, id_from_field, tag};
@@ -41,7 +42,7 @@ pub(in crate::redis) fn describe_removal(first: &[u8], last: &[u8]) -> Option<Fi
             FieldChange::command("XGROUP DELCONSUMER", &[group, reader.remaining()])
         }
         tag::PENDING if first == last => FieldChange::command("XACK", &[group, &first_id]),
-        // Ranges of these are removed with their group.
+        // Ranges of these fields are removed along with their group.
         tag::CONSUMER | tag::PENDING | tag::PENDING_BY_CONSUMER => FieldChange::Bookkeeping,
         _ => return None,
     })

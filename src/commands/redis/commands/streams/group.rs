@@ -1,7 +1,8 @@
-//! Reads and changes a consumer group of a stream, with its consumers and its pending entries.
+//! Reads and updates a stream's consumer group, including its consumers and its pending (delivered
+//! but unacknowledged) entries.
 //!
-//! Each pending entry has [two fields](super::layout): one in the list of the group, and one in the
-//! index of the consumer that owns it. This module keeps the two in step.
+//! Each pending entry has [two fields](super::layout): one in the group's pending list, and one in
+//! the index of the consumer that owns it. This module keeps the two in sync.
 
 use std::ops::RangeInclusive;
 
@@ -19,38 +20,38 @@ use crate::redis::keyspace::Keyspace;
 use crate::redis::notifications::EventClass;
 use crate::redis::{Reply, quote_arg};
 
-/// A handle to a group. It borrows nothing, so that the store can change.
+/// A handle to a consumer group. It doesn't borrow the store, so the store can be modified while
+/// the handle exists.
 pub(super) struct ConsumerGroup {
-    /// The key of its stream.
     stream_key: Bytes,
     pub(super) name: Bytes,
     /// How far the group has read. This is a copy; after changing it, call [`ConsumerGroup::save`].
     pub(super) progress: GroupProgress,
 }
 
-/// Whose pending entries are meant.
+/// Selects pending entries by the consumer that owns them.
 #[derive(Clone, Copy)]
 pub(super) enum OwnerFilter<'a> {
     Any,
     Consumer(&'a [u8]),
 }
 
-/// What a consumer has done.
+/// The kind of interaction to record for a consumer.
 #[derive(Clone, Copy)]
 pub(super) enum ConsumerActivity {
-    /// It has asked for entries, but no entry has become pending for it.
+    /// The consumer requested entries, but no entry became pending for it.
     Polled,
-    /// An entry has become pending for it.
+    /// An entry became pending for the consumer.
     Received,
 }
 
-/// The milliseconds since a time of the wall clock. They are never negative, though another gate's
-/// clock may be ahead.
+/// Returns the milliseconds elapsed since the wall-clock time `since`. The result is clamped to 0,
+/// because `since` may come from another gate (proxy) whose clock is ahead.
 pub(super) fn elapsed_ms(keyspace: &Keyspace<'_>, since: i64) -> i64 {
     (keyspace.batch.wall_clock_ms - since).max(0)
 }
 
-/// The error for a stream or group that doesn't exist. `suffix` ends its text.
+/// Returns the error for a missing stream or group. `suffix` is appended to the message.
 pub(super) fn no_such_key_or_group_error(
     key_name: &[u8],
     group: &[u8],
@@ -62,7 +63,7 @@ pub(super) fn no_such_key_or_group_error(
     CommandError::Redis(Reply::Error(message.into()))
 }
 
-/// The error for a group that an existing stream doesn't have.
+/// Returns the error for a missing group of an existing stream.
 pub(super) fn no_such_group_error(
     keyspace: &Keyspace<'_>,
     stream: &StreamHandle,
@@ -93,9 +94,9 @@ fn group_field(name: &[u8]) -> Vec<u8> {
     [&[tag::GROUP], name].concat()
 }
 
-/// The group itself.
+/// Group lifecycle.
 impl ConsumerGroup {
-    /// A handle to a group that isn't saved yet.
+    /// Creates a handle without saving the group.
     pub(super) fn new(
         stream: &StreamHandle,
         name: Bytes,
@@ -115,7 +116,7 @@ impl ConsumerGroup {
             .map(|value| ConsumerGroup::new(stream, name.clone(), GroupProgress::decode(value))))
     }
 
-    /// All groups of a stream. Their names are charged to the budget for replies.
+    /// Iterates over all groups of a stream. Their names are charged to the reply budget.
     pub(super) fn list(
         keyspace: &Keyspace<'_>,
         stream: &StreamHandle,
@@ -147,7 +148,7 @@ impl ConsumerGroup {
     }
 }
 
-/// Its consumers.
+/// Consumers.
 impl ConsumerGroup {
     pub(super) fn consumer(
         &self,
@@ -158,7 +159,7 @@ impl ConsumerGroup {
         Ok(value.map(ConsumerState::decode))
     }
 
-    /// All consumers with their names.
+    /// Iterates over all consumers with their names.
     pub(super) fn consumers<'a>(
         &self,
         keyspace: &'a Keyspace<'_>,
@@ -169,7 +170,7 @@ impl ConsumerGroup {
         Ok(fields.map(move |(field, value)| (&field[prefix.len()..], ConsumerState::decode(value))))
     }
 
-    /// Updates the times of a consumer, and creates it if it is absent.
+    /// Updates a consumer's timestamps, creating the consumer if it doesn't exist.
     pub(super) fn touch_consumer(
         &self,
         keyspace: &mut Keyspace<'_>,
@@ -189,7 +190,7 @@ impl ConsumerGroup {
         set_if_changed(keyspace, &self.stream_key, &self.consumer_field(name), &consumer.encode())
     }
 
-    /// Removes a consumer with its pending entries, and returns how many it had.
+    /// Removes a consumer and its pending entries, and returns the number of those entries.
     pub(super) fn remove_consumer(
         &self,
         keyspace: &mut Keyspace<'_>,
@@ -212,7 +213,7 @@ impl ConsumerGroup {
     }
 }
 
-/// Its pending entries.
+/// Pending entries.
 impl ConsumerGroup {
     pub(super) fn pending_ids<'a>(
         &self,
@@ -242,7 +243,7 @@ impl ConsumerGroup {
         Ok(value.map(PendingEntry::decode))
     }
 
-    /// Makes an entry pending for a consumer. If another consumer had it, that one loses it.
+    /// Marks an entry as pending for a consumer, taking it from its previous owner if there is one.
     pub(super) fn set_pending(
         &self,
         keyspace: &mut Keyspace<'_>,
@@ -275,9 +276,9 @@ impl ConsumerGroup {
     }
 }
 
-/// Its fields in the stream's map.
+/// Access to the group's fields in the stream's map.
 impl ConsumerGroup {
-    /// What the fields of this group with this tag begin with.
+    /// Returns the common prefix of this group's fields with the given tag.
     fn field_prefix(&self, tag: u8) -> FieldWriter {
         FieldWriter::with_tag(tag).put_length_prefixed(&self.name)
     }

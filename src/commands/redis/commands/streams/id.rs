@@ -1,4 +1,4 @@
-//! The id of a stream's entry. Requests and replies write it as `milliseconds-sequence`, such as
+//! Stream entry ids. Requests and replies format an id as `milliseconds-sequence`, such as
 //! `1700000000000-3`.
 
 use std::ops::RangeInclusive;
@@ -11,10 +11,11 @@ use crate::redis::{ArgError, Reply};
 const INVALID_ID: ArgError =
     ArgError::Other("Invalid stream ID specified as stream command argument");
 
-/// Redis refuses a longer id.
+/// Redis rejects longer ids.
 const MAX_TEXT_BYTES: usize = 127;
 
-/// The upper 64 bits are milliseconds since 1970, and the lower ones a sequence number.
+/// The id of a stream entry. The upper 64 bits are a Unix time in milliseconds, and the lower 64
+/// bits a sequence number.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(super) struct StreamId(pub(super) u128);
 
@@ -43,7 +44,7 @@ impl StreamId {
         self.0.checked_sub(1).map(StreamId)
     }
 
-    /// The ids after this one. For the greatest id, the range is empty.
+    /// Returns the range of all ids after this one. The range is empty for the maximum id.
     pub(super) fn range_after(self) -> RangeInclusive<StreamId> {
         match self.next() {
             Some(next) => next..=StreamId::MAX,
@@ -75,7 +76,7 @@ impl StreamId {
         }
     }
 
-    /// Parses an id, or `-` for the least one, or `+` for the greatest.
+    /// Parses an id, `-` for the minimum id, or `+` for the maximum id.
     pub(super) fn parse_bound(arg: &[u8], default_sequence: u64) -> Result<StreamId> {
         match arg {
             b"-" => Ok(StreamId::ZERO),

@@ -50,10 +50,10 @@ const SUBCOMMANDS: &[SubcommandSpec<XinfoAction>] = &[
     },
 ];
 
-/// How many items of each list `FULL` shows without a `COUNT`.
+/// The number of items per list that `FULL` returns if `COUNT` is not given.
 const DEFAULT_FULL_COUNT: usize = 10;
 
-/// Shown in the place of a time for a consumer that has never got an entry.
+/// Reported instead of a time for a consumer that has never received an entry.
 const NEVER_ACTIVE: i64 = -1;
 
 /// `XINFO STREAM|GROUPS|CONSUMERS key [argument ...]`
@@ -84,7 +84,7 @@ pub(super) fn xinfo(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result 
     }
 }
 
-/// Parses `FULL [COUNT count]`, and returns how many items each list shows.
+/// Parses `FULL [COUNT count]`, and returns the maximum number of items per list.
 fn parse_full_option(args: &mut Args<'_>, subcommand: &Subcommand<XinfoAction>) -> Result<usize> {
     if !args.consume_option("FULL") {
         return Err(subcommand.syntax_error());
@@ -99,8 +99,8 @@ fn parse_full_option(args: &mut Args<'_>, subcommand: &Subcommand<XinfoAction>) 
     Ok(if count < 0 { DEFAULT_FULL_COUNT } else { count_to_limit(count) })
 }
 
-/// A map whose names are charged to the budget for replies, since a reply may have millions of such
-/// maps.
+/// Builds a map reply and charges its keys to the reply budget, since one reply may contain
+/// millions of such maps.
 fn charged_map_reply<const N: usize>(
     keyspace: &Keyspace<'_>,
     fields: [(&str, Reply); N],
@@ -120,9 +120,9 @@ fn entry_or_null(keyspace: &Keyspace<'_>, entry: Option<StreamEntry<'_>>) -> Res
     entry.map_or(Ok(Reply::Null), |entry| entry_reply(keyspace, entry))
 }
 
-/// What both forms of `XINFO STREAM` begin with.
+/// Returns the fields with which both forms of `XINFO STREAM` start.
 fn common_stream_fields(stream: &StreamHandle) -> Vec<(&'static str, Reply)> {
-    // There is no radix tree here, but clients expect its numbers.
+    // There is no radix tree here, but clients expect its statistics.
     let node_count = stream.len.div_ceil(ENTRIES_PER_NODE);
     vec![
         ("length", Reply::count(stream.len)),
@@ -193,7 +193,8 @@ fn describe_stream_full(keyspace: &Keyspace<'_>, stream: &StreamHandle, count: u
     Ok(Reply::map(fields))
 }
 
-/// "pel" is Redis' abbreviation for the list of pending entries.
+/// Describes a group for `XINFO STREAM key FULL`. "pel" is Redis' abbreviation for "pending entries
+/// list".
 fn describe_group_full(
     keyspace: &Keyspace<'_>,
     stream: &StreamHandle,
@@ -224,8 +225,9 @@ fn describe_group_full(
     charged_map_reply(keyspace, fields)
 }
 
-/// The first pending entries, each as `[id, consumer, time, deliveries]`. A consumer's own list
-/// omits its name.
+/// Lists the first `count` pending entries, each as
+/// `[id, consumer, delivery time, delivery count]`. The list for a single consumer omits the
+/// consumer name.
 fn list_pending(
     keyspace: &Keyspace<'_>,
     group: &ConsumerGroup,
@@ -234,7 +236,7 @@ fn list_pending(
 ) -> Result {
     let mut replies = Vec::new();
     for id in group.pending_ids(keyspace, owner, StreamId::ALL)?.take(count) {
-        // This is for the two numbers.
+        // Reserve memory for the two integers.
         keyspace.reserve_items(2)?;
         let mut items = vec![charged_id_reply(keyspace, id)?];
         if let Some(pending) = group.pending_entry(keyspace, id)? {

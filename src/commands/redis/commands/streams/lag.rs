@@ -1,18 +1,18 @@
-//! The `entries-read` and the `lag` of a consumer group, which `XINFO` shows.
+//! Computes the `entries-read` and `lag` of a consumer group, which `XINFO` reports.
 //!
-//! Ranks in the map would always give the exact lag. But this follows Redis, which derives it from
-//! counters, and reports it as unknown when `XDEL` has left gaps that the counters can't account
-//! for.
+//! Positions in the stream's map would always give the exact lag. This module follows Redis
+//! instead, which derives the lag from counters, and reports it as unknown when `XDEL` has left
+//! gaps that the counters can't account for.
 //!
-//! The counters are the stream's `entries_added` and the group's `entries_read`, and the lag is their difference.
-//! Of the deleted entries, the stream remembers only the greatest id, `max_deleted_id`.
+//! The lag is the stream's `entries_added` minus the group's `entries_read`. The only record that a
+//! stream keeps of deleted entries is their greatest id, `max_deleted_id`.
 
 use super::id::StreamId;
 use super::layout::GroupProgress;
 use super::stream::StreamHandle;
 
 impl GroupProgress {
-    /// Records that the group has delivered its next entry, which has this id.
+    /// Records that the group has delivered its next entry, `id`.
     pub(super) fn advance(&mut self, stream: &StreamHandle, id: StreamId) {
         let may_have_skipped = self.last_delivered_id < stream.first_id
             || may_have_gap_from(stream, self.last_delivered_id);
@@ -23,7 +23,7 @@ impl GroupProgress {
         self.last_delivered_id = id;
     }
 
-    /// How many entries the group has yet to deliver, if that is known.
+    /// Returns the number of entries that the group has yet to deliver, if known.
     pub(super) fn lag(&self, stream: &StreamHandle) -> Option<i64> {
         let is_entirely_unread = self.last_delivered_id < stream.first_id
             && stream.meta.max_deleted_id < stream.first_id;
@@ -40,20 +40,21 @@ impl GroupProgress {
     }
 }
 
-/// Whether `XDEL` may have deleted an entry with this id or a greater one, after the stream's first
-/// entry.
+/// Returns whether `XDEL` may have deleted an entry at or after `id` that came after the stream's
+/// first entry.
 fn may_have_gap_from(stream: &StreamHandle, id: StreamId) -> bool {
     stream.len > 0 && stream.meta.max_deleted_id >= stream.first_id.max(id)
 }
 
-/// How many entries the stream has ever had up to this id, if its counters tell.
+/// Returns the number of entries ever added up to and including `id`, if the stream's counters
+/// determine it.
 fn entries_added_up_to(stream: &StreamHandle, id: StreamId) -> Option<i64> {
     let meta = &stream.meta;
     let is_at_end = id == meta.last_id || (stream.len == 0 && id < meta.last_id);
     if meta.entries_added == 0 || is_at_end {
         return Some(meta.entries_added);
     }
-    // Otherwise the count is known only at the beginning of a stream without gaps.
+    // Otherwise, the count is known only at the start of a stream without gaps.
     let is_at_start = id < meta.last_id && id <= stream.first_id;
     let has_gap = meta.max_deleted_id >= stream.first_id;
     if !is_at_start || has_gap {

@@ -1,18 +1,18 @@
-//! How a stream is stored in the fields of a map. This is a stored format.
+//! The storage layout of a stream in the fields of an ordered map. This is a persistent format.
 //!
-//! | Part | Field | Value |
+//! | Record | Field | Value |
 //! |---|---|---|
-//! | entry | 0, id | the entry's names and values in turn, each counted |
-//! | head | 1 | last id, greatest deleted id, entries added |
+//! | entry | 0, id | alternating names and values, each length-prefixed |
+//! | metadata | 1 | last id, max deleted id, entries added |
 //! | group | 2, group | last delivered id, entries read (optional) |
-//! | consumer | 3, counted group, consumer | time seen, time active (optional) |
-//! | pending entry | 4, counted group, id | time delivered, deliveries, consumer |
-//! | its index by consumer | 5, counted group, counted consumer, id | nothing |
+//! | consumer | 3, length-prefixed group, consumer | seen time, active time (optional) |
+//! | pending entry | 4, length-prefixed group, id | delivery time, delivery count, consumer |
+//! | pending index by consumer | 5, length-prefixed group, length-prefixed consumer, id | empty |
 //!
-//! An id in a field has 16 bytes, big-endian, so that the fields sort by id.
-//! [`codec`](super::codec) has the other encodings. Times are milliseconds since 1970.
+//! An id in a field is 16 big-endian bytes, so that the fields sort by id. [`codec`](super::codec)
+//! describes the other encodings. Times are Unix times in milliseconds.
 //!
-//! Every stream has a head, so the key exists even without entries.
+//! Every stream has a metadata record, so the key exists even if the stream has no entries.
 
 use std::iter;
 use std::ops::RangeInclusive;
@@ -25,7 +25,7 @@ use super::id::StreamId;
 use crate::redis::error::Result;
 use crate::redis::keyspace::Keyspace;
 
-/// The first byte of a field, which says what part of the stream it is.
+/// The first byte of a field, which identifies the record type.
 pub(super) mod tag {
     pub(in crate::redis) const ENTRY: u8 = 0;
     pub(in crate::redis) const META: u8 = 1;
@@ -37,22 +37,22 @@ pub(super) mod tag {
 
 pub(super) const META_FIELD: &[u8] = &[tag::META];
 
-/// The number of entries. They are exactly the fields before the head.
+/// Returns the number of entries, which are exactly the fields before the metadata.
 pub(in crate::redis) fn stream_length(map: Map<'_>) -> usize {
     map.rank(META_FIELD)
 }
 
-/// The field of an entry or a pending entry.
+/// Builds the field of an entry or a pending entry.
 pub(super) fn field_with_id(prefix: &[u8], id: StreamId) -> Vec<u8> {
     [prefix, &id.0.to_be_bytes()].concat()
 }
 
-/// The id at the end of such a field.
+/// Returns the id at the end of a field built by `field_with_id`.
 pub(super) fn id_from_field(field: &[u8]) -> StreamId {
     field.last_chunk().map_or(StreamId::ZERO, |bytes| StreamId(u128::from_be_bytes(*bytes)))
 }
 
-/// The ids and values of the fields that consist of this prefix and an id in this range.
+/// Iterates over the ids and values of the fields that consist of `prefix` and an id in `ids`.
 pub(super) fn fields_by_id<'a>(
     map: Map<'a>,
     prefix: &[u8],
@@ -63,8 +63,8 @@ pub(super) fn fields_by_id<'a>(
     map.range(start..end).map(|(field, value)| (id_from_field(field), value))
 }
 
-/// Sets a field, unless it has that value already. Every change would wake the clients that wait
-/// for the stream.
+/// Sets a field unless it already has that value, because every write wakes the clients that are
+/// blocked on the stream.
 pub(super) fn set_if_changed(
     keyspace: &mut Keyspace<'_>,
     key: &[u8],
@@ -79,7 +79,7 @@ pub(super) fn set_if_changed(
     keyspace.set_field(key, MapKind::Stream, field, value)
 }
 
-/// An entry as it is stored.
+/// A stream entry in its stored form.
 #[derive(Clone, Copy)]
 pub(super) struct StreamEntry<'a> {
     pub(super) id: StreamId,
@@ -87,7 +87,7 @@ pub(super) struct StreamEntry<'a> {
 }
 
 impl<'a> StreamEntry<'a> {
-    /// The body of an entry with these names and values.
+    /// Encodes an entry body from alternating names and values.
     pub(super) fn encode_body(names_and_values: &[Bytes]) -> Vec<u8> {
         names_and_values
             .iter()
@@ -95,7 +95,7 @@ impl<'a> StreamEntry<'a> {
             .finish()
     }
 
-    /// Its names and values in turn.
+    /// Iterates over the entry's alternating names and values.
     pub(super) fn names_and_values(self) -> impl Iterator<Item = &'a [u8]> {
         let mut reader = FieldReader::new(self.body);
         iter::from_fn(move || {
@@ -104,13 +104,13 @@ impl<'a> StreamEntry<'a> {
     }
 }
 
-/// The counters of a stream.
+/// The metadata of a stream.
 pub(super) struct StreamMeta {
-    /// New entries get greater ids, even if the entry with this one has been deleted.
+    /// New entries get ids greater than this one, even if its entry has been deleted.
     pub(super) last_id: StreamId,
     /// The greatest id that `XDEL` has deleted.
     pub(super) max_deleted_id: StreamId,
-    /// How many entries the stream has ever had.
+    /// The number of entries ever added to the stream.
     pub(super) entries_added: i64,
 }
 
@@ -133,11 +133,11 @@ impl StreamMeta {
     }
 }
 
-/// How far a group has read.
+/// How far a consumer group has read.
 #[derive(Clone, Copy)]
 pub(super) struct GroupProgress {
     pub(super) last_delivered_id: StreamId,
-    /// How many entries the stream has ever had up to that id, if that is known.
+    /// The number of entries ever added up to `last_delivered_id`, if known.
     pub(super) entries_read: Option<i64>,
 }
 
@@ -156,9 +156,9 @@ impl GroupProgress {
 }
 
 pub(super) struct ConsumerState {
-    /// When it last asked for entries.
+    /// When the consumer last requested entries.
     pub(super) seen_at: i64,
-    /// When it last got one.
+    /// When the consumer last received an entry.
     pub(super) active_at: Option<i64>,
 }
 
@@ -173,9 +173,9 @@ impl ConsumerState {
     }
 }
 
-/// An entry that was delivered and not acknowledged.
+/// An entry that has been delivered but not acknowledged.
 pub(super) struct PendingEntry<'a> {
-    /// When it was last delivered.
+    /// When the entry was last delivered.
     pub(super) delivered_at: i64,
     pub(super) delivery_count: i64,
     pub(super) consumer: &'a [u8],
@@ -209,7 +209,7 @@ mod tests {
     /// The name and the value of a field.
     type StoredField = (Vec<u8>, Vec<u8>);
 
-    /// Joins the parts of a name, and those of a value.
+    /// Concatenates the parts of a field's name and the parts of its value.
     fn build_field(name: &[&[u8]], value: &[&[u8]]) -> StoredField {
         (name.concat(), value.concat())
     }
@@ -224,7 +224,8 @@ mod tests {
         map.iter().map(|(name, value)| (name.to_vec(), value.to_vec())).collect()
     }
 
-    /// The expected bytes are spelled out, not made by the codec, so that a change of the format fails here.
+    /// The expected bytes are literals rather than codec output, so that any format change fails
+    /// this test.
     #[test]
     fn stored_layout_matches_documentation() {
         let mut redis = LocalExecutor::new(Box::new(()));
@@ -235,24 +236,25 @@ mod tests {
         run_command(&mut redis, "XGROUP CREATE s g 0");
         run_command(&mut redis, "XREADGROUP GROUP g c STREAMS s >");
 
-        // In the name of a field, an id is two big-endian numbers of 8 bytes.
+        // In a field name, an id is two 8-byte big-endian numbers.
         let id_1_2_in_name: &[u8] = &[0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 2];
         // In a value, numbers are LEB128: 200 is 0xc8 0x01, and 300 is 0xac 0x02.
         let id_1_2: &[u8] = &[1, 2];
         let id_200_0: &[u8] = &[0xc8, 0x01, 0];
         let time_300: &[u8] = &[0xac, 0x02];
-        // An optional number is stored plus 1, and 0 stands for none.
+        // An optional number n is stored as n + 1, and 0 means none.
         let optional_time_300: &[u8] = &[0xad, 0x02];
         let unknown_entries_read: &[u8] = &[0];
         let two_entries_added: &[u8] = &[2];
         let one_delivery: &[u8] = &[1];
-        // Counted bytes follow their length.
+        // Length-prefixed bytes.
         let prefixed_f: &[u8] = &[1, b'f'];
         let prefixed_vv: &[u8] = &[2, b'v', b'v'];
         let prefixed_g: &[u8] = &[1, b'g'];
         let prefixed_c: &[u8] = &[1, b'c'];
 
-        // One field for each row of the table at the top of this file. Each name begins with its tag.
+        // One field for each row of the table at the top of this file. Each name starts with its
+        // tag.
         let entry = build_field(&[&[0], id_1_2_in_name], &[prefixed_f, prefixed_vv]);
         let meta = build_field(&[&[1]], &[id_200_0, id_200_0, two_entries_added]);
         let group = build_field(&[&[2], b"g"], &[id_1_2, unknown_entries_read]);
@@ -263,7 +265,7 @@ mod tests {
         let expected = [entry, meta, group, consumer, pending, pending_by_consumer];
         assert_eq!(stored_fields(&redis, b"s"), expected);
 
-        // Only the entry and the head outlast the group.
+        // Only the entry and the metadata remain after the group is destroyed.
         run_command(&mut redis, "XGROUP DESTROY s g");
         assert_eq!(stored_fields(&redis, b"s"), expected[..2]);
     }

@@ -1,8 +1,8 @@
-//! The commands for streams. [`layout`] says how a stream is stored in a map.
+//! The stream commands. [`layout`] describes how a stream is stored in a map.
 //!
-//! A stream is a sequence of *entries* with rising ids. A consumer *group* delivers each entry to
-//! one of its *consumers*. The entry is then *pending* until that consumer acknowledges it, or
-//! another one claims it.
+//! A stream is a sequence of *entries* with increasing ids. A consumer *group* delivers each entry
+//! to one of its *consumers*. The entry is then *pending* for that consumer until the consumer
+//! acknowledges it or another consumer claims it.
 
 mod claims;
 mod codec;
@@ -28,8 +28,8 @@ use crate::redis::table::{CommandSpec, KeySpec, ONE_KEY, blocking, read, write};
 /// The key of `XGROUP` and `XINFO` follows the subcommand.
 const KEY_AFTER_SUBCOMMAND: KeySpec = KeySpec::Range(2, 2, 1);
 
-/// A row has the name, the [arity](CommandSpec::arity), which words are keys, the handler, the usage and
-/// a summary.
+/// The command table. Each row lists the name, [arity](CommandSpec::arity), key positions, handler,
+/// usage and summary.
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[CommandSpec] = &[
     write("xadd", -5, ONE_KEY, entries::xadd, (
@@ -80,7 +80,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
     )),
 ];
 
-/// Converts a `COUNT` for which 0 or less means "no limit".
+/// Converts a `COUNT` to a limit, where 0 or less means "no limit".
 fn count_to_limit(count: i64) -> usize {
     match usize::try_from(count) {
         Ok(0) | Err(_) => usize::MAX,

@@ -28,8 +28,8 @@ pub(super) fn xack(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
 
 /// `XPENDING key group [[IDLE milliseconds] start end count [consumer]]`
 ///
-/// Without a range, the reply is a summary. Otherwise it has `[id, consumer, idle time,
-/// deliveries]` for each entry.
+/// Without a range, the reply is a summary. Otherwise it contains
+/// `[id, consumer, idle time, delivery count]` for each entry.
 pub(super) fn xpending(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
     let key = args.next_key()?;
     let group_name = args.next()?;
@@ -37,7 +37,8 @@ pub(super) fn xpending(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Resu
         let (_, group) = open_group(keyspace, key, &group_name)?;
         return summary_reply(keyspace, &group);
     }
-    // `start end count` are three words, `IDLE milliseconds` two, and the consumer one.
+    // `start end count` are three arguments, `IDLE milliseconds` adds two, and the consumer adds
+    // one.
     if !(3..=6).contains(&args.len()) {
         return Err(ArgError::Syntax.into());
     }
@@ -71,7 +72,7 @@ pub(super) fn xpending(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Resu
     Ok(Reply::Array(replies))
 }
 
-/// The reply `[count, first id, last id, [[consumer, count], ...]]`.
+/// Builds the reply `[count, first id, last id, [[consumer, count], ...]]`.
 fn summary_reply(keyspace: &Keyspace<'_>, group: &ConsumerGroup) -> Result {
     let mut ids = group.pending_ids(keyspace, OwnerFilter::Any, StreamId::ALL)?;
     let count = Reply::count(ids.len());
@@ -83,7 +84,7 @@ fn summary_reply(keyspace: &Keyspace<'_>, group: &ConsumerGroup) -> Result {
     for (name, _) in group.consumers(keyspace)? {
         let pending_count = group.pending_count(keyspace, OwnerFilter::Consumer(name))?;
         if pending_count > 0 {
-            // Redis sends this count as text.
+            // Redis sends this count as a bulk string.
             consumers.push(Reply::Array(vec![
                 keyspace.bulk_reply(name)?,
                 Reply::bulk(pending_count.to_string()),

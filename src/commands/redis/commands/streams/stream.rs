@@ -1,5 +1,5 @@
-//! Reads and changes the entries and the head of a stream. The *head* is the field with the stream's counters, such
-//! as its last id; [`layout`](super::layout) describes all fields.
+//! Reads and updates the entries and the metadata of a stream. The metadata holds the stream's
+//! counters, such as its last id; [`layout`](super::layout) describes all stored fields.
 
 use std::ops::RangeInclusive;
 
@@ -17,20 +17,21 @@ use crate::redis::keyspace::Keyspace;
 
 const ENTRY_PREFIX: &[u8] = &[tag::ENTRY];
 
-/// A handle to a stream, with what was read when it was opened. It borrows nothing, so that the
-/// store can change. Only [`StreamHandle::append`] updates `len`; `exists` and `first_id` always stay as they were read.
+/// A handle to a stream that caches the state read when it was opened. It doesn't borrow the store,
+/// so the store can be modified while the handle exists. Only [`StreamHandle::append`] updates
+/// `len`; `exists` and `first_id` are never updated.
 pub(super) struct StreamHandle {
     pub(super) key: Bytes,
     pub(super) exists: bool,
     pub(super) len: usize,
-    /// The id of the first entry; 0-0 if there is none.
+    /// The id of the first entry, or 0-0 if the stream is empty.
     pub(super) first_id: StreamId,
-    /// A copy of the stored head. After changing it, call [`StreamHandle::save_meta`].
+    /// A copy of the stored metadata. After changing it, call [`StreamHandle::save_meta`].
     pub(super) meta: StreamMeta,
 }
 
 impl StreamHandle {
-    /// Opens a key that is a stream or absent.
+    /// Opens the stream at `key`. The key may be missing, but must not have another type.
     pub(super) fn open(keyspace: &Keyspace<'_>, key: Bytes) -> Result<StreamHandle> {
         let map = keyspace.get_map(&key, MapKind::Stream)?;
         let len = stream_length(map);
@@ -42,12 +43,12 @@ impl StreamHandle {
         Ok(StreamHandle { key, exists: !map.is_empty(), len, first_id, meta })
     }
 
-    /// Its fields as they are now.
+    /// Returns the map that currently stores the stream.
     pub(super) fn map<'a>(&self, keyspace: &'a Keyspace<'_>) -> Result<Map<'a>> {
         keyspace.get_map(&self.key, MapKind::Stream)
     }
 
-    /// Writes the head. That creates the stream if it is absent.
+    /// Writes the metadata, which creates the stream if it doesn't exist.
     pub(super) fn save_meta(&self, keyspace: &mut Keyspace<'_>) -> Result<()> {
         set_if_changed(keyspace, &self.key, META_FIELD, &self.meta.encode())
     }
@@ -77,7 +78,8 @@ impl StreamHandle {
         Ok(newest.map(|entry| entry.id))
     }
 
-    /// Adds an entry with these names and values. Its id must be greater than the last one.
+    /// Appends an entry with the given alternating names and values. `id` must be greater than the
+    /// stream's last id.
     pub(super) fn append(
         &mut self,
         keyspace: &mut Keyspace<'_>,
@@ -107,12 +109,13 @@ impl StreamHandle {
     }
 }
 
-/// An id that is charged to the budget for replies. Replies that may have very many ids use this.
+/// Builds the reply for an id and charges it to the reply budget. Used for replies that can contain
+/// a large number of ids.
 pub(super) fn charged_id_reply(keyspace: &Keyspace<'_>, id: StreamId) -> Result {
     keyspace.bulk_reply(id.to_text().as_bytes())
 }
 
-/// The reply `[id, [name, value, ...]]`.
+/// Builds the reply `[id, [name, value, ...]]`.
 pub(super) fn entry_reply(keyspace: &Keyspace<'_>, entry: StreamEntry<'_>) -> Result {
     let mut items = Vec::new();
     for item in entry.names_and_values() {

@@ -1,4 +1,4 @@
-//! Parses the subcommand of `XGROUP` or `XINFO`, and writes their help.
+//! Parses the subcommands of `XGROUP` and `XINFO`, and generates their help text.
 
 use bytes::Bytes;
 
@@ -6,15 +6,16 @@ use crate::redis::error::{CommandError, Result};
 use crate::redis::table::matches_arity;
 use crate::redis::{ArgError, Args, Reply, quote_arg};
 
-/// The description of a subcommand. `Action` is the enum by which its command tells them apart.
+/// The definition of a subcommand. `Action` is the enum that identifies the parent command's
+/// subcommands.
 pub(super) struct SubcommandSpec<Action> {
     pub(super) action: Action,
-    /// In lower case.
+    /// The subcommand name, in lower case.
     pub(super) name: &'static str,
-    /// How many words a request has, with those of command and subcommand. Negative: at least that
-    /// many.
+    /// The number of arguments, including the command and subcommand names. A negative arity -n
+    /// means at least n.
     pub(super) arity: i8,
-    /// What follows the name in the help.
+    /// The argument syntax, printed after the name in the help text.
     pub(super) usage: &'static str,
     pub(super) summary: &'static str,
 }
@@ -24,18 +25,18 @@ pub(super) struct Subcommand<Action: 'static> {
     pub(super) action: Action,
     command: &'static str,
     specs: &'static [SubcommandSpec<Action>],
-    /// Its name as the client wrote it.
+    /// The subcommand name as the client sent it.
     raw_name: Bytes,
 }
 
 impl<Action: Copy> Subcommand<Action> {
-    /// Consumes the subcommand's name, and checks the number of words.
+    /// Consumes the subcommand name, and checks the arity.
     pub(super) fn parse(
         args: &mut Args<'_>,
         command: &'static str,
         specs: &'static [SubcommandSpec<Action>],
     ) -> Result<Self> {
-        // The arity counts the command's name, which `args` doesn't contain.
+        // The arity includes the command name, which `args` doesn't contain.
         let arg_count = 1 + args.len();
         let raw_name = args.next()?;
         let matching_spec =
@@ -59,7 +60,6 @@ impl<Action: Copy> Subcommand<Action> {
         ))
     }
 
-    /// The reply to `HELP`.
     pub(super) fn help_reply(&self) -> Reply {
         let command = self.command.to_uppercase();
         let mut lines =

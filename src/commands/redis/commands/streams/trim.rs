@@ -9,11 +9,11 @@ use crate::redis::error::{CommandError, Result};
 use crate::redis::keyspace::Keyspace;
 use crate::redis::notifications::EventClass;
 
-/// Redis keeps entries in nodes of this many, and with `~` it deletes only whole nodes. Doing the
-/// same keeps most calls of `XADD` from deleting anything.
+/// Redis stores this many entries per radix tree node, and with `~` it deletes only whole nodes.
+/// Doing the same means that most `XADD` calls delete nothing.
 pub(super) const ENTRIES_PER_NODE: usize = 100;
 
-/// The most entries that `~` deletes without a `LIMIT`.
+/// The maximum number of entries that `~` deletes if `LIMIT` is not given.
 const DEFAULT_LIMIT: usize = 100 * ENTRIES_PER_NODE;
 
 #[derive(Clone, Copy)]
@@ -27,12 +27,12 @@ pub(super) struct TrimOptions {
     threshold: Option<TrimThreshold>,
     /// `~`
     is_approximate: bool,
-    /// The most entries that are deleted; 0 means no limit.
+    /// The maximum number of entries to delete. 0 means no limit.
     limit: Option<usize>,
 }
 
 impl TrimOptions {
-    /// Consumes the next option if it is one for trimming, and returns whether it was.
+    /// Parses the next option if it is a trimming option, and returns whether it was.
     pub(super) fn try_parse_option(&mut self, args: &mut Args<'_>) -> Result<bool> {
         if consume_option_with_value(args, "LIMIT") {
             self.limit = Some(read_non_negative(args, "LIMIT")?);
@@ -48,7 +48,7 @@ impl TrimOptions {
         Ok(true)
     }
 
-    /// Refuses a second threshold, and consumes the optional `=` or `~`.
+    /// Rejects a second threshold, and consumes the optional `=` or `~`.
     fn parse_threshold_modifier(&mut self, args: &mut Args<'_>) -> Result<()> {
         if self.threshold.is_some() {
             return Err(syntax_error(
@@ -62,7 +62,7 @@ impl TrimOptions {
         Ok(())
     }
 
-    /// Checks that the options suit each other.
+    /// Checks that the options are compatible with each other.
     pub(super) fn validate(&self) -> Result<()> {
         match self.limit {
             Some(1..) if self.threshold.is_none() => {
@@ -75,16 +75,16 @@ impl TrimOptions {
         }
     }
 
-    /// Like [`TrimOptions::validate`], but `XTRIM` also needs a threshold.
+    /// Like [`TrimOptions::validate`], but also requires a threshold, as `XTRIM` does.
     pub(super) fn validate_for_xtrim(&self) -> Result<()> {
-        // With a positive limit, Redis complains about that instead.
+        // With a positive limit, Redis reports the `LIMIT` error instead.
         if self.threshold.is_none() && self.limit.unwrap_or(0) == 0 {
             return Err(syntax_error("XTRIM must be called with a trimming strategy"));
         }
         self.validate()
     }
 
-    /// Deletes the oldest entries, and returns how many.
+    /// Deletes the oldest entries, and returns the number deleted.
     pub(super) fn apply(
         &self,
         keyspace: &mut Keyspace<'_>,

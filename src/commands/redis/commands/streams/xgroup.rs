@@ -66,7 +66,7 @@ const SUBCOMMANDS: &[SubcommandSpec<XgroupAction>] = &[
     },
 ];
 
-/// The most words that the options of `CREATE` and `SETID` have if none is repeated.
+/// The maximum number of option arguments for `CREATE` and `SETID` if no option is repeated.
 const MAX_CREATE_OPTION_ARGS: usize = 3;
 const MAX_SETID_OPTION_ARGS: usize = 2;
 
@@ -110,7 +110,7 @@ pub(super) fn xgroup(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result
     }
     let key = args.next_key()?;
     let group_name = args.next()?;
-    // An id or the name of a consumer. `DESTROY` has neither.
+    // `DESTROY` doesn't have this argument.
     let id_or_consumer = args.next().unwrap_or_default();
     let option_arg_count = args.len();
     let XgroupOptions { create_stream, entries_read } = XgroupOptions::parse(args, &subcommand)?;
@@ -122,7 +122,7 @@ pub(super) fn xgroup(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result
              to use the MKSTREAM option to create an empty stream automatically.",
         ));
     }
-    // The order of the arms is that of Redis' checks.
+    // The arms are in the same order as Redis' checks.
     match (subcommand.action, ConsumerGroup::find(keyspace, &stream, &group_name)?) {
         (XgroupAction::Create, _) if option_arg_count > MAX_CREATE_OPTION_ARGS => {
             Err(subcommand.syntax_error())

@@ -1,8 +1,8 @@
 //! `XREAD` and `XREADGROUP`.
 //!
-//! With `BLOCK`, a request that finds nothing lets its client wait. When one of its keys changes,
-//! the gate sends the command in [`WaitCondition::retry_command`]: the same request, with `$` and `+` replaced by
-//! the ids that they stood for.
+//! With `BLOCK`, a request that finds no entries blocks its client. When one of its keys changes,
+//! the gate (the `raft-gate` proxy) sends the command in [`WaitCondition::retry_command`]: the same
+//! request, with `$` and `+` replaced by the ids that they resolved to.
 
 use std::time::Duration;
 
@@ -24,25 +24,26 @@ use crate::redis::{ArgError, Args, Reply, WaitCondition};
 const XREAD: &str = "xread";
 const XREADGROUP: &str = "xreadgroup";
 
-/// An option that only [`WaitCondition::retry_command`] has. Every change of a key wakes the clients that wait for it, so
-/// a retry that finds nothing must go on waiting and change nothing.
+/// An internal option that appears only in [`WaitCondition::retry_command`]. Every write to a key
+/// wakes the clients that are blocked on it, so a retry that finds nothing must block again without
+/// writing.
 const RETRIED_OPTION: &str = "RETRIED";
 
-/// A consumer that begins to wait is recorded as seen only if the last record is at least this old,
-/// since that change wakes all other consumers.
+/// When a consumer blocks, its seen time is updated only if it is at least this old, since that
+/// write wakes all other consumers.
 const SEEN_TIME_PRECISION_MS: i64 = 10_000;
 
-/// Without a `COUNT`, `XREADGROUP` delivers at most this many new entries of a stream, with about
-/// this many bytes. A long backlog wouldn't fit into an entry of the log, and so could never be
-/// read.
+/// Without `COUNT`, `XREADGROUP` delivers at most this many new entries per stream, and roughly
+/// `DEFAULT_DELIVERY_BYTES` at most. Delivering a long backlog at once wouldn't fit in one log
+/// entry, so the backlog could never be read.
 const DEFAULT_DELIVERY_ENTRIES: usize = 10_000;
 const DEFAULT_DELIVERY_BYTES: usize = 4 << 20;
 
-/// It also stops when the entries have taken this part of the free memory. Recording them as pending needs
-/// about as much again.
+/// Without `COUNT`, delivery also stops once the entries use more than (free memory / this
+/// divisor). Recording them as pending needs about as much again.
 const DEFAULT_DELIVERY_MEMORY_DIVISOR: usize = 4;
 
-/// The words after `GROUP`.
+/// The arguments of the `GROUP` option.
 struct GroupOption {
     group: Bytes,
     consumer: Bytes,
@@ -53,17 +54,18 @@ struct XreadRequest<'a> {
     command: &'static str,
     /// The options and the keys, which a retry repeats.
     args_before_ids: &'a [Bytes],
-    /// The keys as the client names them, and an id for each.
+    /// The key names as the client sent them. `ids` has one id per key.
     key_names: &'a [Bytes],
     ids: &'a [Bytes],
-    /// The most entries of each stream. 0 or less is the same as no `COUNT`.
+    /// The maximum number of entries per stream. 0 or less is the same as omitting `COUNT`.
     count: i64,
-    /// `BLOCK`: 0 waits for ever. Without the option, the request doesn't wait.
+    /// `BLOCK`: 0 blocks indefinitely. Without the option, the request doesn't block.
     block_ms: Option<u64>,
     group: Option<GroupOption>,
     /// `NOACK`: delivered entries don't become pending.
     no_ack: bool,
-    /// Whether the request has the option [`RETRIED_OPTION`]: its client has already waited, and was woken.
+    /// Whether the request has [`RETRIED_OPTION`], meaning that its client was blocked and has been
+    /// woken.
     is_retry: bool,
 }
 
@@ -108,8 +110,8 @@ impl<'a> XreadRequest<'a> {
         )))
     }
 
-    /// Replies with the pairs of key and entries that were `results`. If there are none, a blocking
-    /// request lets its client wait, and is retried with `retry_ids`.
+    /// Replies with `results`, which are pairs of a key and its entries. If there are none, a
+    /// blocking request blocks its client and is later retried with `retry_ids`.
     fn reply_or_block(
         &self,
         keyspace: &Keyspace<'_>,
@@ -120,7 +122,8 @@ impl<'a> XreadRequest<'a> {
             return Ok(Reply::Groups(results));
         }
         let Some(timeout_ms) = self.block_ms else { return Ok(Reply::NullArray) };
-        // Only the first attempt rewrites the command. A retry leaves it empty, so the gate sends the same again.
+        // Only the first attempt rewrites the command. A retry leaves the rewrite empty, so the
+        // gate resends the same command.
         let mut retry_command = Vec::new();
         if !self.is_retry {
             retry_command.extend([self.command, RETRIED_OPTION].map(Bytes::from));
@@ -156,7 +159,7 @@ pub(super) fn xread(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result 
     for (key_name, id_arg) in request.key_names.iter().zip(request.ids) {
         let key = keyspace.database.lookup_key(key_name);
         let stream = match StreamHandle::open(keyspace, key) {
-            // The key has got another type while the client waited. It may become a stream again.
+            // The key changed type while the client was blocked. It may become a stream again.
             Err(CommandError::Redis(_)) if request.is_retry => continue,
             result => result?,
         };
@@ -172,7 +175,8 @@ pub(super) fn xread(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result 
     request.reply_or_block(keyspace, results, retry_ids)
 }
 
-/// The id after which `XREAD` reads. `$` asks only for future entries, and `+` for the newest one, too.
+/// Returns the id after which `XREAD` reads. `$` selects only future entries, and `+` also selects
+/// the newest existing entry.
 fn resolve_xread_id(
     keyspace: &Keyspace<'_>,
     stream: &StreamHandle,
@@ -191,10 +195,10 @@ fn resolve_xread_id(
     }
 }
 
-/// Which entries of a stream `XREADGROUP` asks for.
+/// The entries of a stream that `XREADGROUP` requests.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum EntrySelector {
-    /// `>`: those that the group hasn't delivered yet.
+    /// `>`: the entries that the group hasn't delivered yet.
     New,
     /// The consumer's own pending entries after this id.
     PendingAfter(StreamId),
@@ -210,7 +214,7 @@ impl EntrySelector {
                  messages. The $ ID would just return an empty result set.",
             )),
             _ => match StreamId::parse(arg)? {
-                // For Redis, the greatest id is another name of `>`.
+                // Redis treats the maximum id as an alias for `>`.
                 StreamId::MAX => Ok(EntrySelector::New),
                 id => Ok(EntrySelector::PendingAfter(id)),
             },
@@ -225,7 +229,7 @@ pub(super) fn xreadgroup(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Re
     let Some(group_option) = &request.group else {
         return Err(CommandError::generic("Missing GROUP option for XREADGROUP"));
     };
-    // Everything is checked first, so that an error changes nothing.
+    // Validate everything first, so that an error changes nothing.
     let mut selectors = Vec::new();
     for (key_name, id_arg) in request.key_names.iter().zip(request.ids) {
         GroupReader::open(keyspace, key_name, group_option, &request)?;
@@ -233,7 +237,7 @@ pub(super) fn xreadgroup(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Re
     }
     let mut results = Vec::new();
     for (key_name, selector) in request.key_names.iter().zip(selectors) {
-        // The stream is opened again, since a request may name it twice.
+        // Reopen the stream, since a request may list the same key twice.
         let mut reader = GroupReader::open(keyspace, key_name, group_option, &request)?;
         if let Some(entries) = reader.read(keyspace, selector)? {
             results.push((keyspace.bulk_reply(key_name)?, Reply::Array(entries)));
@@ -268,7 +272,7 @@ impl<'a> GroupReader<'a> {
         Ok(GroupReader { stream, group, consumer: &group_option.consumer, request })
     }
 
-    /// Delivers entries. `None` means that the reply leaves this stream out.
+    /// Delivers the selected entries. Returns `None` if the reply should omit this stream.
     fn read(
         &mut self,
         keyspace: &mut Keyspace<'_>,
@@ -290,8 +294,8 @@ impl<'a> GroupReader<'a> {
         Ok(Some(entries))
     }
 
-    /// Records that the consumer has asked in vain, unless that would needlessly wake the clients
-    /// that wait.
+    /// Updates the consumer's seen time after a read that found nothing, unless that would
+    /// needlessly wake blocked clients.
     fn record_empty_read(&self, keyspace: &mut Keyspace<'_>) -> Result<()> {
         if self.request.is_retry {
             return Ok(());
@@ -341,7 +345,7 @@ impl<'a> GroupReader<'a> {
         Ok(replies)
     }
 
-    /// Delivers the consumer's pending entries after this id again.
+    /// Redelivers the consumer's pending entries after `after_id`.
     fn redeliver(&self, keyspace: &mut Keyspace<'_>, after_id: StreamId) -> Result<Vec<Reply>> {
         let ids = self.group.pending_ids(
             keyspace,

@@ -1,3 +1,5 @@
+//! Handshake tests and their shared fixture.
+
 mod safety;
 mod validation;
 
@@ -5,7 +7,7 @@ use raft_state::machine::checkpoint::FEATURE_LEVEL;
 
 use super::*;
 
-/// The handshake of this node in this boot.
+/// Creates the handshaker of `member` with the given boot count.
 fn new_handshaker(member: Member, boot: u64) -> Handshaker {
     Handshaker::new(LocalNode {
         member,

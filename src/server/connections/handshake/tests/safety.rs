@@ -1,4 +1,5 @@
-//! The checks that protect the data: lost state, copied directories, and refusals that count.
+//! Tests of the handshake checks that protect the data: lost state, copied directories, and which
+//! rejections can make a node exit.
 
 use raft_model::{Incarnation, MemberInfo, MemberRole, PeerMatch};
 
@@ -29,7 +30,8 @@ fn record_match(handshaker: &mut Handshaker, term: u64, commit: u64, matched: u6
     handshaker.record_matches((Term(term), Index(commit)), &[peer], &Configuration::default());
 }
 
-/// What node 1 says to the second boot of node 2, whose log ends here.
+/// Node 1's rejection, if any, of the second boot of node 2, whose log ends at `last_index` in
+/// `term`.
 fn rejection(handshaker: &mut Handshaker, term: u64, last_index: u64) -> Option<HelloRejection> {
     rejection_for_boot(handshaker, 2, term, last_index)
 }

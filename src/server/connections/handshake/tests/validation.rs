@@ -1,4 +1,4 @@
-//! Each check of the handshake, case by case.
+//! Tests each of the checks that validate a hello.
 
 use raft_model::{Incarnation, MemberInfo, MemberRole, PeerMatch};
 
@@ -26,7 +26,7 @@ fn members() -> Configuration {
     Configuration::new(vec![member(1, Some(100)), member(2, Some(100)), member(3, None)])
 }
 
-/// A node of the cluster whose log ends at `last_index` in term 4.
+/// The state of a cluster member whose log ends at `last_index` in term 4.
 fn member_state(members: &Configuration, last_index: u64) -> LocalState<'_> {
     LocalState {
         cluster: Some((CLUSTER, Epoch(1))),
@@ -44,7 +44,7 @@ fn empty_state() -> LocalState<'static> {
     LocalState::default()
 }
 
-/// The answer of node 1 to the hello of node 2 after `modify`.
+/// Has node 1 check node 2's hello, after applying `modify` to the hello.
 fn check_modified_hello(modify: impl FnOnce(&mut Hello)) -> Result<PeerRelation, HelloRejection> {
     let members = members();
     let local = member_state(&members, 20);
@@ -116,12 +116,12 @@ fn node_excluded_from_later_epoch_is_rejected_and_detects_it() {
     let reply = node1.build_reply(&hello, &new, Some(&error));
     assert!(node2.is_superseded_by(&reply.party, &old));
     assert!(!node1.is_superseded_by(&hello.party, &new));
-    // The refusal is the same in the other direction, but only one of the two was left out.
+    // The rejection is the same in the other direction, but only one of the two nodes was excluded.
     let hello = node1.build_hello(NodeId::new(2), &new);
     let error = node2.check_hello(&hello, &old).unwrap_err();
     assert!(error.message.contains("node 1 is in epoch 2"), "{}", error.message);
     assert!(node2.is_superseded_by(&hello.party, &old));
-    // Nodes that aren't members and nodes of other clusters say nothing about this one.
+    // Non-members and nodes of other clusters can't supersede this node.
     let mut peer = hello.party;
     peer.member = Some(member(1, 9));
     assert!(!node2.is_superseded_by(&peer, &old));
@@ -185,7 +185,7 @@ fn absent_initial_member_is_admitted_until_removal_is_committed() {
         handshaker(1).check_hello(&hello, &committed).unwrap_err().code,
         HelloRejection::REMOVED
     );
-    // Another incarnation may have filled the vacancy. Then this one was wiped.
+    // If another incarnation has filled the vacancy, this node must have been wiped.
     let filled = MemberInfo { incarnation: Some(Incarnation(9)), ..before.members()[2].clone() };
     let filled = before.transition_to(members_except(3).cloned().chain([filled]).collect());
     let appended =
@@ -293,7 +293,7 @@ fn bootstrap_requires_matching_restore_snapshots() {
         assert_eq!(error.code, HelloRejection::WRONG_SNAPSHOT);
         assert!(error.message.contains("--restore and the same file"), "{}", error.message);
     }
-    // A node in a cluster neither says what it restored nor asks.
+    // A node that is in a cluster neither sends nor checks the restore snapshot.
     let members = members();
     let hello =
         restoring_node(2, snapshot(1)).build_hello(NodeId::new(1), &member_state(&members, 600));

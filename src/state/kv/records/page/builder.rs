@@ -1,4 +1,4 @@
-//! Fills pages with keys that arrive in order.
+//! Bulk-loads the store's pages from keys that arrive in ascending order.
 
 use std::mem;
 
@@ -11,13 +11,13 @@ use crate::kv::value::Value;
 pub(in crate::kv::records) struct PageBuilder {
     keys: CellBuffer,
     records: CellBuffer,
-    /// The values outside, up to the last key that has one.
+    /// The values that aren't stored inline, indexed by position, up to the last key that has one.
     external_values: Vec<Value>,
-    /// Where a page is put together.
+    /// Scratch space for assembling a page.
     buffer: Vec<u8>,
 }
 
-/// The cells of the keys, or those of the records.
+/// The concatenated keys, or the concatenated records, of the page being built.
 #[derive(Clone, Debug, Default)]
 struct CellBuffer {
     bytes: Vec<u8>,
@@ -32,7 +32,8 @@ impl CellBuffer {
 }
 
 impl PageBuilder {
-    /// Adds a key. If it has to begin a new page, returns the one that is full.
+    /// Adds a key. If it doesn't fit in the current page, starts a new page and returns the full
+    /// one.
     pub(in crate::kv::records) fn push(
         &mut self,
         key: &[u8],
@@ -55,7 +56,7 @@ impl PageBuilder {
         full_page
     }
 
-    /// Returns the page with the keys so far, and begins an empty one.
+    /// Returns a page with the keys added so far, and resets the builder.
     pub(in crate::kv::records) fn finish(&mut self) -> Page {
         let PageBuilder { keys, records, external_values, buffer } = self;
         let key_count = keys.end_offsets.len();

@@ -1,14 +1,15 @@
-//! Makes space for a record within the bytes of a page, which must have the room. Both functions return where the
-//! caller is to write the record.
+//! Shifts the bytes of a page in place to open a gap for a record. The page must have enough spare
+//! capacity. `resize_record` and `insert` return the byte range into which the caller must write
+//! the record.
 
 use std::ops::Range;
 
 use super::{COUNT_BYTES, OFFSET_BYTES, PageCells, TABLE_BYTES_PER_KEY, header_len};
 
-/// An element of the table.
+/// An entry of the page's offset table: where one cell (a key or a record) ends.
 type EndOffset = [u8; OFFSET_BYTES];
 
-/// Gives the record at a position another length.
+/// Resizes the record at `position` to `record_len` bytes.
 #[inline]
 pub(super) fn resize_record(bytes: &mut [u8], position: usize, record_len: usize) -> Range<usize> {
     let cells = PageCells(bytes);
@@ -25,11 +26,11 @@ pub(super) fn resize_record(bytes: &mut [u8], position: usize, record_len: usize
     start..end
 }
 
-/// Inserts a key with a record of this length.
+/// Inserts `key` at `position`, and reserves `record_len` bytes for its record.
 ///
 /// ```text
 /// before:  table | earlier keys | later keys, earlier records | later records
-/// after:   table, 2 ends | earlier keys | key | later keys, earlier records | record | later records
+/// after:   table + 2 offsets | earlier keys | key | later keys, earlier records | record | later records
 /// ```
 pub(super) fn insert(
     bytes: &mut [u8],
@@ -64,20 +65,21 @@ pub(super) fn insert(
     new_record
 }
 
-/// The table of a page with so many keys.
+/// The offset table of a page with `key_count` keys.
 fn offset_table(bytes: &mut [u8], key_count: usize) -> &mut [EndOffset] {
     let (offsets, _) = bytes[COUNT_BYTES..header_len(key_count)].as_chunks_mut();
     offsets
 }
 
-/// A distance that has wrapped around moves the ends back.
+/// Adds `distance` to each offset. The addition wraps, so a wrapped negative distance decreases the
+/// offsets.
 fn shift_offsets(offsets: &mut [EndOffset], distance: usize) {
     for end in offsets {
         *end = u16::from_le_bytes(*end).wrapping_add(distance as u16).to_le_bytes();
     }
 }
 
-/// The last element must be unused.
+/// Inserts `end` at index `cell`. The last element of `offsets` must be unused.
 fn insert_offset(offsets: &mut [EndOffset], cell: usize, end: usize) {
     offsets.copy_within(cell..offsets.len() - 1, cell + 1);
     offsets[cell] = (end as u16).to_le_bytes();

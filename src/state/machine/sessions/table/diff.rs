@@ -1,10 +1,11 @@
-//! What has changed in the sessions since an earlier clone of them.
+//! Diffs the session table against an earlier clone of itself.
 
 use super::SessionTable;
 use crate::machine::snapshot::{ResponseRecord, SessionRecord};
 use crate::machine::tree::{Tree, ValueDiff};
 
-/// The new state of a session, or of its answer to a number. `None` if it is gone.
+/// The new state of a session, or of its cached response for a sequence number. `None` means that
+/// it was removed.
 pub(crate) enum SessionChange<'a> {
     Session(Option<SessionRecord<'a>>),
     Response(u64, Option<ResponseRecord<'a>>),

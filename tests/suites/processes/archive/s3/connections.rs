@@ -1,4 +1,4 @@
-//! How a bucket is reached: its address, TLS and proxies.
+//! Tests of how the archiver connects to a bucket: addressing, TLS and proxies.
 
 use std::fs;
 use std::sync::Arc;
@@ -20,7 +20,8 @@ fn list_error(archive: &Archive) -> String {
     archive.run(&Cluster::new(&ClusterSpec::SINGLE_NODE), "ls").stderr
 }
 
-/// MinIO's `certgen` and `openssl req -x509` make such a certificate for a server.
+/// Returns the parameters of a CA certificate for `host`. MinIO's `certgen` and `openssl req -x509`
+/// create such a certificate for a server.
 fn ca_params(host: &str) -> CertificateParams {
     let mut params = CertificateParams::new([host.to_owned()]).expect("it is a valid name");
     params.distinguished_name.push(DnType::CommonName, "authority");
@@ -28,7 +29,8 @@ fn ca_params(host: &str) -> CertificateParams {
     params
 }
 
-/// Fails with the error message if no request reaches a server that shows this certificate.
+/// Lists a mock server that presents `server_cert`, with `trusted` in the CA bundle that `variable`
+/// names. Returns the error message if no request reaches the server.
 #[allow(deprecated, reason = "ring has no post-quantum key exchange, as for the nodes")]
 fn connect(
     server_cert: &Certificate,
@@ -51,7 +53,7 @@ fn connect(
     if mock.request_count(Operation::List) > 0 { Ok(()) } else { Err(errors) }
 }
 
-/// The mock is both the proxy and the server.
+/// Returns an archive that is reached through a proxy. The mock acts as both proxy and server.
 fn through_proxy(mock: &MockS3) -> Archive {
     Archive::in_bucket(&format!("http://localhost:{}", mock.address().port()))
         .with_env("ALL_PROXY", &format!("http://ann:secret@{}", mock.address()))

@@ -1,4 +1,4 @@
-//! An archive in a bucket, as docs/object-stores.md describes it.
+//! Tests of an archive in an S3 bucket, as described in docs/object-stores.md.
 
 mod connections;
 pub(super) mod mock;
@@ -9,10 +9,10 @@ use super::{Archive, put_mebibytes};
 
 const BUCKET: &str = "backups";
 
-/// URLs and XML must escape some of its characters.
+/// The archive's key prefix. It contains characters that must be escaped in URLs and XML.
 const PREFIX: &str = "our+cluster&co/";
 
-/// More than one part of an upload.
+/// A data size that needs more than one part in a multipart upload.
 const TWO_PARTS_MEBIBYTES: usize = 17;
 
 impl Archive {

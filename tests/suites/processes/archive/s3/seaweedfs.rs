@@ -1,4 +1,5 @@
-//! An archive on a real server for S3, SeaweedFS, while everything fails in turn.
+//! Tests an archive on SeaweedFS, a real S3 server, while the server, the archiver and the leader
+//! fail in turn.
 
 use std::io::{self, Read};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -16,7 +17,7 @@ use super::{Archive, TWO_PARTS_MEBIBYTES, put_mebibytes};
 const IDENTITIES: &str = r#"{"identities": [{"name": "test", "actions": ["Admin", "Read", "Write", "List"],
     "credentials": [{"accessKey": "test", "secretKey": "right"}]}]}"#;
 
-/// Where the parts of the server listen. Each also takes the port that is 10,000 higher.
+/// The addresses of the server's components. Each also uses its port + 10,000.
 struct SeaweedFs {
     master: SocketAddr,
     volume: SocketAddr,
@@ -71,7 +72,8 @@ fn archive_at(endpoint: SocketAddr, secret: &str) -> Archive {
     Archive::in_bucket(&format!("http://{endpoint}")).with_env("AWS_SECRET_ACCESS_KEY", secret)
 }
 
-/// Forwards only the first mebibyte that each client sends. The receiver hears of one that has sent it.
+/// Starts a proxy that forwards only the first MiB from each client. The returned channel signals
+/// when a client has reached that limit.
 fn start_stalling_proxy(server: SocketAddr) -> io::Result<(SocketAddr, Receiver<()>)> {
     const LIMIT_BYTES: u64 = 1 << 20;
     let listener = TcpListener::bind((server.ip(), 0))?;
@@ -135,7 +137,7 @@ fn all_periods_restore_after_server_archiver_and_leader_failures() {
     let _weed = server.start(&cluster);
     archive.wait_until_caught_up(&cluster);
 
-    // That is what the server does to a bucket above its quota.
+    // Make the bucket read-only, as the server does when a bucket exceeds its quota.
     server.run_admin_command(
         &cluster,
         "fs.configure -locationPrefix=/buckets/backups/ -readOnly -apply",

@@ -1,4 +1,4 @@
-//! Uploads, listings and downloads, with servers that fail or that differ from AWS.
+//! Tests of uploads, listings and downloads with servers that fail or differ from AWS.
 
 use std::time::{Duration, Instant};
 
@@ -21,7 +21,7 @@ fn cluster_with_data(mebibytes: usize) -> Cluster {
     cluster
 }
 
-/// Runs an archiver until it has stored a base or reported a failure. Returns its output.
+/// Runs an archiver until it has stored a full backup or reported a failure. Returns its output.
 fn try_full_backup(mock: &MockS3, cluster: &Cluster) -> String {
     let archiver = mock.archive().start_archiver(cluster, "");
     wait_until("the archiver to try a base", || {
@@ -37,7 +37,7 @@ fn assert_first_backup_succeeds(mock: &MockS3, cluster: &Cluster) {
     mock.archive().run(cluster, RESTORE_COMMAND).expect_code(0);
 }
 
-/// An archive with a base of a little over one mebibyte.
+/// Creates an archive with a full backup of a little over 1 MiB.
 fn small_archive() -> (MockS3, Cluster) {
     let cluster = cluster_with_data(1);
     let mock = MockS3::start();
@@ -74,7 +74,7 @@ fn backup_base_command_fails_if_target_drops_upload() {
 #[test]
 fn listing_is_complete_despite_truncated_page() {
     let (mock, cluster) = small_archive();
-    // It fills the first page.
+    // This file fills the first page.
     mock.with_files(|files| files.insert("bases/.DS_Store".to_owned(), Vec::new()));
     mock.set_page_size(1);
     mock.fail_once(&[(List, TruncateAfter(50))]);

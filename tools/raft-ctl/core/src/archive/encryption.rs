@@ -1,4 +1,5 @@
-//! Encryption with age: the public keys for which an archiver writes, and the private ones that read.
+//! Archive encryption with age. Files are encrypted to *recipients* (public keys) and decrypted
+//! with *identities* (private keys).
 
 use std::fs::File;
 use std::io::{self, BufReader, Read, Write};
@@ -15,16 +16,16 @@ use crate::error::CliError;
 pub(crate) const MISSING_KEY_HINT: &str =
     "put all private keys, old and new, into the one file for --identity";
 
-/// Public keys. Without any, files aren't encrypted.
+/// The public keys to encrypt to. If there are none, files aren't encrypted.
 pub(crate) struct Recipients {
     keys: Vec<PublicKey>,
-    /// `None` without keys.
+    /// Identifies the set of keys. `None` if the set is empty.
     pub(crate) id: Option<KeySetId>,
 }
 
 type PublicKey = Box<dyn Recipient + Send + Sync>;
 
-/// Private keys.
+/// The private keys to decrypt with.
 #[derive(Default)]
 pub(crate) struct Identities(Vec<Box<dyn Identity + Send + Sync>>);
 
@@ -33,7 +34,7 @@ struct EncryptedUpload<'a>(StreamWriter<Box<dyn Upload + 'a>>);
 impl Recipients {
     pub(crate) fn parse(args: &[String]) -> Result<Recipients, CliError> {
         let parsed: Option<Vec<PublicKey>> = args.iter().map(|arg| parse_public_key(arg)).collect();
-        // The message leaves the text out, since it may be the private key.
+        // Don't echo the argument, since the user may have passed a private key.
         let keys = parsed.ok_or_else(|| {
             CliError::usage("--recipient needs a public key of age, which begins with age1")
                 .hint("`age-keygen -o FILE` makes a private key, and prints its public one")
@@ -63,10 +64,10 @@ impl Recipients {
 }
 
 impl Identities {
-    /// Reads a file as `age-keygen` writes it. It may have several keys.
+    /// Loads a key file in the format of `age-keygen`. It may contain several keys.
     pub(crate) fn load(path: &Path) -> Result<Identities, CliError> {
         let read = || {
-            // A core file would have the keys.
+            // Disable core dumps, which would contain the keys.
             setrlimit(Resource::Core, Rlimit { current: Some(0), maximum: Some(0) })?;
             let file = IdentityFile::from_buffer(BufReader::new(File::open(path)?))?;
             file.into_identities().map_err(io::Error::other)

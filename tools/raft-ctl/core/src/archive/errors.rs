@@ -1,4 +1,4 @@
-//! Gives the errors of an archive their codes and advice.
+//! Converts between archive errors and CLI errors, and adds error codes and hints.
 
 use std::fmt;
 use std::io::ErrorKind;
@@ -11,7 +11,7 @@ use crate::codes::Code;
 use crate::error::CliError;
 use crate::exit::Exit;
 
-/// An error of this program on its way through the rules of the archive.
+/// A `CliError` that is propagated through the archive library as an error source.
 #[derive(Debug, thiserror::Error)]
 struct WrappedCliError(CliError);
 

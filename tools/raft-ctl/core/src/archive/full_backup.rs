@@ -1,4 +1,4 @@
-//! Downloads and checks a base.
+//! Downloads, decrypts and verifies a full backup (a snapshot stored in the archive).
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -14,13 +14,16 @@ use crate::error::CliError;
 
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// Where a base is kept while it is loaded, unless `TMPDIR` is set. `/tmp` is often in memory.
+/// The directory for downloaded backups, unless `TMPDIR` is set. `/tmp` is avoided because it is
+/// often in memory.
 const DEFAULT_SPOOL_DIR: &str = "/var/tmp";
 
-/// A verified base in a local file. That has no name, so no decrypted data outlasts this process.
+/// A verified full backup in a local file. The file is unlinked, so no decrypted data outlives this
+/// process.
 pub(crate) struct FullBackupFile(File);
 
-/// Passes on a download, and marks its errors as those of the target.
+/// Wraps read errors of the archive target in `ErrorKind::Other`, to distinguish them from
+/// decryption errors.
 struct TargetReader(Box<dyn Read>);
 
 impl Read for TargetReader {
@@ -30,7 +33,8 @@ impl Read for TargetReader {
 }
 
 impl FullBackupFile {
-    /// `on_progress` gets the number of bytes that have arrived.
+    /// Downloads and verifies the named backup. Calls `on_progress` with the number of bytes
+    /// received so far.
     pub(crate) fn download(
         target: &ArchiveTarget,
         name: &FileName,
@@ -71,12 +75,12 @@ impl FullBackupFile {
         }
     }
 
-    /// A path by which this process and its children can open it.
+    /// A path through which this process and its children can open the file.
     pub(crate) fn path(&self) -> PathBuf {
         format!("/proc/{}/fd/{}", process::id(), self.0.as_raw_fd()).into()
     }
 
-    /// Checks every byte, and that it is the base in its name.
+    /// Verifies every byte, and checks that the content matches the file name.
     fn verify(self, name: &FileName) -> Result<Result<FullBackupFile, FileError>, CliError> {
         let corruption_issue = |error| FileError::new(FileErrorKind::Corrupt, name, error);
         let snapshot = match SnapshotFile::open(&RealDisk, &self.path())? {

@@ -15,7 +15,7 @@ use crate::exit::Exit;
 use crate::output::{self, Output};
 use crate::progress::Progress;
 
-/// As many keys as one transaction may delete.
+/// The scan page size, which is the maximum number of keys that one transaction may delete.
 const PAGE_KEYS: u32 = MAX_RANGE_KEYS as u32;
 
 /// The result, as `--json` prints it.
@@ -25,11 +25,11 @@ struct CleanSummary {
     outcome: &'static str,
     dry_run: bool,
     deleted: u64,
-    /// Keys with the same prefix that no benchmark writes.
+    /// The number of keys that have the benchmark prefix but weren't written by a benchmark.
     kept: u64,
 }
 
-/// The command that cleans the cluster of this context.
+/// Returns the `bench clean` command line for the cluster of `context`.
 pub(super) fn command_line(context: &Context) -> String {
     let mut command = "raft-ctl".to_owned();
     if let Some(path) = &context.global.config {
@@ -89,13 +89,13 @@ fn delete_all(client: &mut Client, summary: &mut CleanSummary) -> Result<(), Cli
     Ok(())
 }
 
-/// Whether the key is anything but the prefix and a number.
+/// Whether the key doesn't have the form of a benchmark key: the prefix followed by digits.
 fn is_unrelated_key(record: &Record) -> bool {
     let number = record.key.strip_prefix(KEY_PREFIX).unwrap_or_default();
     number.is_empty() || !number.iter().all(u8::is_ascii_digit)
 }
 
-/// Deletes keys between which no other key lies.
+/// Deletes a run of adjacent keys with one range deletion.
 fn delete_range(client: &mut Client, adjacent: &[Record]) -> Result<(), ClientError> {
     let Some((first, last)) = adjacent.first().zip(adjacent.last()) else { return Ok(()) };
     let after_last = [&last.key[..], &[0]].concat();

@@ -1,4 +1,4 @@
-//! What the load generator needs to know about the cluster.
+//! Discovers the nodes and settings of the cluster under test.
 
 use std::collections::BTreeMap;
 
@@ -12,23 +12,23 @@ use crate::context::Context;
 use crate::diagnose;
 use crate::error::CliError;
 
-/// The cluster that gets the load.
+/// The cluster under test.
 pub(super) struct TargetCluster {
     pub(super) observer: ClusterObserver,
-    /// How many of the observer's first nodes were given as endpoints.
+    /// The number of user-supplied endpoints. They come first in the observer's node list.
     seed_count: usize,
     /// The number of voters.
     pub(super) voters: Option<usize>,
     /// The storage class of the log.
     pub(super) storage: Option<&'static str>,
-    /// Whether any node is a debug build. `None` if none tells.
+    /// Whether any node is a debug build. `None` if no node reports this.
     pub(super) debug_build: Option<bool>,
-    /// Whether the leader can hold a lease. `None` if it doesn't tell.
+    /// Whether the leader can hold a lease. `None` if it doesn't report this.
     pub(super) lease_reads: Option<bool>,
     pub(super) auth: ClientAuth,
 }
 
-/// How much a leader has written to its log.
+/// A sample of the leader's log write counters.
 #[derive(Clone, Copy)]
 pub(super) struct LogWriteStats {
     term: Term,
@@ -49,9 +49,10 @@ impl LogWriteStats {
 }
 
 impl TargetCluster {
-    /// Finds the leader. Fails if the cluster couldn't carry out the load at all.
+    /// Discovers the members and the leader. Fails if the cluster can't serve the workload at all.
     pub(super) fn discover(plan: &BenchPlan, context: &Context) -> Result<TargetCluster, CliError> {
-        // A read with the same options as the load meets the same obstacles.
+        // Probe with a read that uses the same options as the workload, and so hits the same
+        // errors.
         let consistency =
             if plan.has_writes() { Consistency::Linearizable } else { plan.consistency };
         read_log_time(consistency, context)?;
@@ -80,7 +81,8 @@ impl TargetCluster {
         Ok(TargetCluster { observer, seed_count, voters, storage, debug_build, lease_reads, auth })
     }
 
-    /// The context with all reachable members, since the given ones may fail during the run.
+    /// Returns `context` extended with all reachable members, since the user-supplied endpoints may
+    /// fail during the run.
     pub(super) fn context_with_all_members(&self, context: &Context) -> Context {
         let mut extended = context.clone();
         if !context.fixed_endpoints {
@@ -92,7 +94,7 @@ impl TargetCluster {
         extended
     }
 
-    /// The given endpoints that answer, or all of them if none does.
+    /// The user-supplied endpoints that respond, or all of them if none does.
     pub(super) fn reachable_endpoints(&self) -> Vec<Endpoint> {
         let view = self.observer.view();
         let seeds = &view.nodes[..self.seed_count];
@@ -101,7 +103,7 @@ impl TargetCluster {
         usable.map(|node| node.endpoint.clone()).collect()
     }
 
-    /// The leader's last entry, and the number of writes to its log.
+    /// Queries the leader's last index and its number of log writes.
     pub(super) fn log_write_stats(&self, context: &Context) -> Option<LogWriteStats> {
         let (term, leader) = self.observer.view().leader_endpoint()?;
         let status = context.direct_client(&leader, STATUS_TIMEOUT).status().ok()?;
@@ -133,7 +135,7 @@ fn query_statuses(endpoints: Vec<Endpoint>, context: &Context) -> Vec<ObservedNo
         .collect()
 }
 
-/// The members that these nodes name, other than themselves.
+/// Returns the members of the newest configuration that are not already in `nodes`.
 fn other_members(nodes: &[ObservedNode]) -> Vec<Endpoint> {
     let statuses = nodes.iter().filter_map(|node| node.status.as_deref());
     let newest = statuses.max_by_key(|status| status.configuration_index);
@@ -163,7 +165,8 @@ impl NodeSettings {
     }
 }
 
-/// Older nodes don't tell their setup, and none tells a user without the privilege `monitor`.
+/// Queries the settings of the reachable nodes. Older nodes don't report them, and the user needs
+/// the `monitor` privilege.
 fn query_settings(nodes: &[ObservedNode], context: &Context) -> BTreeMap<NodeId, NodeSettings> {
     let reachable = nodes.iter().filter(|node| node.status.is_some());
     let options = context

@@ -1,7 +1,8 @@
 //! A connection of the load generator, with its requests in flight.
 //!
-//! Handshake, TLS, frames, buffers and the reading of replies are the client library's. Its dispatcher
-//! isn't used: that keeps a copy of each request for retries, while the benchmark can make it again.
+//! The handshake, TLS, framing, buffering and reply decoding come from the client library. Its
+//! dispatcher isn't used, because it keeps a copy of each request for retries, whereas the
+//! benchmark can regenerate the request.
 
 use std::io;
 use std::net::SocketAddr;
@@ -18,17 +19,16 @@ use super::plan::{BenchPlan, DataGenerator};
 use super::request::BenchRequest;
 use super::session::BenchSession;
 
-/// The id of the request that opens the session. No slot has it.
+/// The id of the request that opens the session. It never collides with a slot index.
 const OPEN_SESSION_ID: u64 = u64::MAX;
 
-/// How long to wait before a connection that failed or was refused is tried again.
+/// The backoff after a connection error or a rejected request.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
-/// One connection.
+/// A pipelined client connection that can be reopened after a failure.
 pub(super) struct BenchConnection {
     token: Token,
     inner: Option<rules::Connection<TcpStream>>,
-    /// When it began to connect.
     connect_started_at: Instant,
     /// Nothing is sent and no connection is opened before this time.
     resume_at: Instant,
@@ -73,7 +73,7 @@ impl BenchConnection {
         now >= self.resume_at
     }
 
-    /// Whether connecting has taken longer than this.
+    /// Whether connecting has taken longer than `timeout`.
     pub(super) fn has_connect_timed_out(&self, now: Instant, timeout: Duration) -> bool {
         self.inner.is_some()
             && !self.is_ready()
@@ -88,7 +88,7 @@ impl BenchConnection {
         !self.retries.is_empty()
     }
 
-    /// How many new requests may begin.
+    /// The number of new requests that can start now.
     pub(super) fn available_slots(&self, now: Instant) -> usize {
         if self.free_slots.is_empty()
             || self.has_retries()
@@ -133,7 +133,7 @@ impl BenchConnection {
         self.slots.iter_mut().filter_map(Option::take).collect()
     }
 
-    /// Pauses this connection for a moment.
+    /// Suspends sending and reconnecting for `RETRY_DELAY`.
     pub(super) fn back_off(&mut self) {
         self.resume_at = Instant::now() + RETRY_DELAY;
     }
@@ -142,7 +142,7 @@ impl BenchConnection {
     ///
     /// # Panics
     ///
-    /// If the connection has no [room](Connection::available_slots).
+    /// Panics if the connection has no available slot.
     pub(super) fn start_request(
         &mut self,
         mut request: BenchRequest,
@@ -166,7 +166,7 @@ impl BenchConnection {
         self.slots[slot] = Some(request);
     }
 
-    /// Notes that a request won't be sent again.
+    /// Records that a request won't be sent again.
     pub(super) fn finish_request(&mut self, request: &BenchRequest) {
         if let (Some(session), Some(seq)) = (&mut self.session, request.seq) {
             session.finish(seq);
@@ -203,7 +203,8 @@ impl BenchConnection {
         self.inner.as_mut().map_or(Ok(()), |inner| inner.write().map(drop))
     }
 
-    /// Returns the next reply that has arrived, with its request. The opening of the session has none.
+    /// Returns the next received reply with its request. The request is `None` for the reply that
+    /// confirms the session.
     pub(super) fn read_reply(
         &mut self,
         reader: &mut ReplyReader,

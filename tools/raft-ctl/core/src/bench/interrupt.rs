@@ -1,4 +1,4 @@
-//! Ctrl-C and other signals, which end a benchmark early but keep its result.
+//! Handles Ctrl-C and other signals, which stop a benchmark early but keep its result.
 
 use std::process;
 use std::sync::{Arc, OnceLock};
@@ -8,17 +8,17 @@ use crate::error::CliError;
 use crate::exit::Exit;
 use crate::signals;
 
-/// Shells add this to the number of the signal that has ended a program.
+/// By shell convention, exit code = 128 + signal number.
 const SIGNAL_EXIT_BASE: i32 = 128;
 
 /// Signals within this time count as one: `timeout` signals both its child and the process group.
 const DEBOUNCE_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The exit code for the first signal, and when that came.
+/// Records the exit code and arrival time of the first signal.
 pub(super) struct InterruptHandler(Arc<OnceLock<(i32, Instant)>>);
 
 impl InterruptHandler {
-    /// Catches the first signal from now on. A second one ends the process.
+    /// Installs the handler. The first signal is recorded, and a second one exits the process.
     pub(super) fn install() -> Result<InterruptHandler, CliError> {
         let first_signal = Arc::new(OnceLock::new());
         let interrupt = InterruptHandler(Arc::clone(&first_signal));

@@ -1,4 +1,4 @@
-//! Histograms of latency, as quantiles and as a file.
+//! Summarizes latency histograms as quantiles, and exports them in HdrHistogram format.
 
 use hdrhistogram::Histogram;
 use serde::Serialize;

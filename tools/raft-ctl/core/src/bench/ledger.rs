@@ -1,4 +1,5 @@
-//! Records what the cluster has acknowledged, and checks whether it still has it.
+//! `bench --check`: records the acknowledged writes, and verifies at the end that the cluster still
+//! has them.
 
 use raft_client::{Client, ClientError, Options, Value};
 use raft_model::Index;
@@ -10,19 +11,19 @@ use super::plan::{BenchPlan, DataGenerator, ValueTag};
 use crate::context::Context;
 use crate::output;
 
-/// How many findings are printed individually.
+/// The maximum number of violations that are printed individually.
 const MAX_REPORTED_VIOLATIONS: usize = 10;
 
 /// The writes of a benchmark.
 #[derive(Default)]
 pub(super) struct WriteLedger {
-    /// For each key, the last acknowledged put: its entry and its value.
+    /// The log index and value tag of the last acknowledged put, indexed by key number.
     acknowledged: Vec<(Index, ValueTag)>,
     /// Puts with an unknown outcome.
     unknown_outcome: Vec<PutRecord>,
 }
 
-/// A key and the value that is written to it.
+/// A key number and the tag of the value that is written to it.
 #[derive(Clone, Copy)]
 pub(super) struct PutRecord {
     pub(super) key: u64,
@@ -38,18 +39,18 @@ pub(crate) struct VerificationResult {
     pub(crate) lost: u64,
     /// The keys with a value that this benchmark can't have written last.
     pub(crate) wrong: u64,
-    /// Descriptions of the first findings.
+    /// Descriptions of the first violations.
     pub(crate) findings: Vec<String>,
 }
 
-/// A fault in the state of a key.
+/// A mismatch between a key's state and the recorded writes.
 enum Violation {
     Lost(String),
     WrongValue(String),
 }
 
 impl WriteLedger {
-    /// Creates a ledger for this many keys. The default one records nothing.
+    /// Creates a ledger for `key_count` keys. In contrast, the default ledger records nothing.
     pub(super) fn new(key_count: u64) -> WriteLedger {
         let unwritten = (Index::ZERO, ValueTag(0));
         WriteLedger {
@@ -58,7 +59,7 @@ impl WriteLedger {
         }
     }
 
-    /// Records that this entry carried out a request.
+    /// Records that a put was acknowledged at `index`.
     pub(super) fn record_ack(&mut self, put: PutRecord, index: Index) {
         if let Some(last) = self.acknowledged.get_mut(put.key as usize)
             && last.0 < index
@@ -74,7 +75,7 @@ impl WriteLedger {
         }
     }
 
-    /// Adds the writes of another thread, or earlier writes.
+    /// Merges in the writes of another thread or run.
     pub(super) fn merge(&mut self, other: WriteLedger) {
         if self.acknowledged.is_empty() {
             self.acknowledged = other.acknowledged;
@@ -88,7 +89,7 @@ impl WriteLedger {
         self.unknown_outcome.extend(other.unknown_outcome);
     }
 
-    /// Reads every key with an acknowledged put.
+    /// Reads and verifies every key with an acknowledged put.
     pub(super) fn verify(
         &self,
         plan: &BenchPlan,
@@ -116,7 +117,7 @@ impl WriteLedger {
         Ok(result)
     }
 
-    /// Checks the value of a key.
+    /// Compares the value of a key with the recorded writes.
     fn verify_key(
         &self,
         key: u64,
@@ -178,8 +179,8 @@ mod tests {
         PutRecord { key, tag: ValueTag(tag) }
     }
 
-    /// A key was acknowledged with value 1 by entry 4 and with value 2 by entry 9, value 3 is in
-    /// doubt: whether it may hold this value of this entry.
+    /// Whether the ledger accepts the `(index, tag)` found for a key that had tag 1 acknowledged at
+    /// entry 4, tag 2 acknowledged at entry 9, and tag 3 written with an unknown outcome.
     fn is_accepted(found: Option<(u64, u64)>) -> bool {
         let mut generator = DataGenerator::new(&parse_plan("put").unwrap(), 0);
         let mut ledger = WriteLedger::new(100);

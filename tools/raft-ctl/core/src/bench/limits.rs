@@ -1,5 +1,5 @@
-//! Measures the limits of this machine (the disk of the data directory and a round trip over
-//! loopback), so that a result can be read as a share of them.
+//! Measures the limits of this host (the disk of the data directory and a loopback round trip) as a
+//! baseline for benchmark results. Also provides helpers for latency histograms.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -19,12 +19,11 @@ pub(crate) struct DiskLimits {
     pub(crate) directory: String,
     pub(crate) sync_p50_us: f64,
     pub(crate) sync_p99_us: f64,
-    /// How many files were written at the same time in that measurement.
+    /// The number of concurrent writers with which the sync latency was measured.
     pub(crate) sync_writers: u16,
     /// The throughput of large writes to one file.
     pub(crate) durable_bytes_per_second: f64,
-    /// The throughput of each of three files that are written at the same time, as by three nodes
-    /// on one disk.
+    /// The per-file throughput with three concurrent writers, which models three nodes on one disk.
     pub(crate) shared_bytes_per_second: f64,
 }
 
@@ -35,7 +34,7 @@ pub(crate) struct LoopbackLimits {
     pub(crate) round_trip_p99_us: f64,
 }
 
-/// The longest time for each measurement.
+/// The duration of each disk measurement.
 const MEASUREMENT_DURATION: Duration = Duration::from_millis(300);
 
 /// The size of a small group commit.
@@ -44,19 +43,20 @@ const SMALL_WRITE_BYTES: usize = 4096;
 /// The size of a large group commit.
 const LARGE_WRITE_BYTES: usize = 4 << 20;
 
-/// The size of the file, which is written repeatedly: a multiple of both sizes.
+/// The size of the scratch file, which is overwritten cyclically. It is a multiple of both write
+/// sizes.
 const FILE_BYTES: u64 = 64 << 20;
 
-/// How many files are written at the same time, as by three nodes.
+/// The number of concurrent writers, which models three nodes on one disk.
 const WRITERS: u16 = 3;
 
 const ROUND_TRIPS: usize = 2000;
 
-/// Measures the disk that holds `directory`, or the nearest existing directory above it, in the way
-/// the log uses it: each write goes to preallocated space, and is followed by a sync of the data.
+/// Measures the disk that holds `directory` or its nearest existing ancestor. Like the log, it
+/// writes to preallocated space and syncs the data after each write.
 pub(crate) fn measure_disk(directory: &Path) -> io::Result<DiskLimits> {
     let directory = nearest_existing_dir(directory);
-    // A busy disk may answer sooner than one that becomes idle between two syncs.
+    // A busy disk may respond faster than one that becomes idle between syncs.
     let single = measure_sync_latency(&directory, 1)?;
     let concurrent = measure_sync_latency(&directory, WRITERS)?;
     let is_concurrent_faster = concurrent.value_at_quantile(0.5) < single.value_at_quantile(0.5);
@@ -72,14 +72,14 @@ pub(crate) fn measure_disk(directory: &Path) -> io::Result<DiskLimits> {
     })
 }
 
-/// Measures small durable writes to this many files at the same time.
+/// Measures the latency of small durable writes to `writers` files concurrently.
 fn measure_sync_latency(directory: &Path, writers: u16) -> io::Result<Histogram<u64>> {
     let results = run_writers(directory, writers, SMALL_WRITE_BYTES)?;
     Ok(results.into_iter().fold(latency_histogram(), |sum, (latencies, _)| sum + latencies))
 }
 
-/// Measures how many bytes per second large durable writes reach in each of this many files that
-/// are written at the same time.
+/// Measures the per-file throughput, in bytes per second, of large durable writes to `writers`
+/// files concurrently.
 fn measure_bandwidth(directory: &Path, writers: u16) -> io::Result<f64> {
     let results = run_writers(directory, writers, LARGE_WRITE_BYTES)?;
     let per_second =
@@ -87,8 +87,8 @@ fn measure_bandwidth(directory: &Path, writers: u16) -> io::Result<f64> {
     Ok(per_second.sum::<f64>() * LARGE_WRITE_BYTES as f64 / f64::from(writers))
 }
 
-/// Makes durable writes of this size to several files at the same time. Returns for each file the
-/// latencies, and how long all of its writes took.
+/// Makes durable writes of `size` bytes to several files concurrently. Returns the latencies and
+/// the total elapsed time for each file.
 fn run_writers(
     directory: &Path,
     writers: u16,
@@ -123,9 +123,9 @@ fn nearest_existing_dir(directory: &Path) -> PathBuf {
     }
 }
 
-/// A file without a name, so that nothing is left of it whatever happens. Its space is preallocated
-/// and not written: zeros that are written through the page cache would make each later sync
-/// slower.
+/// Creates an unlinked file, so that nothing is left behind however the process exits. Its space is
+/// preallocated rather than zero-filled, since writing zeros through the page cache would slow down
+/// every later sync.
 fn create_scratch_file(directory: &Path, writer_id: u16) -> io::Result<File> {
     let path = directory.join(format!(".raft-ctl-bench-{}-{writer_id}", std::process::id()));
     let file = OpenOptions::new().write(true).create_new(true).open(&path)?;
@@ -168,10 +168,11 @@ pub(crate) fn measure_loopback() -> io::Result<LoopbackLimits> {
     })
 }
 
-/// The longest latency that can be recorded; longer ones count as this.
+/// The highest recordable latency. Larger values are clamped to it.
 const MAX_LATENCY: Duration = Duration::from_secs(600);
 
-/// Creates a histogram of latencies: nanoseconds from 100 on, with three significant digits.
+/// Creates a latency histogram in nanoseconds, with a lower bound of 100 ns and three significant
+/// digits.
 pub(crate) fn latency_histogram() -> Histogram<u64> {
     Histogram::new_with_bounds(100, MAX_LATENCY.as_nanos() as u64, 3)
         .expect("the bounds are in order and three digits are allowed")
@@ -182,17 +183,17 @@ pub(crate) fn record_latency(histogram: &mut Histogram<u64>, latency: Duration) 
     record_latency_n(histogram, latency, 1);
 }
 
-/// Records a latency that this many requests had.
+/// Records the same latency `count` times.
 pub(super) fn record_latency_n(histogram: &mut Histogram<u64>, latency: Duration, count: u64) {
     histogram.saturating_record_n(u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX), count);
 }
 
-/// The latency in microseconds that this share of all requests doesn't exceed.
+/// Returns the latency at `quantile`, in microseconds.
 pub(crate) fn quantile_us(histogram: &Histogram<u64>, quantile: f64) -> f64 {
     round_to_tenth(histogram.value_at_quantile(quantile) as f64 / 1000.0)
 }
 
-/// Rounds to one digit after the decimal point: the histogram isn't more exact.
+/// Rounds to one decimal place, since the histogram is no more precise than that.
 pub(crate) fn round_to_tenth(value: f64) -> f64 {
     (value * 10.0).round() / 10.0
 }

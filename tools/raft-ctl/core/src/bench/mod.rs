@@ -1,4 +1,5 @@
-//! The benchmark: puts load on a cluster over many connections, and reports the results.
+//! `raft-ctl bench`: generates load on a cluster over many connections, and reports throughput and
+//! latency.
 
 mod clean;
 mod cluster;
@@ -96,7 +97,7 @@ pub fn run(args: &BenchArgs, context: &Context, out: &mut Output) -> Result<Exit
 }
 
 fn exit_code(report: &BenchReport, interrupt: &InterruptHandler) -> Exit {
-    // Lost data matters more than how the run has ended.
+    // Data loss takes precedence over how the run ended.
     if report.check.as_ref().is_some_and(|check| !check.is_ok()) {
         return Exit::NegativeResult;
     }
@@ -136,7 +137,7 @@ fn verify_writes(
     result.map_err(|error| diagnose::to_cli_error(&error, context))
 }
 
-/// Measures the limits of this machine.
+/// Measures the disk and loopback limits of this host.
 fn measure_limits(args: &BenchArgs, context: &Context) -> Result<HostLimits, CliError> {
     if args.no_limits {
         return Ok(HostLimits::default());
@@ -147,8 +148,7 @@ fn measure_limits(args: &BenchArgs, context: &Context) -> Result<HostLimits, Cli
             limits::measure_disk(directory)
                 .map_err(|error| CliError::file_io(directory, "measured", &error))?,
         ),
-        // If the directory is on another machine or can't be written, the result has no figures of
-        // the disk.
+        // If the directory is on another host or isn't writable, the report omits the disk limits.
         (None, Some(directory)) => limits::measure_disk(&directory).ok(),
         (None, None) => None,
     };

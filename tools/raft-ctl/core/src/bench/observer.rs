@@ -1,4 +1,4 @@
-//! Follows the cluster during a benchmark: who leads, which nodes are down, and when snapshots end.
+//! Monitors the cluster during a benchmark: leader changes, node failures and completed snapshots.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -12,13 +12,13 @@ use serde::Serialize;
 
 use crate::context::Context;
 
-/// How long nodes may take to report their status.
 pub(super) const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How often each node is asked.
+/// How often each node's status is queried.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A node that its leader hasn't heard for this long is down, even if it answers the benchmark.
+/// A node that has been out of contact with its leader for this long counts as down, even if it
+/// responds to the benchmark.
 const PARTITION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Something that happened in the cluster.
@@ -44,13 +44,13 @@ pub(super) enum ClusterChange {
 /// A change during a run, as `--json` prints it.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub(super) struct ClusterEvent {
-    /// Counts from the end of the warm-up, and is negative before it.
+    /// The time relative to the end of the warm-up. It is negative during the warm-up.
     pub(super) at_seconds: f64,
     #[serde(flatten)]
     pub(super) change: ClusterChange,
 }
 
-/// A node, with its latest status unless it doesn't answer.
+/// A node and its latest status, which is `None` if the node doesn't respond.
 pub(super) struct ObservedNode {
     pub(super) endpoint: Endpoint,
     pub(super) status: Option<Box<StatusReply>>,
@@ -63,11 +63,11 @@ impl ObservedNode {
     }
 }
 
-/// What is known of the cluster.
+/// The latest observed state of the cluster.
 #[derive(Default)]
 pub(super) struct ClusterView {
     pub(super) nodes: Vec<ObservedNode>,
-    /// Whether each voter is up. Empty until a leader has answered.
+    /// Whether each voter is up. Empty until a leader has responded.
     pub(super) voters: BTreeMap<NodeId, bool>,
     /// The voters that were down at some time since [`ClusterView::start_run`].
     pub(super) down_during_run: BTreeSet<u16>,
@@ -92,7 +92,7 @@ impl ClusterView {
         self.find_leader().map(|(endpoint, status)| (status.term, endpoint.clone()))
     }
 
-    /// Drops what happened before now.
+    /// Discards the changes recorded so far.
     pub(super) fn start_run(&mut self) {
         self.changes.clear();
         let down = self.voters.iter().filter(|(_, is_up)| !**is_up);
@@ -109,7 +109,7 @@ impl ClusterView {
         self.changes.iter().map(event).collect()
     }
 
-    /// Records what is new in the nodes' statuses.
+    /// Compares the latest statuses with the known state, and records the changes.
     fn detect_changes(&mut self) {
         let now = Instant::now();
         for status in self.nodes.iter().filter_map(|node| node.status.as_deref()) {
@@ -140,7 +140,7 @@ impl ClusterView {
         self.voters = voters;
     }
 
-    /// Whether a node answers. `None` if it isn't asked.
+    /// Whether a node responds. `None` if it isn't monitored.
     fn is_reachable(&self, id: NodeId) -> Option<bool> {
         let matching = self.nodes.iter().filter(|node| node.endpoint.node == Some(id));
         matching.map(|node| node.status.is_some()).max()
@@ -167,7 +167,8 @@ impl ClusterView {
     }
 }
 
-/// Keeps a [`ClusterView`] current until it is dropped. Each node has a thread, so a silent one delays nothing.
+/// Keeps a [`ClusterView`] up to date until it is dropped. Each node is polled by a separate
+/// thread, so an unresponsive node doesn't delay the others.
 pub(super) struct ClusterObserver {
     view: Arc<Mutex<ClusterView>>,
 }

@@ -1,4 +1,4 @@
-//! The plan of a benchmark, with the keys and values that it uses.
+//! The validated parameters of a benchmark, and the generator of its keys and values.
 
 use std::time::Duration;
 
@@ -15,10 +15,11 @@ use crate::error::CliError;
 /// The prefix of all keys.
 pub(super) const KEY_PREFIX: &[u8] = b"bench:";
 
-/// A prime far above any number of keys. Multiplying by it scatters the keys that are chosen often.
+/// A prime far larger than any key count. Multiplying by it scatters the hot keys across the key
+/// space.
 const SCATTER_PRIME: u64 = (1 << 61) - 1;
 
-/// The most keys whose values `--check` can remember: 16 bytes for each, in each thread.
+/// The maximum key count for `--check`, which needs 16 bytes per key and thread.
 const MAX_CHECKED_KEYS: u64 = 100_000_000;
 
 /// An upper bound of what a transaction adds to each key and value.
@@ -27,7 +28,7 @@ const STEP_OVERHEAD_BYTES: usize = 128;
 /// The time limit of a run that ends after a number of requests.
 const MAX_RUN_DURATION: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// The plan of a benchmark.
+/// The parameters of one benchmark run.
 #[derive(Clone, Debug)]
 pub(super) struct BenchPlan {
     pub(super) workload: Workload,
@@ -36,9 +37,9 @@ pub(super) struct BenchPlan {
     pub(super) key_bytes: usize,
     pub(super) value_bytes: usize,
     pub(super) keys: u64,
-    /// The exponent of Zipf's law for the choice of keys. Without it, all are equally likely.
+    /// The exponent of the Zipf distribution of keys. `None` for a uniform distribution.
     pub(super) zipf: Option<f64>,
-    /// Whether the keys are used in order instead.
+    /// Whether keys are used in order instead of at random.
     pub(super) is_sequential: bool,
     pub(super) keys_per_request: u32,
     pub(super) watchers: u16,
@@ -152,7 +153,7 @@ impl BenchPlan {
         self.read_ratio < 1.0
     }
 
-    /// The latencies that are the result.
+    /// The kinds of latency that make up the main result.
     pub(super) fn latency_kinds(&self) -> &'static [LatencyKind] {
         if self.watchers > 0 {
             &[LatencyKind::WatchEvent]
@@ -174,8 +175,8 @@ impl BenchPlan {
         self.rate.map_or(Duration::ZERO, |rate| Duration::from_secs_f64(1.0 / rate))
     }
 
-    /// The keys of the write that begins with this one. They lie far apart, since neighbours would be
-    /// cheaper for the store.
+    /// Returns the keys of the write whose first key is `first`. They are far apart, since adjacent
+    /// keys would be cheaper for the store.
     pub(super) fn written_keys(&self, first: u64) -> impl Iterator<Item = u64> + use<> {
         let keys = u128::from(self.keys);
         let count = u128::from(self.keys_per_request);
@@ -183,7 +184,7 @@ impl BenchPlan {
     }
 }
 
-/// How many digits tell this many keys apart.
+/// The number of decimal digits needed to number `keys` keys.
 fn key_digits(keys: u64) -> usize {
     (keys - 1).to_string().len()
 }
@@ -211,7 +212,7 @@ fn check_sizes(args: &BenchArgs) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Which nodes get the load.
+/// Selects the nodes that receive the load.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum RoutingPolicy {
     Leader,
@@ -221,7 +222,8 @@ pub(super) enum RoutingPolicy {
     RoundRobin,
 }
 
-/// The first bytes of a value, which are different in each. All other bytes are the same.
+/// The leading bytes of a value, which identify the write. The remaining bytes are the same in all
+/// values.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct ValueTag(pub(super) u64);
 
@@ -233,13 +235,13 @@ impl ValueTag {
     }
 }
 
-/// Makes keys, values and random choices. The same seed gives the same results.
+/// Generates keys, values and random choices. It is deterministic for a given seed.
 pub(super) struct DataGenerator {
     rng: SmallRng,
     keys: u64,
     zipf: Option<Zipf<f64>>,
     key: Vec<u8>,
-    /// Where the digits begin that aren't always zero.
+    /// The offset in `key` at which the zero padding ends and the key number starts.
     number_offset: usize,
     value: Vec<u8>,
 }
@@ -248,7 +250,7 @@ impl DataGenerator {
     pub(super) fn new(plan: &BenchPlan, seed: u64) -> DataGenerator {
         let mut key = vec![b'0'; plan.key_bytes];
         key[..KEY_PREFIX.len()].copy_from_slice(KEY_PREFIX);
-        // This doesn't depend on the seed: all threads make the same values.
+        // Use a fixed seed, so that all threads generate the same values.
         let mut value = vec![0; plan.value_bytes];
         SmallRng::seed_from_u64(0).fill(&mut value[..]);
         let zipf = plan.zipf.map(|exponent| {
@@ -266,24 +268,24 @@ impl DataGenerator {
         }
     }
 
-    /// Chooses the next key.
+    /// Draws a key number from the configured distribution.
     pub(super) fn random_key(&mut self) -> u64 {
         let Some(zipf) = &self.zipf else { return self.rng.random_range(0..self.keys) };
         let rank = zipf.sample(&mut self.rng) as u64;
         (u128::from(rank) * u128::from(SCATTER_PRIME) % u128::from(self.keys)) as u64
     }
 
-    /// Returns true with this probability.
+    /// Returns `true` with the given probability.
     pub(super) fn random_bool(&mut self, probability: f64) -> bool {
         probability > 0.0 && self.rng.random_bool(probability)
     }
 
-    /// The first bytes of a new value.
+    /// Generates the tag of a new value.
     pub(super) fn random_tag(&mut self) -> ValueTag {
         ValueTag(self.rng.random())
     }
 
-    /// The key of this number, and the value with this mark.
+    /// Returns the key with the given number and the value with the given tag.
     pub(super) fn key_value(&mut self, number: u64, tag: ValueTag) -> (&[u8], &[u8]) {
         let mut rest = number;
         for digit in self.key[self.number_offset..].iter_mut().rev() {

@@ -1,4 +1,4 @@
-//! Draws the latencies: how long the fastest, the median and the slowest requests took.
+//! Renders the latency distribution as an SVG percentile plot.
 
 use std::fmt::Write;
 
@@ -12,7 +12,7 @@ use crate::output::{self, Svg};
 const WIDTH: f64 = 800.0;
 const HEIGHT: f64 = 440.0;
 
-/// The edges of the diagram.
+/// The edges of the plot area.
 const LEFT: f64 = 76.0;
 const RIGHT: f64 = WIDTH - 24.0;
 const TOP: f64 = 84.0;
@@ -21,7 +21,7 @@ const BOTTOM: f64 = HEIGHT - 52.0;
 /// The number of points of a curve.
 const POINTS: u32 = 240;
 
-/// The shares of all requests that label the horizontal axis.
+/// The quantiles on the horizontal axis, with their labels.
 const QUANTILE_TICKS: [(f64, &str); 7] = [
     (0.0, "0 %"),
     (0.5, "50 %"),
@@ -38,9 +38,9 @@ const STYLES: (&str, &str) = (
     ".c0{stroke:#4493f8}.c1{stroke:#f0883e}.c2{stroke:#3fb950}",
 );
 
-/// Converts values to positions.
+/// Maps quantiles and latencies to plot coordinates.
 struct PlotScale {
-    /// The logarithm of the slowest share, given as one in this many.
+    /// `-log10(1 - q)` for the highest plotted quantile `q`.
     max_nines: f64,
     /// The logarithms of the lowest and highest latency in microseconds.
     min_log: f64,
@@ -57,7 +57,7 @@ impl PlotScale {
         PlotScale { max_nines, min_log, max_log: high.max(min_log + 0.3) }
     }
 
-    /// The position of a share of all requests. Each further nine takes the same width.
+    /// The horizontal position of a quantile. Each additional nine takes the same width.
     fn x(&self, quantile: f64) -> f64 {
         LEFT - (1.0 - quantile).log10() / self.max_nines * (RIGHT - LEFT)
     }
@@ -69,7 +69,7 @@ impl PlotScale {
     }
 }
 
-/// A latency without decimal places, for an axis.
+/// Formats a latency without decimal places.
 fn format_axis_label(microseconds: f64) -> String {
     match microseconds {
         short if short < 1e3 => format!("{short:.0} us"),
@@ -78,15 +78,15 @@ fn format_axis_label(microseconds: f64) -> String {
     }
 }
 
-/// The next lower logarithm of 1, 2 or 5 times a power of ten. They are the same with the sign
-/// changed, so this also finds the next higher one.
+/// Rounds a logarithm down to that of 1, 2 or 5 times a power of ten. These ticks are symmetric
+/// under negation, so `-tick_below(-x)` rounds up.
 fn tick_below(logarithm: f64) -> f64 {
     let decade = logarithm.floor();
     let steps = [0.0, 2_f64.log10(), 5_f64.log10()];
     decade + steps.into_iter().rfind(|step| decade + step <= logarithm).unwrap_or(0.0)
 }
 
-/// The picture as a complete SVG file.
+/// Renders the plot as a complete SVG document.
 pub(super) fn render_svg(report: &BenchReport, measurement: &Measurement) -> String {
     let combined = measurement.latencies();
     let reads = measurement.total.latencies(&[LatencyKind::Read]);

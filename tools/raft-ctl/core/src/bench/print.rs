@@ -1,4 +1,4 @@
-//! The report of a benchmark as text.
+//! Prints the benchmark report in human-readable form.
 
 use std::time::Duration;
 
@@ -11,10 +11,10 @@ use super::timeline::SecondSummary;
 use crate::error::CliError;
 use crate::output::{self, BAD, BOLD, DIM, GOOD, Output, Table, WARN, or_dash, styled};
 
-/// How many snapshots, and how many other events, are listed.
+/// The maximum number of snapshots listed, and separately of other events.
 const MAX_LISTED_EVENTS: usize = 8;
 
-/// The column in which the figures begin.
+/// The column at which the values start.
 const INDENT: usize = 14;
 
 impl LatencySummary {
@@ -107,7 +107,7 @@ impl BenchReport {
         Ok(())
     }
 
-    /// The parameters of the load.
+    /// Formats the workload parameters as a title line.
     pub(super) fn title(&self) -> String {
         let nodes = match (self.nodes, self.nodes_down.len()) {
             (None, _) => String::new(),
@@ -322,7 +322,7 @@ impl BenchReport {
     }
 }
 
-/// The texts of the first events, and how many more there are.
+/// Formats the first events, followed by a count of the omitted ones.
 fn format_events(
     events: &[ClusterEvent],
     format_event: impl Fn(&ClusterEvent) -> String,

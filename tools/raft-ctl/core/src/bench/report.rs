@@ -1,4 +1,4 @@
-//! The report of a benchmark.
+//! Builds the benchmark report from a measurement. Its fields define the `--json` output.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ use super::search::RateSearch;
 use super::timeline::{LatencyKind, SecondSummary};
 use crate::output;
 
-/// A thread that is busy for a larger share of its time limits the result.
+/// Above this CPU utilization, a worker thread is considered the bottleneck.
 const BOTTLENECK_UTILIZATION: f64 = 0.9;
 
 /// The result, as `--json` prints it.
@@ -35,7 +35,7 @@ pub(super) struct BenchReport {
     pub(super) key_size: usize,
     pub(super) value_size: usize,
     pub(super) keys: u64,
-    /// The exponent of Zipf's law for the choice of keys; null if all were equally likely.
+    /// The exponent of the Zipf distribution of keys; null for a uniform distribution.
     pub(super) zipf: Option<f64>,
     pub(super) rate: Option<f64>,
     pub(super) read_ratio: f64,
@@ -46,7 +46,7 @@ pub(super) struct BenchReport {
     pub(super) value_bytes_per_second: f64,
     #[serde(flatten)]
     pub(super) latency: LatencySummary,
-    /// Latencies of writes and of reads alone, if `latency` is something else.
+    /// Separate write and read latencies, if `latency` combines both or measures the watch delay.
     pub(super) put: Option<LatencySummary>,
     pub(super) get: Option<LatencySummary>,
     pub(super) errors: u64,
@@ -66,7 +66,7 @@ pub(super) struct BenchReport {
     pub(super) session: bool,
     pub(super) keys_per_request: u32,
     pub(super) keys_per_second: f64,
-    /// How many of the failed attempts were repeated.
+    /// The number of failed attempts that were retried.
     pub(super) retries: u64,
     /// The voters that were down at any time of the run.
     pub(super) nodes_down: Vec<u16>,
@@ -81,36 +81,35 @@ pub(super) struct BenchReport {
     pub(super) per_second: Option<Vec<SecondSummary>>,
 }
 
-/// What the watchers have received.
+/// The number of watchers, and of the events that they received.
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct WatchStats {
     pub(super) watchers: u16,
     pub(super) events: u64,
 }
 
-/// The limits of this machine.
+/// The disk and loopback limits of this host.
 #[derive(Clone, Debug, Default, Serialize)]
 pub(super) struct HostLimits {
     pub(super) disk: Option<DiskLimits>,
     pub(super) loopback: Option<LoopbackLimits>,
 }
 
-/// The result as a share of the limits of this machine.
+/// The result relative to the limits of this host.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub(super) struct LimitRatios {
-    /// The median latency as a multiple of the shortest possible write: a sync and two round trips,
-    /// to the leader and from there to a follower.
+    /// Median latency / minimum write latency. The minimum is one sync plus two round trips: client
+    /// to leader, and leader to follower.
     pub(super) least_latencies: f64,
-    /// The throughput of values as a share of what a node could store beside two others on this
-    /// disk.
+    /// Value throughput / the disk bandwidth available to each of three nodes that share this disk.
     pub(super) bandwidth: f64,
 }
 
-/// The load of the generator itself.
+/// The resource usage of the load generator itself.
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct GeneratorStats {
     pub(super) threads: u16,
-    /// The share of its time in which the busiest thread was running.
+    /// The CPU utilization of the busiest thread, from 0 to 1.
     pub(super) busy_share: f64,
     pub(super) bottleneck: bool,
     pub(super) debug_build: bool,
@@ -214,7 +213,7 @@ impl BenchReport {
         BenchReport { warnings: report.collect_warnings(plan), ..report }
     }
 
-    /// Why the result may not be what it seems.
+    /// Lists the conditions that may make the result misleading.
     fn collect_warnings(&self, plan: &BenchPlan) -> Vec<String> {
         let down_warning =
             |node| format!("node {node} was down, so this isn't the result of the whole cluster");

@@ -1,4 +1,4 @@
-//! The requests of each workload, and what their replies mean.
+//! Encodes the requests of each workload, and interprets their replies.
 
 use std::time::Instant;
 
@@ -16,31 +16,31 @@ use super::plan::{BenchPlan, DataGenerator, KEY_PREFIX, ValueTag};
 use super::timeline::LatencyKind;
 use crate::diagnose;
 
-/// All that is needed to send a request, or to send it again.
+/// The parameters from which a request is encoded, both initially and for retries.
 #[derive(Clone, Copy)]
 pub(super) struct BenchRequest {
-    /// Its latency counts from here, however often it is sent.
+    /// The time from which latency is measured. Retries don't reset it.
     pub(super) start: Instant,
-    /// Its first key.
+    /// The number of the first key.
     pub(super) key: u64,
-    /// The value that it writes, or `None` for a read.
+    /// The tag of the value to write, or `None` for a read.
     pub(super) tag: Option<ValueTag>,
-    /// Its number in the connection's session.
+    /// The sequence number in the connection's session.
     pub(super) seq: Option<u64>,
 }
 
-/// A request that was carried out.
+/// The result of a successful request.
 pub(super) struct Completion {
-    /// The entry in which it took effect, or as of which it has read.
+    /// The log index of a write, or the read index of a read.
     pub(super) index: Index,
-    /// How many keys it has read or written.
+    /// The number of keys read or written.
     pub(super) keys: u64,
 }
 
-/// An attempt that has failed.
+/// The error of a failed attempt.
 pub(super) struct AttemptError {
     pub(super) code: &'static str,
-    /// Whether it may have taken effect.
+    /// Whether the request may have taken effect.
     pub(super) is_outcome_unknown: bool,
     /// Whether a retry is useless.
     pub(super) is_permanent: bool,
@@ -104,7 +104,7 @@ impl BenchRequest {
             return Query::Get { keys: vec![key] };
         }
         let limit = plan.keys_per_request;
-        // A scan that began later would run out of keys.
+        // Limit the start key, so that the scan doesn't run out of keys.
         let start_key_count = plan.keys - u64::from(limit) + 1;
         let (from, _) = generator.key_value(self.key % start_key_count, ValueTag(0));
         Query::Scan(Scan { prefix: KEY_PREFIX, from, limit, ..Scan::ALL })
@@ -126,14 +126,13 @@ impl BenchRequest {
         builder
     }
 
-    /// What the request writes.
+    /// The puts that the request performs.
     pub(super) fn puts(&self, plan: &BenchPlan) -> impl Iterator<Item = PutRecord> + use<> {
         let tag = self.tag;
         plan.written_keys(self.key).map_while(move |key| Some(PutRecord { key, tag: tag? }))
     }
 }
 
-/// Interprets a reply.
 pub(super) fn interpret_reply(
     reply: &ReplyBody,
     plan: &BenchPlan,
@@ -145,14 +144,15 @@ pub(super) fn interpret_reply(
             return Err(AttemptError {
                 code: diagnose::rejection_code_name(*code, text),
                 is_outcome_unknown: false,
-                // Writes that wait for space would keep the reads of a mixed load from being sent.
+                // Retrying writes on a full disk would starve the reads of a mixed workload.
                 is_permanent: !code.retry_safe() || *code == RejectionCode::DiskFull,
                 leader: leader.clone(),
             });
         }
         _ => return Err(AttemptError::unknown_outcome("unknown")),
     };
-    // The state machine refuses no plain put or get, so their answers needn't be decoded.
+    // The state machine never rejects a plain put or get, so there is no need to decode the
+    // response.
     if !plan.session && !matches!(plan.workload, Workload::Txn | Workload::Scan) {
         return Ok(Completion { index, keys: 1 });
     }

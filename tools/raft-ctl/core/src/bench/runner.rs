@@ -1,4 +1,4 @@
-//! Runs a plan: starts its threads, follows their progress, and combines their results.
+//! Runs a benchmark plan: spawns the threads, monitors their progress, and merges their results.
 
 use std::sync::Mutex;
 use std::sync::atomic::Ordering;
@@ -28,7 +28,8 @@ use crate::progress::Progress;
 /// How often progress is printed.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A cluster that doesn't answer for longer than this at the end of a measurement counts as down.
+/// The cluster counts as down if it has been unresponsive for longer than this at the end of a
+/// measurement.
 const MAX_FINAL_STALL: Duration = Duration::from_secs(2);
 
 /// The result of one run.
@@ -49,18 +50,18 @@ impl Measurement {
         self.total.latencies(self.plan.latency_kinds())
     }
 
-    /// The rate of something that happened this often.
+    /// Converts a count into a rate over the measured period.
     pub(super) fn per_second(&self, count: u64) -> f64 {
         if count == 0 { 0.0 } else { count as f64 / self.worker_stats.duration.as_secs_f64() }
     }
 }
 
-/// What the threads of a run return.
+/// The combined result of the threads of a run.
 struct RunOutcome {
     worker_stats: WorkerStats,
     watch_events: u64,
     last_response_at: Instant,
-    /// Whether they were stopped because nothing was answered.
+    /// Whether the run was aborted because the cluster stopped responding.
     has_stalled: bool,
 }
 
@@ -145,7 +146,7 @@ impl BenchRunner<'_> {
             let threads: io::Result<Vec<_>> = watchers.into_iter().map(spawn_watcher).collect();
             let result = threads
                 .and_then(|threads| Ok((threads, self.run_workers(plan, shared, timeline)?)));
-            // The watchers must end after a failure, too.
+            // The watchers must stop even if the workers failed.
             let last_index =
                 result.as_ref().map_or(Index::ZERO, |(_, outcome)| outcome.worker_stats.last_index);
             shared.load_end.get_or_init(|| (Instant::now(), last_index));
@@ -177,7 +178,8 @@ impl BenchRunner<'_> {
         })
     }
 
-    /// Shows progress until the load has finished. Stops it after a signal, or if nothing is answered.
+    /// Shows progress until the workers have finished. Stops them on a signal, or if the cluster
+    /// stops responding.
     fn monitor_progress(
         &self,
         plan: &BenchPlan,
@@ -237,8 +239,8 @@ fn join<T>(thread: ScopedJoinHandle<'_, T>) -> T {
     thread.join().expect("a thread of the load generator doesn't panic")
 }
 
-/// Fails if the cluster has stopped answering. A change of leader takes less time, and is part of the
-/// measurement.
+/// Fails if the cluster has stopped responding. A leader change causes a shorter stall, and is part
+/// of the measurement.
 fn check_for_stall(
     plan: &BenchPlan,
     shared: &SharedState,
@@ -275,7 +277,7 @@ fn generator_error(error: &io::Error) -> CliError {
 }
 
 pub(super) fn all_failed_error(total: &IntervalStats) -> CliError {
-    // If all requests failed in the same way, that is the error.
+    // If all requests failed with the same code, report that code.
     let mut names = total.errors.keys();
     let code = names.next().filter(|_| total.errors.len() == 1).and_then(|name| Code::named(name));
     let hint = match code {
@@ -287,7 +289,7 @@ pub(super) fn all_failed_error(total: &IntervalStats) -> CliError {
         .hint(hint)
 }
 
-/// How often requests failed, by error code.
+/// Formats the number of errors for each error code.
 fn format_error_counts(total: &IntervalStats) -> impl Iterator<Item = String> {
     total.errors.iter().map(|(code, count)| format!("{}  {code}", output::format_count(*count)))
 }

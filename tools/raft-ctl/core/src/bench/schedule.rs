@@ -1,8 +1,8 @@
-//! When the requests of an open loop are due.
+//! The fixed-rate schedule on which open-loop requests start.
 
 use std::time::{Duration, Instant};
 
-/// No more requests are ever due, so that their sums can't overflow.
+/// Caps the number of scheduled requests, so that sums of them can't overflow.
 const MAX_SCHEDULED: u64 = 1 << 44;
 
 /// Unsent requests are recorded in at most this many groups.
@@ -11,10 +11,12 @@ const MAX_GROUPS: u64 = 10_000;
 /// The schedule of one thread.
 pub(super) struct Schedule {
     start: Instant,
+    /// Requests per second.
     rate: f64,
-    /// The share of an interval by which it is early, so that the threads take turns.
+    /// The fraction of an interval by which the schedule is advanced, so that the threads are
+    /// staggered.
     phase: f64,
-    /// The number of requests that have begun.
+    /// The number of requests that have started.
     issued: u64,
 }
 
@@ -23,7 +25,7 @@ impl Schedule {
         Schedule { start, rate, phase, issued: 0 }
     }
 
-    /// How many requests are due and haven't begun.
+    /// The number of requests that are due but haven't started.
     pub(super) fn backlog(&self, now: Instant) -> u64 {
         let elapsed = now.saturating_duration_since(self.start).as_secs_f64();
         let scheduled = (elapsed * self.rate + self.phase) as u64;
@@ -35,14 +37,15 @@ impl Schedule {
         self.start + Duration::from_secs_f64(((self.issued + 1) as f64 - self.phase) / self.rate)
     }
 
-    /// Takes this many requests, and returns when the first was due.
+    /// Marks `count` requests as issued, and returns the scheduled time of the first.
     pub(super) fn take(&mut self, count: u64) -> Instant {
         let scheduled_at = self.next_time();
         self.issued += count;
         scheduled_at
     }
 
-    /// Takes any number of requests in bounded time. Returns groups, with their due time and size.
+    /// Marks `count` requests as issued, in at most `MAX_GROUPS` steps. Returns the scheduled time
+    /// and size of each group.
     pub(super) fn take_groups(&mut self, count: u64) -> Vec<(Instant, u64)> {
         let group_size = count.div_ceil(MAX_GROUPS).max(1);
         let sizes =

@@ -1,4 +1,4 @@
-//! Searches for the highest rate whose 99th percentile is within a limit.
+//! `bench --max-p99`: searches for the highest request rate whose p99 latency is within a limit.
 
 use std::time::Duration;
 
@@ -9,10 +9,10 @@ use super::plan::BenchPlan;
 use super::runner::{BenchRunner, Measurement};
 use crate::error::CliError;
 
-/// The most rates that are tried.
+/// The maximum number of rates to try.
 const MAX_STEPS: usize = 12;
 
-/// The search ends when a rate has failed that is at most this many times the best.
+/// The search ends when lowest failed rate <= highest passed rate * `PRECISION`.
 const PRECISION: f64 = 1.05;
 
 /// The rate grows by this factor until one fails.
@@ -21,7 +21,7 @@ const GROWTH_FACTOR: f64 = 1.25;
 /// The search doesn't descend below this many requests per second.
 const MIN_RATE: f64 = 10.0;
 
-/// The cluster keeps up with a rate if it answers this share of it.
+/// The cluster keeps up with a rate if its throughput reaches this fraction of the rate.
 const MIN_THROUGHPUT_RATIO: f64 = 0.95;
 
 /// A search, as `--json` prints it.
@@ -56,7 +56,8 @@ impl RateSearch {
         RateSearch { max_p99_us: max_p99.as_micros() as f64, rate: None, steps: Vec::new() }
     }
 
-    /// Tries rates, and shows each step. Returns the measurement of the best, or else of the last.
+    /// Runs the search, and calls `on_step` after each rate. Returns the measurement of the best
+    /// rate, or of the last one if none passed.
     pub(super) fn run(
         &mut self,
         plan: &BenchPlan,
@@ -64,7 +65,7 @@ impl RateSearch {
         mut on_step: impl FnMut(&SearchStep) -> Result<(), CliError>,
     ) -> Result<Measurement, CliError> {
         let mut best = None;
-        // Without a rate, the first run is a closed loop, which finds the rate to begin with.
+        // Without a rate, the first run is a closed loop, which determines the initial rate.
         let mut rate = plan.rate;
         loop {
             let measurement = runner.measure(&BenchPlan { rate, ..plan.clone() })?;

@@ -1,4 +1,4 @@
-//! The session of a connection, which numbers its writes.
+//! The client session of a benchmark connection, which assigns sequence numbers to its writes.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -8,23 +8,24 @@ use raft_state::kv::{Command, SESSION_WINDOW, SessionHeader, SessionId};
 
 use super::plan::BenchPlan;
 
-/// A session expires if it is idle for this much longer than the plan explains. So even a benchmark
-/// that is killed leaves none.
+/// Added to the expected idle time to get the session timeout. The timeout ensures that even a
+/// killed benchmark leaves no sessions behind.
 const GRACE_PERIOD: Duration = Duration::from_secs(60);
 
-/// In a mixed load, the time between two writes is random. This many times its mean is improbable.
+/// In a mixed workload, the interval between writes is random. It is unlikely to exceed this
+/// multiple of its mean.
 const IDLE_FACTOR: f64 = 20.0;
 
-/// The longest idle time that a session asks for.
+/// The upper bound of the expected idle time.
 const MAX_IDLE_SECONDS: f64 = 24.0 * 3600.0;
 
 pub(super) struct BenchSession {
     name: String,
     opened_at: LogTime,
     timeout: Duration,
-    /// The lowest number that isn't finished.
+    /// The lowest sequence number that isn't finished.
     lowest_pending: u64,
-    /// For each number from `lowest` on, whether it is finished.
+    /// Whether each sequence number is finished, starting at `lowest_pending`.
     finished: VecDeque<bool>,
 }
 
@@ -52,7 +53,7 @@ impl BenchSession {
         Command::OpenSession { id: self.id(), timeout: Some(self.timeout) }
     }
 
-    /// How many more numbers fit into the window.
+    /// How many more sequence numbers fit into the session window.
     pub(super) fn window_remaining(&self) -> usize {
         SESSION_WINDOW as usize - self.finished.len()
     }
@@ -67,7 +68,7 @@ impl BenchSession {
         SessionHeader { id: self.id(), number: seq, lowest: self.lowest_pending }
     }
 
-    /// Notes that this number won't be sent again.
+    /// Records that `seq` won't be sent again.
     pub(super) fn finish(&mut self, seq: u64) {
         self.finished[(seq - self.lowest_pending) as usize] = true;
         while matches!(self.finished.front(), Some(true)) {

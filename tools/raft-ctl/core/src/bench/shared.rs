@@ -1,4 +1,4 @@
-//! What the threads of one run share.
+//! The state shared by the threads of one benchmark run.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -9,27 +9,27 @@ use raft_model::{Index, LogTime};
 use super::plan::{BenchPlan, ValueTag};
 use super::timeline::RunWindow;
 
-/// How long requests and events that are in flight at the end may take to be counted.
+/// How long to wait for in-flight requests and watch events at the end of a run.
 pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) struct SharedState {
     pub(super) window: RunWindow,
     /// The opening time of the sessions, if the plan has any.
     pub(super) session_opened_at: Option<LogTime>,
-    /// The number of requests done so far.
+    /// The number of requests completed so far.
     pub(super) completed: AtomicU64,
     /// Whether the threads must stop.
     pub(super) stop: AtomicBool,
-    /// When the load has ended, and its last acknowledged entry.
+    /// The time at which the load ended, and the index of its last acknowledged write.
     pub(super) load_end: OnceLock<(Instant, Index)>,
-    /// How many requests the threads have claimed, if the plan has a number of them.
+    /// The number of requests that the threads have claimed, if the plan has a fixed request count.
     claimed: AtomicU64,
-    /// Tells the time stamps of this run from other values.
+    /// Distinguishes the timestamps of this run from other values.
     salt: u64,
 }
 
 impl SharedState {
-    /// Begins a run now.
+    /// Creates the state for a run that starts now.
     pub(super) fn new(plan: &BenchPlan, session_opened_at: Option<LogTime>) -> SharedState {
         let start = Instant::now();
         let warm_up_end = start + plan.warm_up;
@@ -44,7 +44,7 @@ impl SharedState {
         }
     }
 
-    /// Claims this many requests, and returns how many were claimed before.
+    /// Claims `count` requests, and returns how many were claimed before.
     pub(super) fn claim(&self, count: u64) -> u64 {
         self.claimed.fetch_add(count, Ordering::Relaxed)
     }
@@ -53,12 +53,12 @@ impl SharedState {
         self.claimed.load(Ordering::Relaxed)
     }
 
-    /// The mark that tells a watcher when a put began.
+    /// Encodes the start time of a put as a value tag, from which a watcher computes the delay.
     pub(super) fn timestamp_tag(&self, start: Instant) -> ValueTag {
         ValueTag((start - self.window.start).as_nanos() as u64 ^ self.salt)
     }
 
-    /// How long ago the put of this value began. `None` if it isn't from this run.
+    /// The time since the put of `value` started. `None` if the value isn't from this run.
     pub(super) fn value_age(&self, value: &[u8], now: Instant) -> Option<Duration> {
         let start_offset = Duration::from_nanos(ValueTag::from_value(value)?.0 ^ self.salt);
         (now - self.window.start).checked_sub(start_offset)

@@ -1,16 +1,16 @@
-//! A plot of one line, for the terminal.
+//! Sparklines: single-line bar charts for the terminal.
 
-/// The most columns of a plot.
+/// The maximum width of a sparkline.
 const MAX_COLUMNS: usize = 40;
 
-/// Nothing at all, then blocks for the eighths of the highest value.
+/// A dot for zero, followed by one block character per eighth of the maximum value.
 const BARS: [char; 9] = [
     '.', '\u{2581}', '\u{2582}', '\u{2583}', '\u{2584}', '\u{2585}', '\u{2586}', '\u{2587}',
     '\u{2588}',
 ];
 
-/// Draws the values from zero up. If several share a column, it shows the `pick_worse` of them, since a
-/// mean would hide a stall.
+/// Draws `values` on a scale that starts at zero. Values that share a column are reduced with
+/// `pick_worse`, since a mean would hide a stall.
 pub(super) fn sparkline(values: &[f64], pick_worse: fn(f64, f64) -> f64) -> String {
     let max_value = values.iter().copied().fold(f64::MIN_POSITIVE, f64::max);
     let bar = |value: f64| BARS[(value / max_value * (BARS.len() - 1) as f64).ceil() as usize];

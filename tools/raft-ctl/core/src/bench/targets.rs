@@ -1,4 +1,4 @@
-//! Chooses the nodes to connect to: the leader, or all nodes in turn.
+//! Selects the node for each new connection: the leader, or all nodes in round-robin order.
 
 use std::collections::HashMap;
 use std::io;
@@ -12,17 +12,17 @@ use raft_wire::LeaderHint;
 use super::cluster::TargetCluster;
 use super::plan::RoutingPolicy;
 
-/// How long looking up a host name may take.
+/// The timeout for resolving a host name.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The nodes to connect to.
+/// Tracks the leader and the reachable endpoints for one worker.
 pub(super) struct TargetSelector<'a> {
     cluster: &'a TargetCluster,
     routing: RoutingPolicy,
-    /// The given endpoints that answer; never empty.
+    /// The user-supplied endpoints that respond; never empty.
     endpoints: Vec<Endpoint>,
     leader: Option<(Term, Endpoint)>,
-    /// The next node in turn.
+    /// The round-robin position in `endpoints`.
     round_robin: usize,
     resolved: HashMap<Endpoint, SocketAddr>,
 }
@@ -40,8 +40,8 @@ impl<'a> TargetSelector<'a> {
         }
     }
 
-    /// Adopts what the observer has seen. A node that is paused or cut off closes no connection and
-    /// names no successor, so there is no other way to learn of it.
+    /// Refreshes the endpoints and the leader from the observer. A paused or partitioned node
+    /// neither closes its connections nor redirects, so there is no other way to detect it.
     pub(super) fn update(&mut self) {
         self.endpoints = self.cluster.reachable_endpoints();
         let Some((term, leader)) = self.cluster.observer.view().leader_endpoint() else { return };
@@ -58,7 +58,7 @@ impl<'a> TargetSelector<'a> {
     pub(super) fn should_disconnect(&self, node: NodeId) -> bool {
         match &self.leader {
             Some((_, leader)) => leader.node != Some(node),
-            // It may be the leader, although it isn't one of the endpoints.
+            // The node may be the leader even though it isn't one of the endpoints.
             None if self.routing == RoutingPolicy::Leader => false,
             None => self.endpoints.iter().all(|endpoint| endpoint.node != Some(node)),
         }
@@ -77,7 +77,7 @@ impl<'a> TargetSelector<'a> {
         Ok((self.resolve_cached(endpoint)?, node))
     }
 
-    /// Remembers the leader that a node has named.
+    /// Records the leader to which a node has redirected.
     pub(super) fn on_leader_hint(&mut self, hint: &LeaderHint) {
         if self.routing != RoutingPolicy::RoundRobin
             && let Ok(endpoint) = Endpoint::parse(&hint.address)

@@ -1,7 +1,7 @@
-//! The figures of each second, and their sum.
+//! Collects per-second statistics and their totals.
 //!
-//! A thread records each request once, in the figures of the current second. The main thread adds
-//! those up, so that no request waits for it, and keeps only the quantiles of past seconds.
+//! A worker records each request once, in its stats for the current second. The main thread merges
+//! these stats, so that merging delays no request, and keeps only the quantiles of past seconds.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -19,30 +19,30 @@ const SECOND: Duration = Duration::from_secs(1);
 /// The times that delimit the measurement.
 #[derive(Clone, Copy)]
 pub(super) struct RunWindow {
-    /// The first requests begin.
+    /// When the first requests start.
     pub(super) start: Instant,
-    /// Requests that finish from here on are counted.
+    /// Only requests that finish after this time are counted.
     pub(super) warm_up_end: Instant,
-    /// No more requests begin.
+    /// No request starts after this time.
     pub(super) end: Instant,
 }
 
-/// What a latency belongs to.
+/// The operation that a latency was measured for.
 #[derive(Clone, Copy)]
 pub(super) enum LatencyKind {
     Read,
     Write,
-    /// A write, until a watch reports it.
+    /// The delay from the start of a write until a watch reports it.
     WatchEvent,
 }
 
-/// What was measured in some span of time.
+/// The statistics of a time interval.
 #[derive(Default)]
 pub(super) struct IntervalStats {
-    /// By [`LatencyKind`]. They are large, so they are created when needed.
+    /// Indexed by [`LatencyKind`]. Histograms are large, so they are allocated lazily.
     histograms: [Option<Histogram<u64>>; 3],
     pub(super) ops: u64,
-    /// The keys that those requests have read or written.
+    /// The number of keys read or written.
     pub(super) keys: u64,
     pub(super) errors: BTreeMap<&'static str, u64>,
 }
@@ -59,7 +59,7 @@ impl IntervalStats {
         }
     }
 
-    /// The latencies of these kinds together.
+    /// Returns the merged histogram of `kinds`.
     pub(super) fn latencies(&self, kinds: &[LatencyKind]) -> Histogram<u64> {
         let selected = kinds.iter().filter_map(|kind| self.histograms[*kind as usize].clone());
         selected.reduce(|sum, next| sum + next).unwrap_or_else(latency_histogram)
@@ -70,33 +70,34 @@ impl IntervalStats {
     }
 }
 
-/// The figures of one second, as `--json` prints them.
+/// The statistics of one second, as `--json` prints them.
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct SecondSummary {
-    /// The first is 1.
+    /// The number of the second, starting at 1.
     pub(super) second: u64,
     pub(super) ops: u64,
     pub(super) errors: u64,
-    /// `None` if no request has ended in it.
+    /// `None` if no request finished in this second.
     pub(super) latency: Option<LatencySummary>,
 }
 
-/// The number of the "second" that holds the errors of the warm-up.
+/// The pseudo-second that collects the errors of the warm-up.
 const WARM_UP_SECOND: u64 = 0;
 
-/// Records what one thread measures. It sends its last second when it is dropped.
+/// Records the measurements of one thread. Flushes the last second on drop.
 pub(super) struct StatsRecorder {
     sender: Sender<(u64, IntervalStats)>,
     stats: IntervalStats,
     second: u64,
     second_end: Instant,
-    /// What ends after this only adds its latency or error to the last second.
+    /// A request that finishes after this time adds its latency or error to the last second, but
+    /// doesn't count toward throughput.
     pub(super) end: Instant,
     is_past_end: bool,
 }
 
 impl StatsRecorder {
-    /// Sets the time of what is recorded next.
+    /// Advances the recorder's clock to `now`, and flushes each completed second.
     pub(super) fn advance(&mut self, now: Instant) {
         while now >= self.second_end && self.second_end < self.end {
             self.flush();
@@ -138,9 +139,9 @@ impl Drop for StatsRecorder {
     }
 }
 
-/// Combines the figures of all recorders.
+/// Merges the statistics of all recorders.
 pub(super) struct Timeline {
-    /// The latencies that the seconds show.
+    /// The latency kinds included in the per-second summaries.
     kinds: &'static [LatencyKind],
     sender: Sender<(u64, IntervalStats)>,
     receiver: Receiver<(u64, IntervalStats)>,
@@ -177,7 +178,7 @@ impl Timeline {
         }
     }
 
-    /// Adds what the recorders have sent.
+    /// Merges the statistics that the recorders have sent so far.
     pub(super) fn collect(&mut self) {
         while let Ok((second, stats)) = self.receiver.try_recv() {
             let (senders, mut sum) = self.incomplete.remove(&second).unwrap_or_default();
@@ -205,7 +206,7 @@ impl Timeline {
         self.total.merge(stats);
     }
 
-    /// The sum and the seconds, once all recorders are dropped.
+    /// Returns the totals and the per-second summaries. All recorders must have been dropped.
     pub(super) fn finish(mut self) -> (IntervalStats, Vec<SecondSummary>) {
         self.collect();
         for (second, (_, stats)) in mem::take(&mut self.incomplete) {

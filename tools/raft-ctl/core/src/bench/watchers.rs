@@ -1,4 +1,4 @@
-//! Watches that measure how long after the start of a put its event arrives.
+//! Watchers that measure the delay from the start of a put to the arrival of its event.
 
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -18,14 +18,15 @@ use crate::error::CliError;
 /// How often an idle watcher checks whether the load has ended.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A watch of all keys of the benchmark. It is the client library's, which continues at another node.
+/// Watches all benchmark keys. It uses the client library's watch, which fails over to another
+/// node.
 pub(super) struct Watcher {
     setup: ClientSetup,
     watch: Watch,
 }
 
 impl Watcher {
-    /// Opens the watches of the plan, at the nodes in turn.
+    /// Opens the plan's watches, and distributes them round-robin over the nodes.
     pub(super) fn open_all(
         plan: &BenchPlan,
         cluster: &TargetCluster,
@@ -75,7 +76,7 @@ impl Watcher {
     }
 }
 
-/// Records the delays of the run's own events, and returns their number.
+/// Records the delays of the events that this run caused, and returns their number.
 fn record_delays(
     events: &[KeyEvent],
     now: Instant,

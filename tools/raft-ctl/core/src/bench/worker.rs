@@ -1,10 +1,10 @@
-//! A thread of the load generator: many connections in one event loop.
+//! A worker thread of the load generator, which drives many connections from one event loop.
 //!
-//! Without a rate, the load is *closed-loop*: each reply makes room for the next request. With one, it is
-//! *open-loop*: requests begin on a fixed schedule, however slow the replies are.
+//! Without a rate, the load is *closed-loop*: each reply frees a slot for the next request. With a
+//! rate, it is *open-loop*: requests start on a fixed schedule, however slow the replies are.
 //!
-//! A request that is late, retried or never sent keeps its start time. Otherwise the latencies would omit
-//! the very moments in which the cluster was slow.
+//! A request that is late, retried or never sent keeps its original start time. Otherwise the
+//! latencies would omit exactly the periods in which the cluster was slow (coordinated omission).
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -26,25 +26,24 @@ use super::shared::{DRAIN_TIMEOUT, SharedState};
 use super::targets::TargetSelector;
 use super::timeline::{LatencyKind, StatsRecorder};
 
-/// How often connections are checked, opened, and resumed after a pause.
+/// How often connections are checked, opened, and resumed after a backoff.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The longest wait of the event loop.
 const MAX_POLL_TIMEOUT: Duration = Duration::from_millis(20);
 
-/// How often to look for replies while the next request is due within a millisecond. Replies in
-/// that time are seen up to this much later.
+/// How often to poll for replies while the next request is scheduled within a millisecond. Replies
+/// in that period are noticed up to this much later.
 const BUSY_POLL_INTERVAL: Duration = Duration::from_micros(100);
 
 /// The results of a thread, other than those of its [`StatsRecorder`].
 #[derive(Default)]
 pub(super) struct WorkerStats {
-    /// How long it has measured.
+    /// The length of the measured period.
     pub(super) duration: Duration,
     pub(super) reconnects: u64,
     pub(super) retries: u64,
     pub(super) unsent: u64,
-    /// The share of the window in which the thread was running.
+    /// The fraction of the measured period in which the thread was on a CPU.
     pub(super) cpu_utilization: f64,
     /// The last entry that was acknowledged, if watchers must reach it.
     pub(super) last_index: Index,
@@ -53,7 +52,7 @@ pub(super) struct WorkerStats {
 }
 
 impl WorkerStats {
-    /// Adds the results of another thread.
+    /// Merges in the results of another worker.
     pub(super) fn merge(&mut self, other: WorkerStats) {
         self.duration = self.duration.max(other.duration);
         self.reconnects += other.reconnects;
@@ -76,16 +75,17 @@ pub(super) struct Worker<'a> {
     poll: Poll,
     recorder: StatsRecorder,
     stats: WorkerStats,
-    /// Only an open loop has one.
+    /// `None` for a closed loop.
     schedule: Option<Schedule>,
-    /// The connection that got the last open-loop request, modulo their number.
+    /// Modulo the connection count, the index of the connection that got the last open-loop
+    /// request.
     round_robin: usize,
     /// Whether the run has ended, so that nothing more is sent.
     is_draining: bool,
 }
 
 impl<'a> Worker<'a> {
-    /// Creates the thread of this number, with its share of the connections.
+    /// Creates a worker with its share of the connections.
     pub(super) fn new(
         worker_id: u16,
         plan: &'a BenchPlan,
@@ -101,7 +101,8 @@ impl<'a> Worker<'a> {
             BenchConnection::new(Token(index), plan.depth, session)
         };
         let share = f64::from(connection_count) / f64::from(plan.clients);
-        // Each request is due in the middle of its interval, so none is due at the very end.
+        // Schedule each request in the middle of its interval, so that none falls exactly on the
+        // end of the run.
         let phase = (f64::from(worker_id) + 0.5) / f64::from(plan.threads);
         let ledger = if plan.check { WriteLedger::new(plan.keys) } else { WriteLedger::default() };
         Ok(Worker {
@@ -150,14 +151,15 @@ impl<'a> Worker<'a> {
         self.stats.duration = end.saturating_duration_since(window.warm_up_end);
         self.recorder.end = end;
         self.recorder.advance(end);
-        // A request that became due since the last round isn't late.
+        // A request that became due since the last iteration isn't late.
         self.issue_scheduled(end);
         self.drain(&mut events)?;
         self.record_unsent(end);
         Ok(self.stats)
     }
 
-    /// Gives the requests in flight some time to end. The others took at least until then.
+    /// Waits a limited time for the requests in flight. For any that don't complete, records the
+    /// elapsed time as a lower bound of their latency.
     fn drain(&mut self, events: &mut Events) -> io::Result<()> {
         self.is_draining = true;
         let deadline = Instant::now() + DRAIN_TIMEOUT;
@@ -174,7 +176,8 @@ impl<'a> Worker<'a> {
         Ok(())
     }
 
-    /// Records the requests that were due and never sent. They took at least until the end.
+    /// Records the requests that were scheduled but never sent. The time until `end` is a lower
+    /// bound of their latency.
     fn record_unsent(&mut self, end: Instant) {
         let Some(schedule) = &mut self.schedule else { return };
         let mut unsent = schedule.backlog(end);
@@ -215,10 +218,10 @@ impl<'a> Worker<'a> {
         self.connections.iter().map(BenchConnection::in_flight).sum()
     }
 
-    /// Polls once, and serves every connection that has events.
+    /// Polls once, and handles every connection that is ready.
     fn poll_once(&mut self, events: &mut Events, timeout: Duration) -> io::Result<()> {
-        // The poll's timeout is in milliseconds and would be rounded up. Then requests would begin
-        // late, and seem to take longer.
+        // The poll timeout has millisecond resolution and would be rounded up. Requests would then
+        // start late and appear slower.
         let truncated = Duration::from_millis(timeout.as_millis() as u64);
         match self.poll.poll(events, Some(truncated)) {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => return Ok(()),
@@ -233,7 +236,7 @@ impl<'a> Worker<'a> {
         Ok(())
     }
 
-    /// Reads replies, begins as many requests as fit, and writes once.
+    /// Reads the available replies, starts as many requests as fit, and flushes once.
     fn handle_readiness(&mut self, index: usize, is_closed: bool) {
         if !self.connections[index].is_connected() {
             return;
@@ -259,7 +262,7 @@ impl<'a> Worker<'a> {
                     self.connections[index].back_off();
                     leader_hint = error.leader.or(leader_hint);
                 }
-                // These answer the opening of the session.
+                // A reply without a request belongs to the command that opens the session.
                 (None, Ok(_)) => {}
                 (None, Err(error)) => {
                     self.recorder.record_error(error.code);
@@ -319,26 +322,27 @@ impl<'a> Worker<'a> {
         }
     }
 
-    /// Closes a connection that has failed. Another node may lead by now.
+    /// Closes a failed connection and clears the cached leader, which may have changed.
     fn on_connection_error(&mut self, index: usize) {
         self.targets.clear_leader();
         self.close_for_reconnect(index);
     }
 
-    /// Closes a connection, to open it again.
+    /// Closes a connection, which the next maintenance pass after its backoff reopens.
     fn close_for_reconnect(&mut self, index: usize) {
         self.close(index, "cut");
         self.stats.reconnects += 1;
     }
 
-    /// Closes a connection. The requests in flight on it have failed with this code.
+    /// Closes a connection, and fails its in-flight requests with `code`.
     fn close(&mut self, index: usize, code: &'static str) {
         for request in self.connections[index].close() {
             self.record_error(index, request, &AttemptError::unknown_outcome(code));
         }
     }
 
-    /// Opens closed connections, and closes those that have timed out or lead to the wrong node.
+    /// Reopens closed connections, and closes connections that have timed out or go to the wrong
+    /// node.
     fn maintain_connections(&mut self, now: Instant) {
         self.targets.update();
         for index in 0..self.connections.len() {
@@ -353,7 +357,7 @@ impl<'a> Worker<'a> {
             } else if connection.node.is_some_and(|node| self.targets.should_disconnect(node)) {
                 self.close_for_reconnect(index);
             } else if connection.in_flight() == 0 || connection.has_retries() {
-                // No event would end the poll after a pause.
+                // No readiness event signals the end of a backoff.
                 self.refill(index);
             }
         }
@@ -385,7 +389,7 @@ impl<'a> Worker<'a> {
         self.flush(index);
     }
 
-    /// The key of the next request, unless all requests have begun.
+    /// Returns the key of the next request, or `None` if all requests have started.
     fn next_key(&mut self) -> Option<u64> {
         let Some(requests) = self.plan.requests else { return Some(self.generator.random_key()) };
         match self.shared.claim(1) {
@@ -407,8 +411,8 @@ impl<'a> Worker<'a> {
         self.connections[index].start_request(request, self.plan, &mut self.generator);
     }
 
-    /// Begins the open-loop requests that are due. If all connections are full, the requests wait, and
-    /// their latency grows.
+    /// Starts the open-loop requests that are due. If all connections are full, the requests wait,
+    /// and their latency grows.
     fn issue_scheduled(&mut self, now: Instant) {
         let Some(mut schedule) = self.schedule.take() else { return };
         let count = self.connections.len();
@@ -432,7 +436,6 @@ impl<'a> Worker<'a> {
         Some(self.round_robin % count)
     }
 
-    /// How long the poll may wait.
     fn poll_timeout(&self, now: Instant) -> Duration {
         let remaining = self.shared.window.end.saturating_duration_since(now).min(MAX_POLL_TIMEOUT);
         match &self.schedule {
@@ -444,7 +447,7 @@ impl<'a> Worker<'a> {
     }
 }
 
-/// The processor time that this thread has used.
+/// The CPU time that this thread has used.
 fn cpu_time() -> Duration {
     let time = clock_gettime(ClockId::ThreadCPUTime);
     Duration::new(time.tv_sec.unsigned_abs(), u32::try_from(time.tv_nsec).unwrap_or(0))

@@ -1,4 +1,4 @@
-//! `check disk`: measure a disk the way a node's log uses it.
+//! `check disk`: benchmarks a disk with the write pattern of a node's log.
 
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
@@ -18,8 +18,7 @@ use crate::exit::Exit;
 use crate::output::{self, BAD, Blob, GOOD, Output, VERSION, styled};
 use crate::progress::Progress;
 
-/// The size of a log segment, and the space that a node needs at least: for one open segment and two
-/// spare ones.
+/// The size of a log segment. A node needs free space for at least one open segment and two spares.
 const SEGMENT_BYTES: u64 = 64 << 20;
 const MIN_FREE_BYTES: u64 = 3 * SEGMENT_BYTES;
 
@@ -29,8 +28,8 @@ const ALIGNMENT: usize = 512;
 /// The sizes of a small group commit and of one under load.
 const BLOCK_SIZES: [(&str, usize); 2] = [("small", 320), ("large", 65_536)];
 
-/// The election timeout is at least this multiple of the 99.9th percentile of all syncs, and this
-/// multiple of the longest one: a slow disk must not be taken for one that has stopped.
+/// Election timeout >= max(p99.9 sync latency * `P999_SYNC_FACTOR`, longest sync *
+/// `MAX_SYNC_FACTOR`), so that a slow disk isn't mistaken for a stalled one.
 const P999_SYNC_FACTOR: u32 = 20;
 const MAX_SYNC_FACTOR: u32 = 3;
 const MIN_ELECTION_TIMEOUT: Duration = Duration::from_millis(150);
@@ -48,7 +47,7 @@ struct DiskReport<'a> {
     reasons: Vec<String>,
 }
 
-/// How long it takes to store and sync a block.
+/// The latency of writing and syncing blocks of one size.
 #[derive(Serialize)]
 struct SyncStats {
     blocks: &'static str,
@@ -78,8 +77,8 @@ pub fn run(command: &CheckCommand, out: &mut Output) -> Result<Exit, CliError> {
     Ok(if report.fit { Exit::Success } else { Exit::NegativeResult })
 }
 
-/// Creates a file to measure with, and removes its name at once, so that nothing is left however
-/// the process ends. The second handle shows how much space the file takes.
+/// Creates a scratch file and unlinks it immediately, so that nothing is left behind however the
+/// process exits. The second handle is for querying the allocated size.
 fn create_scratch_file(directory: &Path) -> io::Result<(impl DiskFile, fs::File)> {
     let path = directory.join(format!(".raft-ctl-check-{}", std::process::id()));
     let std_file = fs::File::options().write(true).create_new(true).open(&path)?;
@@ -88,7 +87,7 @@ fn create_scratch_file(directory: &Path) -> io::Result<(impl DiskFile, fs::File)
     Ok((disk_file?, std_file))
 }
 
-/// Whether the file system preallocates space, and how long each size of block takes.
+/// Returns whether the file system preallocates space, and a latency histogram for each block size.
 fn measure_disk(directory: &Path, duration: Duration) -> io::Result<(bool, Vec<Histogram<u64>>)> {
     let (file, std_file) = create_scratch_file(directory)?;
     file.allocate(SEGMENT_BYTES)?;
@@ -183,7 +182,7 @@ fn build_report<'a>(
     }
 }
 
-/// The smallest sensible election timeout.
+/// The minimum election timeout that is recommended for these sync latencies.
 fn recommended_election_timeout(histograms: &[Histogram<u64>]) -> Duration {
     let latency_at = |latencies: &Histogram<u64>, quantile| {
         Duration::from_nanos(latencies.value_at_quantile(quantile))
@@ -263,13 +262,13 @@ mod tests {
             recommended_election_timeout(&[histogram_from_millis(&[0, 0, 1])]),
             MIN_ELECTION_TIMEOUT
         );
-        // Twenty times what nearly all stay below.
+        // 20 * p99.9.
         let timeout = recommended_election_timeout(&[
             histogram_from_millis(&[1]),
             histogram_from_millis(&vec![20; 2000]),
         ]);
         assert!((400..=450).contains(&timeout.as_millis()), "{timeout:?}");
-        // One that is far off counts less.
+        // A single outlier gets the smaller factor.
         let mut mostly_fast = vec![1; 5000];
         mostly_fast.push(300);
         let timeout = recommended_election_timeout(&[histogram_from_millis(&mostly_fast)]);

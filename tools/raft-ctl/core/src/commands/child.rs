@@ -1,4 +1,4 @@
-//! Starts a command in such a way that its exit code can be read.
+//! Spawns child processes, and ensures that their exit status can be collected.
 
 use std::fmt::Display;
 use std::os::unix::process::ExitStatusExt;
@@ -12,17 +12,17 @@ use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output;
 
-/// This program, even if its file was replaced since it was started.
+/// The path of the running executable. It works even if the file has been replaced since startup.
 pub const CURRENT_EXE: &str = "/proc/self/exe";
 
-/// How often to check for signals, and whether a command has ended.
+/// How often to check for signals and for the exit of a child process.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 static INSTALL_SIGCHLD_HANDLER: Once = Once::new();
 
 pub fn spawn(command: &mut Command) -> Result<Child, CliError> {
-    // If the parent process ignores SIGCHLD, this one inherits that, and the kernel keeps no exit
-    // codes. Any handler undoes it. The command itself gets the default.
+    // If the parent process ignores SIGCHLD, this process inherits that, and the kernel discards
+    // exit statuses. Installing any handler overrides it. The child gets the default disposition.
     INSTALL_SIGCHLD_HANDLER.call_once(|| {
         // This fails only for signals that can't have a handler.
         let _ = signal_hook::flag::register(SIGCHLD, Arc::default());

@@ -1,4 +1,5 @@
-//! Asks all nodes for their status at once, and compares the answers.
+//! Queries the status of all nodes concurrently, and derives the leader, quorum and replication lag
+//! from the responses.
 
 use std::collections::BTreeSet;
 use std::thread;
@@ -19,34 +20,36 @@ use crate::error::CliError;
 use crate::output;
 use crate::parallel::parallel_map;
 
-/// How long a node may take to answer without --timeout.
+/// The timeout of a status request, unless `--timeout` is given.
 const DEFAULT_STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How often to ask the nodes for the leader.
+/// How often to poll the nodes while waiting for a leader.
 pub const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// After this time, a command that keeps asking prints what it waits for.
+/// After this delay, a polling command prints what it is waiting for.
 const WAIT_NOTICE_DELAY: Duration = Duration::from_secs(1);
 
-/// How long a node may take to answer, for commands that keep asking.
+/// The timeout of each status request while polling.
 pub const STATUS_POLL_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// All known nodes, by number if they have one.
+/// The status of all known nodes, sorted by node id.
 pub struct ClusterStatus {
     pub nodes: Vec<QueriedNode>,
 }
 
+/// A node and the result of querying its status.
 pub struct QueriedNode {
     pub endpoint: Endpoint,
-    /// The node's status, or why it didn't answer.
+    /// The node's status, or the error of the request.
     pub response: Result<Box<StatusReply>, ClientError>,
-    /// The node's certificate, if it answered over TLS.
+    /// The node's certificate, if it responded over TLS.
     pub certificate: Option<Certificate>,
     pub info: NodeInfo,
+    /// Set if the node responded but is not the member that its id suggests.
     pub exclusion: Option<ExclusionReason>,
 }
 
-/// A leader that a follower hears, and that this program can't connect to.
+/// A leader that is in contact with a follower, but that `raft-ctl` can't connect to.
 pub struct UnreachableLeader<'a> {
     pub node: &'a QueriedNode,
     follower: &'a StatusReply,
@@ -77,7 +80,8 @@ impl UnreachableLeader<'_> {
     }
 }
 
-/// The error if the nodes follow a leader that can't be reached from here. Asks them within this time.
+/// Queries the nodes, and returns an error if they follow a leader that is unreachable from this
+/// host.
 pub(crate) fn unreachable_leader_error(context: &Context, timeout: Duration) -> Option<CliError> {
     ClusterStatus::query_with_timeout(context, timeout)
         .unreachable_leader()
@@ -98,7 +102,7 @@ impl QueriedNode {
         self.id().map(NodeId::number)
     }
 
-    /// `node 3`, or its address if the number isn't known.
+    /// Returns a name such as `node 3`, or the address if the id is unknown.
     pub fn name(&self) -> String {
         self.id().map_or_else(|| self.endpoint.address.to_string(), |id| format!("node {id}"))
     }
@@ -112,7 +116,7 @@ impl QueriedNode {
         context.direct_client(&self.endpoint, context.timeout_or(DEFAULT_STATUS_TIMEOUT))
     }
 
-    /// Why it counts as down.
+    /// Why the node counts as down, if it does.
     pub fn down_reason(&self) -> Option<String> {
         match &self.response {
             Err(error) => Some(short_reason(error)),
@@ -122,22 +126,23 @@ impl QueriedNode {
 }
 
 impl ClusterStatus {
-    /// Asks all nodes that the options name and, unless --node selects one, the members that these
-    /// name.
+    /// Queries all configured endpoints and, unless `--node` is given, the other members that they
+    /// report.
     pub fn query(context: &Context) -> ClusterStatus {
         ClusterStatus::query_with_timeout(context, context.timeout_or(DEFAULT_STATUS_TIMEOUT))
     }
 
-    /// The same, but fails if no node answers.
+    /// Like `query`, but fails if no node responds.
     pub fn query_reachable(context: &Context) -> Result<ClusterStatus, CliError> {
         let cluster = ClusterStatus::query(context);
         cluster.require_reachable()?;
         Ok(cluster)
     }
 
-    /// The leader. Waits for one as long as any other command would.
+    /// Returns the leader's status. Waits for a leader until the command's timeout.
     pub fn wait_for_leader(context: &Context) -> Result<StatusReply, CliError> {
-        // With --node, only that node is asked. If it follows another one, waiting is useless.
+        // With `--node`, only that node is queried. If it follows another node, waiting is
+        // pointless.
         let followed_leader = |cluster: &ClusterStatus| {
             if context.fixed_endpoints {
                 cluster.live_statuses().find_map(|status| status.leader)
@@ -159,14 +164,15 @@ impl ClusterStatus {
             return Err(CliError::new(Code::NotLeader, message)
                 .hint("leave out --node to use the leader; nothing was written"));
         }
-        // The last attempt may have been too short for an answer.
+        // The timeout of the last attempt may have been too short for a response.
         if !any_responded {
             cluster.require_reachable()?;
         }
         Err(diagnose::no_leader_error(context))
     }
 
-    /// Asks again and again, until `is_done` or the end of --timeout. Returns the last answers.
+    /// Polls the nodes until `is_done` returns `true` or `--timeout` expires. Returns the last
+    /// result.
     pub fn poll_until(
         context: &Context,
         mut is_done: impl FnMut(&ClusterStatus) -> bool,
@@ -196,7 +202,8 @@ impl ClusterStatus {
         if !context.fixed_endpoints {
             let discovered = unqueried_members(&nodes);
             if !discovered.is_empty() {
-                // A node that didn't answer at its old address is replaced by the new attempt.
+                // If a node didn't respond at its old address, replace that result with the new
+                // attempt.
                 nodes.retain(|node| !discovered.iter().any(|endpoint| node.id() == endpoint.node));
                 nodes.extend(query_endpoints(
                     &Options { endpoints: discovered, ..options },
@@ -210,8 +217,8 @@ impl ClusterStatus {
         nodes
     }
 
-    /// Sends a further request to the nodes that answered, all at once. The results are in the
-    /// order of the nodes.
+    /// Sends a request to all live nodes concurrently. The results are in the order of `nodes`,
+    /// with `None` for nodes that are down.
     pub fn request_each<T: Send>(
         &self,
         context: &Context,
@@ -231,7 +238,7 @@ impl ClusterStatus {
             .max_by_key(|status| status.term)
     }
 
-    /// The leader, if the nodes that answer follow one that can't be reached from here.
+    /// The leader, if the reachable nodes follow one that is unreachable from this host.
     pub fn unreachable_leader(&self) -> Option<UnreachableLeader<'_>> {
         let follower = self
             .live_statuses()
@@ -240,13 +247,13 @@ impl ClusterStatus {
         let node = self.nodes.iter().find(|node| node.id() == follower.leader)?;
         let error = node.response.as_ref().err()?;
         let result = &error.attempts().last()?.result;
-        // A leader that hangs accepts connections, and is about to be replaced.
+        // A hung leader still accepts connections, and is about to be replaced.
         let is_unreachable =
             matches!(result, AttemptResult::Unreachable { .. } | AttemptResult::Unwelcome(_));
         is_unreachable.then_some(UnreachableLeader { node, follower })
     }
 
-    /// The node with the latest knowledge of the members.
+    /// The status with the most recent membership: the leader's, if there is a leader.
     pub fn most_up_to_date(&self) -> Option<&StatusReply> {
         self.leader().or_else(|| {
             self.live_statuses().max_by_key(|status| (status.configuration_index, status.term))
@@ -268,7 +275,7 @@ impl ClusterStatus {
         self.leader()?.peers.iter().find(|peer| Some(peer.member.id) == id)
     }
 
-    /// The voters of the configuration, and those that are up.
+    /// Returns all voters of the configuration, and the subset that is up.
     pub fn voters(&self) -> (BTreeSet<NodeId>, BTreeSet<NodeId>) {
         let members = self.members();
         let voting = members.iter().filter(|member| member.standing.votes());
@@ -276,7 +283,7 @@ impl ClusterStatus {
         if voters.is_empty() {
             voters = self.nodes.iter().filter_map(QueriedNode::id).collect();
         }
-        // While a member is being replaced, its successor has the same number, but no vote yet.
+        // While a member is being replaced, its successor has the same id, but no vote yet.
         let is_voter = |status: &&StatusReply| {
             members.is_empty() || voting.clone().any(|voter| voter.identity() == Some(status.node))
         };
@@ -324,7 +331,7 @@ impl ClusterStatus {
         (entries, Duration::from_nanos(lag_nanos))
     }
 
-    /// Fails if no node answered.
+    /// Fails if no node responded.
     pub fn require_reachable(&self) -> Result<(), CliError> {
         if self.nodes.iter().any(|node| node.response.is_ok()) {
             return Ok(());
@@ -358,8 +365,8 @@ fn query_endpoints(options: &Options, context: &Context) -> Vec<QueriedNode> {
     query_each_node(options, &context.auth, query).into_iter().map(node).collect()
 }
 
-/// The members that the nodes name and that weren't asked at their present address: the file may
-/// have an older one.
+/// Returns the reported members that haven't been queried at their current address. The
+/// configuration file may have an outdated address.
 fn unqueried_members(nodes: &[QueriedNode]) -> Vec<Endpoint> {
     let recency =
         |status: &&StatusReply| (status.role == StatusRole::Leader, status.configuration_index);

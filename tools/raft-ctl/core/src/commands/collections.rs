@@ -1,4 +1,4 @@
-//! Formats hashes, lists, sets, sorted sets and streams.
+//! Formats Redis collections: hashes, lists, sets, sorted sets and streams.
 
 use raft_commands::redis::elements::{self, Element};
 use raft_commands::redis::typed_scan::CollectionChunk;
@@ -7,10 +7,10 @@ use serde::{Serialize, Serializer};
 
 use crate::output::{self, Blob};
 
-/// A word of an element gets at least so many columns, even if the line then wraps.
+/// Each field of an element gets at least this many columns, even if the line then wraps.
 const MIN_FIELD_WIDTH: usize = 24;
 
-/// The fields that JSON has in place of a value.
+/// The JSON fields that replace `value` for a collection.
 #[derive(Serialize)]
 pub struct CollectionObject<'a> {
     #[serde(rename = "type")]
@@ -31,10 +31,10 @@ impl CollectionObject<'_> {
     }
 }
 
-/// The elements of a list or set are plain values, all others are arrays.
+/// Serializes list and set elements as scalars, and the elements of other collections as arrays.
 struct ElementsJson<'a>(&'a CollectionChunk);
 
-/// One element as an array.
+/// Serializes one element as an array of its fields.
 struct ElementArray<'a>(&'a Element);
 
 impl Serialize for ElementsJson<'_> {
@@ -54,7 +54,8 @@ impl Serialize for ElementArray<'_> {
     }
 }
 
-/// `(hash, 3 fields)`. Values are always in quotes, so this can't be taken for one.
+/// Formats a summary such as `(hash, 3 fields)`. Values are always quoted, so it can't be mistaken
+/// for one.
 pub fn format_summary(collection: &CollectionChunk) -> String {
     let (singular, plural) = match collection.kind {
         MapKind::Hash => ("field", "fields"),
@@ -69,10 +70,10 @@ pub fn format_summary(collection: &CollectionChunk) -> String {
     )
 }
 
-/// The words of an element, each cut to its share of `width` columns.
+/// Formats the fields of an element, each truncated to its share of `width` columns.
 pub fn format_element(kind: MapKind, element: &Element, width: usize) -> String {
-    // The first word of a stream's element names its kind. Only entries are shown, so it says
-    // nothing.
+    // The first field of a stream element is its kind. Only entries are displayed, so that field is
+    // redundant.
     let skipped_fields = if kind == MapKind::Stream { 1 } else { 0 };
     let fields = element.iter().skip(skipped_fields);
     let width = (width / fields.len().max(1)).max(MIN_FIELD_WIDTH);

@@ -1,4 +1,5 @@
-//! Finds the nodes that answer under a member's number without being that member.
+//! Detects nodes that respond with a member's node id but are not that member, because they have
+//! lost their data or belong to another cluster.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -9,12 +10,13 @@ use raft_wire::{StatusReply, StorageKind};
 use super::cluster_status::{ClusterStatus, QueriedNode};
 use crate::output::{self, pluralize};
 
-/// The code of the health reason with which a node reports an older copy of its own directory.
+/// The health reason code with which a node reports that it runs on an outdated copy of its data
+/// directory.
 const DATA_LOST: &str = "data_lost";
 
-/// Why a node that answers has no vote, and so counts as down.
+/// Why a reachable node has no vote, and therefore counts as down.
 pub enum ExclusionReason {
-    /// With the remedy.
+    /// The node has lost its data. The message includes the remedy.
     LostData(String),
     OtherCluster,
 }
@@ -29,12 +31,12 @@ impl ExclusionReason {
 }
 
 impl QueriedNode {
-    /// Its status, if it is in a cluster.
+    /// The node's status, if it belongs to a cluster.
     fn bootstrapped_status(&self) -> Option<&StatusReply> {
         self.response.as_deref().ok().filter(|status| status.cluster.is_some())
     }
 
-    /// Whether both are in clusters, and not in the same one.
+    /// Whether both nodes belong to a cluster, but not to the same one.
     fn is_in_different_cluster(&self, other: &QueriedNode) -> bool {
         let Some((left, right)) = self.bootstrapped_status().zip(other.bootstrapped_status())
         else {
@@ -46,7 +48,7 @@ impl QueriedNode {
 }
 
 impl ClusterStatus {
-    /// Marks the nodes that aren't the members with their numbers.
+    /// Marks the nodes that have a member's id but are not that member.
     pub(super) fn mark_excluded_nodes(&mut self) {
         let Some(reference) = self.most_up_to_date() else { return };
         let is_reference =
@@ -58,7 +60,7 @@ impl ClusterStatus {
         };
         let mut lost_ids: Vec<NodeId> =
             self.nodes.iter().filter(has_lost_data).filter_map(QueriedNode::id).collect();
-        // Nodes that have exited are known only to the members that have refused them.
+        // Nodes that have exited are known only to the members that rejected them.
         let reasons = self.live_statuses().flat_map(|status| &status.reasons);
         lost_ids.extend(
             reasons.filter(|reason| reason.code == DATA_LOST).filter_map(|reason| reason.node),
@@ -81,7 +83,8 @@ impl ClusterStatus {
         }
     }
 
-    /// Describes the clusters, if the nodes are in several. Only a person knows which is the right one.
+    /// Describes the clusters if the nodes belong to more than one. Only the operator can decide
+    /// which is correct.
     pub fn describe_cluster_conflict(&self) -> Option<String> {
         let mut clusters: Vec<Vec<&QueriedNode>> = Vec::new();
         for node in self.nodes.iter().filter(|node| node.bootstrapped_status().is_some()) {
@@ -103,7 +106,8 @@ impl ClusterStatus {
     }
 }
 
-/// What a node on an older copy of its directory says about that, with its advice.
+/// Returns the message and advice of a node that reports running on an outdated copy of its
+/// directory.
 fn self_reported_data_loss(status: &StatusReply) -> Option<&str> {
     let mut reasons = status.reasons.iter().filter(|_| status.cluster.is_some());
     let data_loss =
@@ -111,17 +115,19 @@ fn self_reported_data_loss(status: &StatusReply) -> Option<&str> {
     data_loss.map(|reason| reason.message.as_str())
 }
 
-/// What a node lacks to be the member with its number.
+/// Returns a description if the node has a member's id but not that member's data.
 fn detect_data_loss(status: &StatusReply, members: &Configuration) -> Option<&'static str> {
     let id = status.node.id;
-    // A node that keeps its log in memory is a new one after each start. The leader knows that and replaces it.
+    // A node with an in-memory log is a new node after every start. The leader knows this and
+    // replaces it.
     let is_persistent = status.storage != StorageKind::Memory;
     let is_listed = members.members().iter().any(|member| member.id == id);
     (is_persistent && is_listed && !members.has_slot_for(status.node))
         .then_some("it has lost its data or is new")
 }
 
-/// A cluster's nodes, age and size. The log counts too, because a node without a leader doesn't apply it.
+/// Describes a cluster's nodes, age and size. The log size is included because a node without a
+/// leader doesn't apply its log.
 fn describe_cluster(nodes: &[&QueriedNode]) -> Option<String> {
     let newest = nodes
         .iter()

@@ -1,8 +1,8 @@
-//! `export`: print keys as the lines that `import` reads, or as commands for Redis.
+//! `export`: prints keys as JSON lines for `import`, or as Redis commands.
 //!
-//! Records are printed as the scan returns them, and a large collection has several: its *parts*.
-//! If a node fails between two parts, the scan continues at another node, where the collection may
-//! be gone. The parts that were already printed are then withdrawn.
+//! Records are printed as the scan returns them. A large collection is split into several records,
+//! called *parts*. If a node fails between two parts, the scan resumes on another node, where the
+//! collection may no longer exist. The parts that were already printed are then retracted.
 
 use std::collections::HashMap;
 
@@ -21,18 +21,18 @@ use crate::import::{self, redis::PipeEncoder};
 use crate::output::{self, Blob, Output};
 use crate::progress::Progress;
 
-/// A deadline that has certainly passed, in milliseconds since 1970.
+/// An expiry time that is certainly in the past, in Unix milliseconds.
 const ALREADY_EXPIRED_MS: i64 = 0;
 
-/// When each key of a page expires, in milliseconds since 1970; `None` for a permanent key. The
-/// look-up follows the scan, so a key that has disappeared in between is missing.
+/// The expiry time of each key in a page, in Unix milliseconds, or `None` for a permanent key. The
+/// lookup happens after the scan, so a key that has disappeared in between is missing.
 type ExpiryTimes = HashMap<Vec<u8>, Option<i64>>;
 
 /// Prints records in one of the two formats.
 struct RecordPrinter {
-    /// Makes the commands for Redis. Without it, the output is JSON lines.
+    /// Encodes records as Redis commands. If `None`, the output is JSON lines.
     redis_encoder: Option<PipeEncoder>,
-    /// Set if the last record has announced a further part.
+    /// Set if the last record was a collection part with more to follow.
     partial: Option<PartialCollection>,
 }
 
@@ -51,7 +51,7 @@ pub fn run(args: &ExportArgs, context: &Context, out: &mut Output) -> Result<Exi
     }
     let include_ttl = args.ttl || redis_encoder.is_some();
     let mut scanner = KeyScanner::new(context, scan_from_args(&args.keys)?, ScanDetail::Full);
-    // On a terminal, the line of progress would mix with the keys.
+    // On a terminal, the progress line would interleave with the keys.
     let mut progress =
         if out.is_terminal() { Progress::hidden() } else { Progress::counter("exported") };
     let mut printer = RecordPrinter { redis_encoder, partial: None };
@@ -82,7 +82,7 @@ pub fn run(args: &ExportArgs, context: &Context, out: &mut Output) -> Result<Exi
 }
 
 impl RecordPrinter {
-    /// `expiry_times` is `None` if times to live aren't exported.
+    /// Prints one record. `expiry_times` is `None` if TTLs aren't exported.
     fn print(
         &mut self,
         record: &TypedRecord,
@@ -92,11 +92,11 @@ impl RecordPrinter {
         let part = record.collection();
         let is_continuation = part.is_some_and(|part| part.offset > 0);
         let earlier_parts = if is_continuation { self.partial.take() } else { None };
-        // If there is still an unfinished collection, this record doesn't continue it.
+        // If a partial collection is still pending, this record doesn't continue it.
         self.retract_partial(out)?;
         let expires_at_ms = match (expiry_times, earlier_parts) {
             (None, _) => None,
-            // All parts of a collection have the same deadline.
+            // All parts of a collection have the same expiry time.
             (Some(_), Some(earlier_parts)) => earlier_parts.expires_at_ms,
             // A key that has expired since the scan began must not become permanent.
             (Some(expiry_times), None) => {
@@ -113,8 +113,9 @@ impl RecordPrinter {
         }
     }
 
-    /// Takes back the parts of a collection whose rest won't come, because it changed while a node
-    /// failed. For JSON, this prints an empty collection, which makes `import` delete the key.
+    /// Retracts a partially printed collection whose remaining parts won't arrive, because it
+    /// changed during a failover. For JSON, this prints an empty collection, which makes `import`
+    /// delete the key.
     fn retract_partial(&mut self, out: &mut Output) -> Result<(), CliError> {
         let Some(PartialCollection { key, kind, .. }) = self.partial.take() else { return Ok(()) };
         match &mut self.redis_encoder {
@@ -126,7 +127,7 @@ impl RecordPrinter {
     }
 }
 
-/// Adds to the error how far the command got.
+/// Adds the number of exported keys and the key to resume from to `error`.
 fn add_resume_position(scanner: &KeyScanner<'_>, error: CliError) -> CliError {
     let next = scanner.cursor.as_deref().unwrap_or_default();
     let (position, option) =

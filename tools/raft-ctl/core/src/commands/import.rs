@@ -1,4 +1,4 @@
-//! `import`: put many keys from a file or another store.
+//! `import`: bulk-loads keys from a file or another store.
 
 use std::os::unix::ffi::OsStrExt;
 use std::time::{Duration, Instant};
@@ -15,10 +15,10 @@ use crate::import::{self, ImportInput, ImportInterruption, ImportReport, StopRea
 use crate::output::{self, GOOD, Output, Seconds, VERSION, styled};
 use crate::progress::Progress;
 
-/// How long the import may make no progress without --timeout.
+/// How long the import may go without progress, unless `--timeout` is given.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How many of the wrong lines are printed.
+/// The maximum number of invalid lines to print.
 const MAX_REPORTED_LINES: usize = 20;
 
 #[derive(Serialize)]
@@ -36,7 +36,7 @@ struct ImportObject {
 pub fn run(args: &ImportArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
     let mut import_context = context.clone();
     import_context.global.timeout = Some(context.timeout_or(DEFAULT_TIMEOUT));
-    // The comparison must see what was just written, whatever --consistency says.
+    // The final comparison must see the imported data, regardless of `--consistency`.
     import_context.global.consistency = None;
     let (reader, file_bytes) = match import::open(args, &import_context)? {
         ImportInput::Lines { reader, file_bytes } => (reader, file_bytes),
@@ -45,7 +45,7 @@ pub fn run(args: &ImportArgs, context: &Context, out: &mut Output) -> Result<Exi
             return Ok(Exit::Success);
         }
     };
-    // The progress through a file is shown in bytes, and that through a pipe in lines.
+    // Progress is measured in bytes for a file, and in lines for a pipe.
     let is_file = file_bytes.is_some();
     let mut progress = match file_bytes {
         Some(file_bytes) => Progress::bytes(file_bytes),

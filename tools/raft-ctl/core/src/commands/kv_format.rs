@@ -1,4 +1,4 @@
-//! Formats keys, values and the results of changes.
+//! Formats keys, values and write results as text and JSON.
 
 use raft_client::{StepResult, SwapResult, Value, WriteResult};
 use raft_model::LogId;
@@ -6,12 +6,12 @@ use serde_json::{Value as Json, json};
 
 use crate::output::{self, Blob, DIM, Output, styled};
 
-/// How many columns a line may take. `full` is --full.
+/// The maximum width of a line. It is unlimited with `--full`, or if the output isn't a terminal.
 pub fn line_width(full: bool, out: &Output) -> usize {
     if out.is_terminal() && !full { out.width() } else { usize::MAX }
 }
 
-/// `"key" = "value"`, or only the key, cut to about `width` columns.
+/// Formats `"key" = "value"`, or only the key, truncated to about `width` columns.
 pub(super) fn format_pair(key: &[u8], value: Option<&[u8]>, width: usize) -> String {
     let key = output::quote_truncated(key, width);
     let Some(value) = value else { return key };
@@ -19,12 +19,12 @@ pub(super) fn format_pair(key: &[u8], value: Option<&[u8]>, width: usize) -> Str
     format!("{key} = {}", output::quote_truncated(value, width))
 }
 
-/// The entry that has made a change.
+/// Formats the index and term of the entry that applied a write.
 pub fn format_log_id(id: LogId) -> String {
     styled(DIM, format!("entry {}, term {}", id.index.0, id.term.0))
 }
 
-/// The fields that `--json` prints for a result.
+/// The fields that `--json` prints for a write result.
 pub fn result_json(result: &WriteResult) -> Json {
     match result {
         WriteResult::Put { version } => json!({ "version": version }),
@@ -45,7 +45,7 @@ pub fn result_json(result: &WriteResult) -> Json {
     }
 }
 
-/// A result as text.
+/// Formats a write result as text.
 pub fn result_text(result: &WriteResult) -> String {
     match result {
         WriteResult::Put { version } => format!("version {version}"),
@@ -92,7 +92,7 @@ fn value_text(observed: &StepResult) -> String {
     }
 }
 
-/// What a swap found that didn't take place.
+/// Returns the value that a failed compare-and-swap found.
 fn observed_value(swap: &SwapResult) -> StepResult {
     match swap {
         SwapResult::Swapped { .. } | SwapResult::Absent => StepResult::Absent,

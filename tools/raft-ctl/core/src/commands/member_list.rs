@@ -1,9 +1,9 @@
-//! Formats the members of a configuration.
+//! Formats the members of a cluster configuration as text and JSON.
 
 use raft_model::{MemberInfo, MemberRole};
 use serde_json::{Value, json};
 
-/// All members in one line: `1 a:7001, 2 b:7001 learner, 3 c:7001 absent`.
+/// Formats all members on one line: `1 a:7001, 2 b:7001 learner, 3 c:7001 absent`.
 pub fn format_members(members: &[MemberInfo]) -> String {
     let format_member = |member: &MemberInfo| {
         let role = match member.standing {

@@ -1,4 +1,4 @@
-//! `meta show`: the identity, term and vote of a node.
+//! `meta show`: prints the identity, term and vote stored in a data directory.
 
 use raft_ctl_args::{GlobalArgs, MetaCommand};
 use raft_model::LogId;

@@ -1,4 +1,4 @@
-//! The commands whose work grows with the data, and their helpers.
+//! The commands whose running time grows with the amount of data, and their helpers.
 
 pub mod backup;
 pub mod check;

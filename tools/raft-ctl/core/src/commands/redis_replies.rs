@@ -1,4 +1,4 @@
-//! Formats the replies to Redis commands, as the log and sessions hold them.
+//! Formats the Redis replies that are stored in the log and in sessions.
 
 use bytes::Bytes;
 use raft_commands::redis::{CallOutcome, Reply, format_double};
@@ -6,7 +6,8 @@ use serde_json::{Value, json};
 
 use crate::output::{self, Blob};
 
-/// Returns the answer to a batch as JSON and as text. `None` if it is the answer to something else.
+/// Formats the response to a batch of Redis commands as JSON and as text. Returns `None` for any
+/// other response.
 pub fn format_batch_response(response: &[u8]) -> Option<(Value, String)> {
     let outcomes = CallOutcome::decode_all(&Bytes::copy_from_slice(response)).ok()?;
     let (values, texts): (Vec<_>, Vec<_>) = outcomes.iter().map(format_outcome).unzip();
@@ -47,7 +48,8 @@ fn format_reply(reply: &Reply) -> (Value, String) {
     }
 }
 
-/// `{"status":"OK"}` and `(status) "OK"`. The label tells these from ordinary strings.
+/// Formats as `{"status":"OK"}` and `(status) "OK"`. The label distinguishes such replies from
+/// ordinary strings.
 fn format_labelled(label: &str, text: &str) -> (Value, String) {
     (json!({ label: text }), format!("({label}) {}", output::quote(text.as_bytes())))
 }

@@ -1,4 +1,4 @@
-//! `scan`: print keys in order, all as of one entry.
+//! `scan`: prints keys in order, all as of the same log entry.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
@@ -26,16 +26,16 @@ pub(super) struct RecordObject<'a> {
     value: Option<Blob<'a>>,
     #[serde(flatten)]
     collection: Option<CollectionObject<'a>>,
-    /// How many elements of the collection the lines before this one have.
+    /// The number of collection elements in the preceding lines.
     #[serde(skip_serializing_if = "Option::is_none")]
     offset: Option<u64>,
-    /// Whether the next line continues it.
+    /// Whether the next line continues the collection.
     #[serde(skip_serializing_if = "Option::is_none")]
     more: Option<bool>,
-    /// In milliseconds since 1970.
+    /// The expiry time in Unix milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     expires_at_ms: Option<i64>,
-    /// In hexadecimal, as etcdctl takes it.
+    /// The lease id in hexadecimal, as etcdctl expects it.
     #[serde(skip_serializing_if = "Option::is_none")]
     etcd_lease: Option<String>,
     version: u64,
@@ -55,7 +55,7 @@ struct ScanTrailer<'a> {
 }
 
 impl RecordObject<'_> {
-    /// The object of `scan`, which has only the type and the length of a collection.
+    /// Builds the object for `scan`, which shows only the type and length of a collection.
     fn new(record: &TypedRecord) -> RecordObject<'_> {
         let value = match &record.content {
             RecordContent::Value(value) => Some(Blob(value)),
@@ -74,7 +74,7 @@ impl RecordObject<'_> {
         }
     }
 
-    /// The object of `export`, which has all that `import` needs.
+    /// Builds the object for `export`, which contains everything that `import` needs.
     pub(super) fn for_export(record: &TypedRecord, expires_at_ms: Option<i64>) -> RecordObject<'_> {
         let part = record.collection();
         RecordObject {
@@ -110,8 +110,8 @@ pub fn run(args: &ScanArgs, context: &Context, out: &mut Output) -> Result<Exit,
     if out.is_json() {
         let keys = scanner.keys_read;
         let cursor = cursor.map(Blob);
-        // If a node failed in the middle, the pages are of several entries. A watch from the lowest
-        // one repeats some changes, and misses none.
+        // After a failover, the pages have different read indexes. A watch that starts from the
+        // lowest one may repeat changes, but misses none.
         let read_index = scanner.lowest_read_index().0;
         let age_seconds = max_staleness;
         out.print_json(&ScanTrailer {
@@ -139,7 +139,7 @@ pub fn run(args: &ScanArgs, context: &Context, out: &mut Output) -> Result<Exit,
     Ok(Exit::Success)
 }
 
-/// Prints a key in about `width` columns.
+/// Prints a record, truncated to about `width` columns.
 pub(super) fn print_record(
     record: &TypedRecord,
     keys_only: bool,
@@ -157,7 +157,7 @@ pub(super) fn print_record(
     }
 }
 
-/// A key as arguments that can be pasted into a POSIX shell, or into `raft-ctl shell`.
+/// Formats a key as arguments that can be pasted into a POSIX shell or into `raft-ctl shell`.
 fn format_key_argument(key: &[u8], context: &Context) -> String {
     let escaped = output::escape_bytes(key);
     let quoted = output::shell_quote(escaped.as_bytes());

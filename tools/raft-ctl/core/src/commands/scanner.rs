@@ -1,11 +1,11 @@
-//! Scans keys in order, with their types.
+//! Scans keys in order, with their types, and resumes after node failures.
 //!
-//! One request returns many pages, all as of the same entry of the log. If its node fails in the middle,
-//! a new request continues at another node, as of a later entry.
+//! One request returns many pages, all as of the same log entry. If the node fails partway, a new
+//! request resumes on another node, as of a later entry.
 //!
-//! A large collection arrives as several records, its *parts*. The new request resumes after the
-//! last part. If the collection has changed meanwhile, the node sends it again from its start: a
-//! *restart*.
+//! A large collection arrives as several records, called *parts*. The new request resumes after the
+//! last received part. If the collection has changed in the meantime, the node sends it again from
+//! the start, which is called a *restart*.
 
 use raft_client::{Client, ClientError, ReadResponse, RejectionReason};
 use raft_commands::redis::typed_scan::{
@@ -21,7 +21,8 @@ use crate::diagnose;
 use crate::error::CliError;
 use crate::output;
 
-/// How often a collection is read again from its start because it changed during an interruption.
+/// The maximum number of times that a collection is restarted because it changed during an
+/// interruption.
 const MAX_RESTARTS: u32 = 3;
 
 /// The pages of one request. An error says why they ended early.
@@ -37,29 +38,29 @@ enum RequestKind {
     Inspection,
 }
 
-/// The lowest and the highest entry as of which a page was read. They differ only after a failure.
+/// The lowest and highest read index of all pages. They differ only after a failover.
 #[derive(Clone, Copy)]
 struct ReadIndexRange {
     lowest: Index,
     highest: Index,
 }
 
-/// A scan, and how far it is.
+/// A resumable scan and its position.
 pub struct KeyScanner<'a> {
     context: &'a Context,
     pub(super) scan: Scan<'a>,
     detail: ScanDetail,
-    /// The most keys to read.
+    /// The maximum number of keys to read.
     pub limit: u64,
     /// Whether the lengths of values are needed although only keys are read.
     pub needs_lengths: bool,
-    /// Where the next page begins, or `None` after the last page. In reverse order, the next page
-    /// begins below this key.
+    /// The key at which the next page starts, or `None` after the last page. In a reverse scan, the
+    /// next page starts below this key.
     pub cursor: Option<Vec<u8>>,
-    /// Where to continue within a collection. It is set while the last record announces a further
-    /// part.
+    /// The position within a collection. It is set while more parts of the last record's collection
+    /// are expected.
     resume: Option<ResumePosition>,
-    /// How often that collection was restarted. A record of another key resets it.
+    /// The number of restarts of the current collection. A record with a different key resets it.
     restarts: u32,
     /// How many keys were read completely.
     pub(super) keys_read: u64,
@@ -90,7 +91,7 @@ impl<'a> KeyScanner<'a> {
     ) -> Result<(), CliError> {
         let mut client = self.context.client();
         let mut kind = RequestKind::TypedScan;
-        // Each round is one request.
+        // Each iteration sends one request.
         while self.keys_read < self.limit {
             let Some(cursor) = self.cursor.clone() else { break };
             let limit = u32::try_from(self.limit - self.keys_read).unwrap_or(u32::MAX);
@@ -104,11 +105,11 @@ impl<'a> KeyScanner<'a> {
                 Err(error) => return Err(diagnose::to_cli_error(&error, self.context)),
             };
             for (pages_read, page) in pages.enumerate() {
-                // Without progress, new requests could follow each other for ever.
+                // Retry only after progress, or this loop might never end.
                 let is_making_progress = pages_read > 0 && self.restarts < MAX_RESTARTS;
                 let page = match page {
                     Ok(page) => page,
-                    // The next round continues at the cursor.
+                    // The next request resumes at the cursor.
                     Err(_) if is_making_progress => break,
                     Err(reason) => return Err(incomplete_scan_error(&reason)),
                 };
@@ -117,7 +118,7 @@ impl<'a> KeyScanner<'a> {
                 }
                 self.record_read_index(page.read_index);
                 on_page(&page, self.keys_read)?;
-                // The cursor moves last, so after an error of `on_page` it still points to this page.
+                // Advance the cursor last, so that it still points to this page if `on_page` fails.
                 self.cursor = page.answer.cursor;
             }
         }
@@ -150,7 +151,7 @@ impl<'a> KeyScanner<'a> {
         range.highest = range.highest.max(index);
     }
 
-    /// The earliest entry as of which a page was read; 0 before the first page.
+    /// The lowest read index of any page, or 0 before the first page.
     pub(super) fn lowest_read_index(&self) -> Index {
         self.read_indexes.map_or(Index::ZERO, |indexes| indexes.lowest)
     }
@@ -194,7 +195,7 @@ fn incomplete_scan_error(reason: &str) -> CliError {
         .hint("try again, or see `raft-ctl status`")
 }
 
-/// Whether a node has refused a query because it is too old to know it.
+/// Whether a node rejected a query because its version doesn't support it.
 fn is_unsupported_query(error: &ClientError) -> bool {
     let ClientError::Refused(rejection) = error else { return false };
     matches!(rejection.reason, RejectionReason::Node { code: RejectionCode::BadRequest, .. })
@@ -221,7 +222,7 @@ fn plain_pages<'c>(client: &'c mut Client, scan: &Scan<'_>) -> Result<Pages<'c>,
     Ok(Box::new(pages))
 }
 
-/// Sends an inspection, and converts its pages.
+/// Sends an inspection query, which returns key metadata, and converts its pages.
 fn inspected_pages<'c>(client: &'c mut Client, scan: &Scan<'_>) -> Result<Pages<'c>, ClientError> {
     let range = scan.range();
     let query = RangeQuery::new(range.start(), range.end().unwrap_or_default());
@@ -231,11 +232,11 @@ fn inspected_pages<'c>(client: &'c mut Client, scan: &Scan<'_>) -> Result<Pages<
             Ok(page) => page,
             Err(error) => return Some(Err(error.why.to_string())),
         };
-        // These pages have no cursor of their own. Only an interruption says where to continue.
+        // These pages carry no cursor. Only an interruption reports where to resume.
         let cursor = match pages.peek() {
             None => None,
             Some(Err(error)) => Some(error.next.clone()),
-            // This cursor only says that there is more: the next page replaces it before it is used.
+            // A placeholder that signals more pages. The next page replaces it before it is used.
             Some(Ok(_)) => Some(Vec::new()),
         };
         let records = answer.into_iter().map(|key| TypedRecord {

@@ -1,4 +1,4 @@
-//! `watch`: print every change of some keys, or run a command for each.
+//! `watch`: prints every change in a key range, or runs a command for each.
 
 use std::ffi::{OsStr, OsString};
 use std::io::Write;
@@ -34,7 +34,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// KiB.
 const MAX_ENV_VAR_BYTES: usize = 64 << 10;
 
-/// Events don't tell the type of a key.
+/// Explains empty values, since events don't include the type of a key.
 pub const EMPTY_VALUE_NOTE: &str = "note: a change of a hash, list, set, sorted set or stream \
                                     shows as an empty value; `raft-ctl get KEY` shows what the \
                                     key holds";
@@ -51,11 +51,11 @@ pub struct EventObject<'a> {
 }
 
 pub fn run(args: &WatchArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
-    // Set up first, so that no signal ends the command in another way.
+    // Install the handlers first, so that no signal triggers its default action.
     let stopped = Arc::new(AtomicBool::new(false));
     let is_connecting = Arc::new(AtomicBool::new(true));
     for signal in [SIGINT, SIGTERM] {
-        // While it looks for a node, there is nothing to finish.
+        // While the watch is still connecting, there is nothing to finish, so exit immediately.
         signal_hook::flag::register_conditional_shutdown(signal, 0, Arc::clone(&is_connecting))
             .and_then(|_| signal_hook::flag::register(signal, Arc::clone(&stopped)))
             .map_err(|error| CliError::local_io("signals", error))?;
@@ -102,15 +102,15 @@ pub fn run(args: &WatchArgs, context: &Context, out: &mut Output) -> Result<Exit
                 return Ok(exit_from_status(status));
             }
         }
-        // Do this without changes, too: the reader may have closed the output.
+        // Do this even if there were no changes, to detect that the reader has closed the output.
         out.sleep(Duration::from_millis(1))?;
     }
     Ok(Exit::Success)
 }
 
-/// Prints a note if the log hasn't reached the first requested entry yet: changes before it aren't
-/// printed. `last` is the last entry of the node that is read from, which may only lag. Programs
-/// get the note in the JSON output `json_out`.
+/// Prints a note if the log hasn't reached `since` yet, because earlier changes won't be printed.
+/// `last` is the last index of the watched node, which may merely be lagging. If `json_out` is
+/// given, the note is also written to it as JSON.
 fn warn_if_ahead_of_log(
     since: Index,
     last: Index,
@@ -150,7 +150,7 @@ fn key_range(args: &WatchArgs) -> Result<KeyRange, CliError> {
     })
 }
 
-/// The type of a change, with version and value after a put.
+/// Returns the event type and, for a put, the version and value.
 fn event_fields(event: &KeyEvent) -> (&'static str, Option<(u64, &[u8])>) {
     match &event.kind {
         KeyEventKind::Put { version, value } => ("put", Some((*version, value))),
@@ -211,8 +211,8 @@ fn run_command(
     })
 }
 
-/// Why a watch has ended, and where to continue. `next` is the first entry whose changes weren't
-/// all received.
+/// Converts a watch error into a CLI error that says where to resume. `next` is the first entry
+/// whose changes weren't all received.
 fn watch_error(error: WatchError, next: Option<Index>, context: &Context) -> CliError {
     match &error {
         WatchError::Gone { .. } | WatchError::Anew => {

@@ -1,4 +1,5 @@
-//! `log wire`: prints the messages of a captured connection, with the fields of a node's trace.
+//! `log wire`: prints the messages of a captured connection, with the same fields as a node's trace
+//! log.
 
 use std::fmt;
 use std::fs::File;
@@ -18,8 +19,8 @@ use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::{Output, VERSION, print_note};
 
-/// The first four bytes of tcpdump's and Wireshark's files, in either byte order: pcap with microseconds and with
-/// nanoseconds, and pcapng.
+/// The magic numbers of tcpdump and Wireshark files, which may be in either byte order: microsecond
+/// pcap, nanosecond pcap, and pcapng.
 const PCAP_MAGICS: [u32; 3] = [0xa1b2_c3d4, 0xa1b2_3c4d, 0x0a0d_0d0a];
 
 pub(super) fn run(args: &WireArgs, out: &mut Output) -> Result<Exit, CliError> {

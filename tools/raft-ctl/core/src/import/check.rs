@@ -1,8 +1,8 @@
-//! The first pass over a source: counts its keys, and finds what can't be imported.
+//! The first pass over a source: counts its keys, and finds those that can't be imported.
 //!
-//! A source returns a string as one *record*, and a large collection as several in a row. A key
-//! that the cluster can't hold is *left out*: [`CheckReport`] remembers it, and hides its records from
-//! the later passes, which write and compare.
+//! A source yields a string as one *record*, and a large collection as several consecutive records.
+//! A key that the cluster can't store is *skipped*: [`CheckReport`] remembers it, and hides its
+//! records from the write and compare passes.
 
 use std::collections::HashSet;
 
@@ -13,10 +13,10 @@ use crate::error::CliError;
 use crate::progress::Progress;
 use crate::{input, output};
 
-/// How many keys or warnings of one kind are printed, unless all are.
+/// How many keys or warnings of each kind are printed by default.
 pub(super) const MAX_LISTED: u64 = 20;
 
-/// The most keys that an import leaves out because the cluster can't hold them. It keeps their names.
+/// The maximum number of keys that an import may skip. Their names are kept in memory.
 const MAX_SKIPPED_KEYS: usize = 100_000;
 
 /// How many warnings and unsupported items the check prints.
@@ -29,7 +29,7 @@ pub(super) enum ReportDetail {
 }
 
 impl ReportDetail {
-    /// Whether the item with this number, counted from 1, is printed.
+    /// Whether the item at this 1-based position is printed.
     fn includes(self, position: u64) -> bool {
         self == ReportDetail::Full || position <= MAX_LISTED
     }
@@ -40,22 +40,21 @@ impl ReportDetail {
 pub(super) struct CheckReport {
     /// How many keys can be imported.
     pub(super) keys: u64,
-    /// The size of their values.
+    /// The total size of the importable values.
     pub(super) value_bytes: u64,
-    /// How many other keys have expired.
+    /// How many keys have already expired. They aren't included in `keys`.
     pub(super) expired: u64,
     /// How many keys and other items can't be imported.
     pub(super) unsupported: u64,
-    /// The keys that are too long, or have too long a value. Later passes skip them.
+    /// Keys whose name or value is too long. Later passes skip them.
     skipped_keys: HashSet<Vec<u8>>,
     /// The size of the current key's records so far. It is counted at the key's last record.
     current_key_bytes: u64,
 }
 
 impl CheckReport {
-    /// Reads the source, and prints what can't be imported as it finds it. `probe` asks the cluster
-    /// about its limits and the user's permissions. Without one, only the length of keys is
-    /// checked.
+    /// Reads the source, and prints unsupported items as it finds them. `probe` checks the
+    /// cluster's limits and the user's permissions. Without a probe, only key lengths are checked.
     pub(super) fn from_source(
         source: &mut dyn ImportSource,
         mut probe: Option<ClusterProbe<'_>>,
@@ -102,7 +101,7 @@ impl CheckReport {
         }
     }
 
-    /// Counts a record. If the cluster can't hold it, this leaves its key out, and returns why.
+    /// Counts a record. If the cluster can't store it, this skips its key and returns the reason.
     fn add_record(
         &mut self,
         record: &ImportRecord,
@@ -112,7 +111,7 @@ impl CheckReport {
             return Ok(None);
         }
         let rejection = match probe {
-            // Writing isn't enough: the comparison at the end reads each key.
+            // Write permission isn't enough, since the final comparison reads each key.
             Some(probe) => probe.rejection_reason(record, Permission::ReadWrite)?,
             None => input::validate_key(&record.key).err(),
         };
@@ -148,8 +147,8 @@ impl CheckReport {
         self.skipped_keys.contains(&record.key)
     }
 
-    /// Makes a later pass over the source, with the records that can be imported. `activity` labels the
-    /// line of progress.
+    /// Makes another pass over the source, visiting only importable records. `activity` labels the
+    /// progress line.
     pub(super) fn for_each_record(
         &self,
         source: &mut dyn ImportSource,
@@ -172,7 +171,7 @@ impl CheckReport {
         result
     }
 
-    /// Counts a new snapshot of the same source. The same keys are left out.
+    /// Counts the keys of a new snapshot of the same source, skipping the same keys as before.
     pub(super) fn recount(&self, source: &mut dyn ImportSource) -> Result<CheckReport, CliError> {
         let mut report =
             CheckReport { skipped_keys: self.skipped_keys.clone(), ..CheckReport::default() };

@@ -1,6 +1,6 @@
-//! JSON lines with the elements of a hash, list, set, sorted set or stream.
+//! Parses JSON lines that contain the elements of a hash, list, set, sorted set or stream.
 //!
-//! A large collection has several lines, which must follow each other:
+//! A large collection spans several consecutive lines:
 //!
 //! ```text
 //! {"key":"todo","type":"list","elements":["a","b"],"more":true}
@@ -19,7 +19,6 @@ use super::lines::{ImportLine, LineError};
 use super::source::{CollectionPart, ImportRecord, RecordExpiry, RecordValue};
 use crate::output::{self, OwnedBlob};
 
-/// The fields of such a line.
 #[derive(Deserialize)]
 struct CollectionLineJson {
     #[serde(deserialize_with = "super::lines::key")]
@@ -27,7 +26,7 @@ struct CollectionLineJson {
     #[serde(rename = "type")]
     kind: String,
     elements: Vec<serde_json::Value>,
-    /// How many elements the earlier lines of the collection have.
+    /// The number of elements in the collection's earlier lines.
     #[serde(default)]
     offset: u64,
     /// Whether another line of the collection follows.
@@ -74,7 +73,7 @@ pub(super) fn parse(line: &[u8]) -> Result<ImportRecord, Error> {
     })
 }
 
-/// An element of a list or set is one word. Any other is an array of words.
+/// Parses an element: a single string for a list or set, and an array of strings otherwise.
 fn parse_element(kind: MapKind, json: serde_json::Value) -> Result<Element, String> {
     let fields = if elements::has_scalar_elements(kind) {
         OwnedBlob::deserialize(json).map(|field| vec![field])
@@ -87,8 +86,8 @@ fn parse_element(kind: MapKind, json: serde_json::Value) -> Result<Element, Stri
     Ok(element)
 }
 
-/// Checks that the lines of a collection follow each other, so that none is imported with a gap, or
-/// with a part twice.
+/// Checks that the lines of a collection are consecutive, so that no collection is imported with a
+/// missing or duplicate part.
 #[derive(Default)]
 pub(super) struct CollectionTracker {
     open: Option<OpenCollection>,
@@ -104,15 +103,17 @@ struct OpenCollection {
 }
 
 impl CollectionTracker {
-    /// The first line of the collection that isn't complete yet.
+    /// Returns the first line number of the collection that is still incomplete, if any.
     pub(super) fn open_collection_start(&self) -> Option<u64> {
         self.open.as_ref().map(|open| open.first_line)
     }
 
-    /// Call this before [`CollectionTracker::add_line`], with the key of the next line; with `None` if that line is
-    /// wrong, or the input has ended. It returns an error if this leaves a collection incomplete.
+    /// Call this before [`CollectionTracker::add_line`] with the next line's key, or with `None` if
+    /// that line is invalid or the input has ended. Returns an error if this leaves a collection
+    /// incomplete.
     ///
-    /// A line with the same key never does: it continues the collection, replaces it, or is itself wrong.
+    /// A line with the same key never does: it continues the collection, replaces it, or is itself
+    /// invalid.
     pub(super) fn close_on_key_change(&mut self, next_key: Option<&[u8]>) -> Option<LineError> {
         let incomplete = self.open.take_if(|open| next_key != Some(&open.key))?;
         let kind = incomplete.kind.name();
@@ -121,10 +122,10 @@ impl CollectionTracker {
         Some(LineError { number: incomplete.first_line, reason })
     }
 
-    /// Takes the next line. If that continues a collection, its `key_start` becomes the number of the
+    /// Accepts the next line. If it continues a collection, its `key_start_line` is set to the
     /// collection's first line.
     pub(super) fn add_line(&mut self, mut line: ImportLine) -> Result<ImportLine, LineError> {
-        // `end_unless_key_is` has run, so a collection that is still open has the key of this line.
+        // `close_on_key_change` has run, so any collection that is still open has this line's key.
         let previous = self.open.take();
         let RecordValue::Part(part) = &line.record.value else { return Ok(line) };
         if part.offset > 0 {

@@ -1,12 +1,12 @@
-//! The last pass over a source: reads each of its keys from the cluster, and compares type, value and
-//! time to live.
+//! The last pass over a source: reads each of its keys from the cluster, and compares type, value
+//! and TTL.
 //!
-//! The calling thread reads the source, and sends the [`ExpectedKey`] keys through a channel in
-//! batches. Several threads take them from there, and look them up in the cluster. Values are
-//! compared by their [`ValueFingerprint`]s, so none has to be kept.
+//! The calling thread reads the source, and sends batches of [`ExpectedKey`]s through a channel.
+//! Worker threads look them up in the cluster. Values are compared by [`ValueFingerprint`], so they
+//! needn't be kept in memory.
 //!
-//! A file may have the same key twice, and then the cluster has only the later value. So if there are
-//! differences, the source is read once more, to drop those of records that were overwritten.
+//! If a file has the same key twice, the cluster has only the later value. So if there are
+//! differences, the source is read once more to discard those caused by overwritten records.
 
 use std::collections::BTreeMap;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
@@ -31,19 +31,19 @@ use crate::context::Context;
 use crate::error::CliError;
 use crate::{diagnose, output};
 
-/// How much two deadlines may differ: the cluster counts a time to live from when it gets the write.
+/// How much two expiry times may differ. The cluster starts a TTL only when it receives the write.
 const EXPIRY_TOLERANCE_MS: u64 = 60_000;
 
 /// A key that expires within this time isn't compared, since it may be missing already.
 const EXPIRY_MARGIN: Duration = Duration::from_secs(1);
 
-/// A batch ends with the key that brings its values to this size.
+/// A batch is full once its values reach this size.
 const BATCH_VALUE_BYTES: u64 = 1 << 20;
 
-/// The most differences that are remembered with their keys. Further ones are only counted.
+/// The maximum number of differences that are stored with their keys. Any more are only counted.
 const MAX_DIFFERENCES: usize = 100_000;
 
-/// How often the reading of a collection starts, if nodes fail during it.
+/// How many times reading a collection is attempted if nodes fail during the read.
 const MAX_COLLECTION_READ_ATTEMPTS: usize = 3;
 
 /// What the cluster should have for one key.
@@ -58,7 +58,7 @@ struct ExpectedKey {
 /// What the cluster has for one key.
 struct ActualKey {
     key: InspectedKey,
-    /// In milliseconds since 1970. `None` if the key has no time to live.
+    /// Unix time in milliseconds, or `None` if the key has no TTL.
     expires_at_ms: Option<i64>,
 }
 
@@ -76,7 +76,6 @@ struct KeyDifference {
     mismatch: MismatchKind,
 }
 
-/// The result of a comparison.
 #[derive(Default)]
 pub(super) struct ComparisonReport {
     /// How many of the source's keys the cluster has.
@@ -86,7 +85,7 @@ pub(super) struct ComparisonReport {
     omitted_differences: u64,
 }
 
-/// The result so far, or the first failure of a thread.
+/// The report so far, or the error of a failed worker thread.
 type SharedResult = Mutex<Result<ComparisonReport, CliError>>;
 
 impl ComparisonReport {
@@ -116,14 +115,14 @@ impl ComparisonReport {
             self.omitted_differences += 1;
             return;
         }
-        // A file may have a key twice, and the threads finish in any order. The later record counts.
+        // A file may have a key twice, and the threads finish in any order. The later record wins.
         let existing = self.differences.get(&key);
         if existing.is_none_or(|existing| existing.record_number < difference.record_number) {
             self.differences.insert(key, difference);
         }
     }
 
-    /// Forgets each difference whose record is overwritten by a later one with the same key.
+    /// Removes each difference whose record is overwritten by a later record with the same key.
     fn remove_overwritten(
         &mut self,
         source: &mut dyn ImportSource,
@@ -141,13 +140,13 @@ impl ComparisonReport {
     }
 }
 
-/// The settings of a comparison.
+/// Compares a source with the cluster.
 pub(super) struct SourceComparator<'a> {
     pub(super) context: &'a Context,
     /// How many threads look up keys, each with a connection of its own.
     pub(super) connections: u16,
-    /// After `--follow`: the last entry before clients began to use the cluster. The keys that they have
-    /// written since aren't compared.
+    /// After `--follow`: the last log index before clients switched to the cluster. Keys that they
+    /// have written since aren't compared.
     pub(super) cutover_index: Option<Index>,
 }
 
@@ -173,12 +172,12 @@ impl SourceComparator<'_> {
         Ok(report)
     }
 
-    /// The body of a thread. It ends when the sender is dropped.
+    /// The main loop of a worker thread. It returns when the sender is dropped.
     fn compare_batches(&self, batches: &Mutex<Receiver<Vec<ExpectedKey>>>, result: &SharedResult) {
         let mut client = Client::from_setup(self.context.client_setup());
         loop {
             let Ok(batch) = lock(batches).recv() else { return };
-            // After a failure the thread still empties the channel, so that the sender doesn't block.
+            // Keep draining the channel after an error, so that the sender doesn't block.
             if lock(result).is_err() {
                 continue;
             }
@@ -197,7 +196,7 @@ impl SourceComparator<'_> {
         let keys = batch.iter().map(|expected| &expected.key[..]);
         let lookup = lookup::inspect_keys(client, keys, LookupMode::WithValues)
             .map_err(|error| diagnose::to_cli_error(&error, self.context))?;
-        // All deadlines are converted now, while the log time is fresh: reading collections takes long.
+        // Convert all expiry times while the log time is fresh, since reading collections is slow.
         let to_actual = |key| ActualKey::new(key, lookup.log_time);
         let actual_keys: Vec<_> = lookup.keys.into_iter().map(|key| key.map(to_actual)).collect();
 
@@ -217,7 +216,7 @@ impl SourceComparator<'_> {
         Ok(())
     }
 
-    /// Returns `None` if the key is as expected, or if it may rightly differ by now.
+    /// Returns `None` if the key is as expected, or if it may legitimately differ by now.
     fn compare_key(
         &self,
         client: &mut Client,
@@ -234,7 +233,7 @@ impl SourceComparator<'_> {
                 ValueFingerprint::from_string(actual.key.value.as_deref().unwrap_or_default())
             }
         };
-        // This is checked after the reading, because the key may have expired during that.
+        // Check this after the read, during which the key may have expired.
         if expected.expiry.ttl().is_some_and(|ttl| ttl <= EXPIRY_MARGIN) {
             return Ok(None);
         }
@@ -246,7 +245,7 @@ impl SourceComparator<'_> {
         if fingerprint != ValueFingerprint::Absent {
             return Ok(Some(MismatchKind::Value));
         }
-        // Since the switch, leases run in the cluster, and may have ended there.
+        // After the cutover, leases count down in the cluster, and may have expired there.
         let lease_may_have_expired =
             self.cutover_index.is_some() && matches!(expected.expiry, RecordExpiry::Lease(_));
         Ok(if lease_may_have_expired { None } else { Some(MismatchKind::Missing) })
@@ -283,7 +282,7 @@ impl SourceComparator<'_> {
     }
 }
 
-/// Adds a record of the cluster to the fingerprint of what should be a collection.
+/// Adds a record from the cluster to the fingerprint of a key that should be a collection.
 fn fold_record(fingerprint: ValueFingerprint, record: &TypedRecord) -> ValueFingerprint {
     match record.collection() {
         Some(part) => fingerprint.with_part(part.kind, part.offset, &part.elements),
@@ -301,7 +300,8 @@ impl ActualKey {
         ActualKey { key, expires_at_ms }
     }
 
-    /// Whether the key is permanent, has the lease, or has about the deadline, as the source says.
+    /// Whether the key matches the source: it is permanent, has the same lease, or expires at about
+    /// the same time.
     fn matches_expiry(&self, expected: RecordExpiry) -> bool {
         match (expected, &self.key.life) {
             (RecordExpiry::Permanent, KeyExpiry::Permanent) => true,
@@ -315,7 +315,8 @@ impl ActualKey {
     fn matches_expiry_time(&self, expected: RecordExpiry) -> bool {
         let Some(ttl) = expected.ttl() else { return false };
         let Some(actual_ms) = self.expires_at_ms else { return false };
-        // A longer time was cut to this one when the key was written, so any deadline may be right.
+        // A longer TTL was clamped to this maximum when the key was written, so any expiry time may
+        // be correct.
         if ttl == MAX_TIME_TO_LIVE {
             return true;
         }
@@ -324,7 +325,7 @@ impl ActualKey {
     }
 }
 
-/// Reads the source, and sends its keys in batches. It stops when `result` shows a failure.
+/// Reads the source, and sends its keys in batches. Stops as soon as `result` holds an error.
 fn send_expected(
     source: &mut dyn ImportSource,
     check_report: &CheckReport,

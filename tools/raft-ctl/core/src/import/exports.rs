@@ -1,5 +1,5 @@
-//! The exports of etcd and Consul as a source: the output of `etcdctl get -w json` and of
-//! `consul kv export`, and the answers of their HTTP APIs.
+//! An import source for etcd and Consul exports: the output of `etcdctl get -w json` or
+//! `consul kv export`, or a response from their HTTP APIs.
 
 mod parser;
 #[cfg(test)]
@@ -32,7 +32,8 @@ pub(super) struct ExportSource {
     file: RereadableFile,
     /// Only the keys with this prefix are imported.
     prefix: Vec<u8>,
-    /// What `--lease-ttl` gives the keys that have a lease. The file has only the lease's id.
+    /// The expiry that `--lease-ttl` assigns to leased keys. The file contains only their lease
+    /// ids.
     leased_key_expiry: Option<RecordExpiry>,
 }
 
@@ -45,7 +46,8 @@ impl ExportSource {
         ExportSource { file, prefix: args.prefix_bytes(), leased_key_expiry }
     }
 
-    /// Returns the record of an entry, and notes on what is lost of it. An error says what is malformed.
+    /// Converts an entry into a record, plus notices about metadata that can't be imported. An
+    /// error describes what is malformed.
     fn convert_entry(&self, entry: ExportEntry) -> Result<Vec<SourceItem>, &'static str> {
         let key = if entry.is_from_etcd() {
             STANDARD.decode(&entry.key).map_err(|_| "a key isn't in base64")?
@@ -110,7 +112,7 @@ impl ImportSource for ExportSource {
         let position = ParsePosition::default();
         let mut has_etcd_keys = false;
         let mut has_values = false;
-        // The parser can carry only a text as an error, so an error of the sink is kept here.
+        // The parser's errors can carry only a string, so the sink's error is stored here.
         let mut sink_result = Ok(());
         let parsed = parse(reader, &position, &mut |event| {
             let mut items = match event {
@@ -131,7 +133,7 @@ impl ImportSource for ExportSource {
         sink_result?;
         parsed.map_err(|error| self.parse_error(error))?;
 
-        // Mistakes that only the whole file shows.
+        // These errors can be detected only after reading the whole file.
         if has_etcd_keys && !has_values {
             return sink(SourceItem::Unsupported(NO_VALUES_MESSAGE.to_owned()));
         }

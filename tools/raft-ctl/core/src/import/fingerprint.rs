@@ -1,4 +1,4 @@
-//! Reduces a value to a few bytes, so that values of any size can be compared without holding them.
+//! Hashes values, so that values of any size can be compared without keeping them in memory.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -59,14 +59,14 @@ fn hash_element(kind: MapKind, index: u64, element: &Element) -> u64 {
     }
 }
 
-/// The same bits for all spellings of a score, such as "100" and "1e2".
+/// Returns the same bits for every notation of a score, such as "100" and "1e2".
 fn score_bits(text: &[u8]) -> Option<u64> {
     let score: f64 = str::from_utf8(text).ok()?.parse().ok()?;
     // Adding zero turns -0.0 into 0.0.
     Some((score + 0.0).to_bits())
 }
 
-/// Redis replicates only some changes of consumers, times and counters. So these are left out.
+/// Ignores consumers, timestamps and counters, since Redis replicates only some of their changes.
 fn hash_stream_element(tag: &[u8], element: &Element) -> u64 {
     let compared_fields = match tag {
         b"consumer" => return 0,
@@ -88,7 +88,7 @@ fn hash(value: impl Hash) -> u64 {
 mod tests {
     use super::*;
 
-    /// The fingerprint of a collection with these parts. Spaces separate the words of an element.
+    /// Fingerprints a collection with these parts. Spaces separate the fields of an element.
     fn fingerprint_parts(kind: MapKind, parts: &[&[&'static str]]) -> ValueFingerprint {
         let mut fingerprint = ValueFingerprint::Absent;
         let mut offset = 0;

@@ -1,5 +1,5 @@
-//! The operator's side of `--follow`: it prints the lag, says when it is safe to switch the clients to
-//! the cluster, and stops at Ctrl-C.
+//! The user interface of `--follow`: prints the replication lag, reports when it is safe to switch
+//! clients to the cluster, and stops on Ctrl-C.
 
 use std::process;
 use std::sync::Arc;
@@ -14,13 +14,13 @@ use crate::output::{self, GOOD, Output, VERSION, styled};
 use crate::progress::Progress;
 use crate::signals;
 
-/// A source without a change for this long is taken to have no writers.
+/// A source without a write for this long is assumed to have no writers.
 const QUIET_PERIOD: Duration = Duration::from_secs(3);
 
-/// How often the lag is printed as a line, where no line of progress shows it.
+/// How often the lag is printed when no progress line displays it.
 const PRINT_INTERVAL: Duration = Duration::from_secs(5);
 
-/// By the convention of shells, a process that a signal ends has this exit code plus the signal's number.
+/// By shell convention, a process killed by a signal exits with 128 + the signal number.
 const SIGNAL_EXIT_BASE: i32 = 128;
 
 const UNFINISHED_CUTOVER_WARNING: &str = "the switch is unfinished: the cluster may lack the last \
@@ -28,7 +28,7 @@ const UNFINISHED_CUTOVER_WARNING: &str = "the switch is unfinished: the cluster 
                                           clients at the source, and import again with --follow \
                                           --replace";
 
-/// Shows the operator the lag that a source reports, and tells the source when to stop.
+/// Displays the lag that a source reports, and signals the source when to stop.
 pub(super) struct FollowConsole<'a> {
     out: &'a mut Output,
     progress: Progress,
@@ -36,22 +36,23 @@ pub(super) struct FollowConsole<'a> {
     is_stopped: Arc<AtomicBool>,
     /// How many changes were applied so far.
     pub(super) changes: u64,
-    /// When the cluster last lagged, or got a change.
+    /// When the cluster last lagged or received a change.
     last_activity: Instant,
-    /// The last line about the lag that was printed; `None` before the first report.
+    /// The last status line printed, or `None` before the first report.
     last_line: Option<StatusLine>,
 }
 
 #[derive(Clone, Copy)]
 struct StatusLine {
     printed_at: Instant,
-    /// Whether it said that the switch is safe.
+    /// Whether the line reported that it is safe to switch.
     was_safe: bool,
 }
 
 impl FollowConsole<'_> {
-    /// From now on, the first signal stops following, and the second one ends the process. The caller
-    /// sets `is_switched` once the cluster is ready for clients; until then, the second signal warns.
+    /// Installs a signal handler: the first signal stops following, and the second exits the
+    /// process. The caller sets `is_switched` once the cluster is ready for clients. Until then,
+    /// the second signal also prints a warning.
     pub(super) fn new(
         out: &mut Output,
         is_switched: Arc<AtomicBool>,
@@ -80,13 +81,15 @@ impl FollowConsole<'_> {
         })
     }
 
-    /// A line is printed at the first report, whenever `is_safe` changes, and otherwise now and then.
+    /// The status is printed on the first report, whenever `is_safe` changes, and otherwise
+    /// periodically.
     fn should_print_status(&self, is_safe: bool) -> bool {
         let Some(last_line) = self.last_line else { return true };
         if last_line.was_safe != is_safe {
             return true;
         }
-        // A person needs the lag repeated only while there is one, and no line of progress shows it.
+        // Text output repeats the status only while switching is unsafe and no progress line is
+        // displayed.
         let needs_repeating = self.out.is_json() || (!is_safe && !self.progress.is_visible());
         needs_repeating && last_line.printed_at.elapsed() >= PRINT_INTERVAL
     }
@@ -138,7 +141,7 @@ impl FollowObserver for FollowConsole<'_> {
     }
 }
 
-/// Prints a line about an import that is under way, or with `--json` its object, if it has one.
+/// Prints the status of a running import: `text`, or with `--json` the `object`, if there is one.
 pub(super) fn print_status(out: &mut Output, text: &str, object: Option<Value>) {
     let print_result = match (out.is_json(), object) {
         (true, Some(object)) => out.print_json(&object),
@@ -146,7 +149,7 @@ pub(super) fn print_status(out: &mut Output, text: &str, object: Option<Value>) 
         (false, _) => out.print_line(text),
     };
     let result = print_result.and_then(|()| out.flush());
-    // Ctrl-C also ends a `tee` that reads the output. The import must go on all the same.
+    // Ctrl-C also kills a `tee` that reads the output, but the import must continue.
     if result.is_err() {
         output::print_note(text);
     }

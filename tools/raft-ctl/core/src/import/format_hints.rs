@@ -1,4 +1,4 @@
-//! Recognizes input that isn't meant for `import`, and says what to do with it.
+//! Detects input in formats that `import` can't read, and suggests what to do with it.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -6,7 +6,7 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::Value;
 
-// What a line of another store is, and how to convert it.
+// Hints for JSON lines from other stores: what the line is, and how to convert it.
 
 const CONSUL_KEY_HINT: &str = "a key of Consul, whose value is in base64: convert these lines with \
     `jq -c '{key, value: {b64: .value}}'`, or with `jq -c '{key, value}'` if they are plain text";
@@ -66,20 +66,20 @@ const BINARY_FORMATS: &[BinaryFormat] = &[
 /// The fields by which the exports of other stores are recognized.
 #[derive(Deserialize)]
 struct MarkerFields {
-    /// A key from `consul kv export` has this.
+    /// Present in a key from `consul kv export`.
     flags: Option<IgnoredAny>,
-    /// A key from Consul's HTTP API has this.
+    /// Present in a key from Consul's HTTP API.
     #[serde(rename = "Flags")]
     api_flags: Option<IgnoredAny>,
-    /// A key of etcd has one of these two.
+    /// An etcd key has this field or `mod_revision`.
     create_revision: Option<IgnoredAny>,
     #[serde(alias = "modRevision")]
     mod_revision: Option<IgnoredAny>,
-    /// A whole answer of etcd has this.
+    /// Present in a complete etcd response.
     kvs: Option<IgnoredAny>,
 }
 
-/// The fields that may be in base64. One that is missing is `Null`.
+/// The fields that may be base64-encoded. A missing field is `Null`.
 #[derive(Deserialize)]
 struct KeyValueFields {
     #[serde(default)]
@@ -88,7 +88,8 @@ struct KeyValueFields {
     value: Value,
 }
 
-/// Advice for a line that is a key of Consul or etcd. Their base64 would otherwise be imported as text.
+/// Returns a hint if the line is a Consul or etcd key, whose base64 would otherwise be imported as
+/// text.
 ///
 /// The import doesn't decode it: the user may have done that already, and text such as `true` is valid
 /// base64, too.
@@ -98,14 +99,14 @@ pub(super) fn other_store_hint(object: &[u8]) -> Option<&'static str> {
     let is_etcd_response = fields.kvs.is_some();
     let is_consul_key = fields.flags.is_some();
     let is_consul_api_key = fields.api_flags.is_some();
-    // An ordinary line ends here, without a copy of its key and value.
+    // Return early for an ordinary line, without copying its key and value.
     if !(is_etcd_key || is_etcd_response || is_consul_key || is_consul_api_key) {
         return None;
     }
     let KeyValueFields { key, value } = serde_json::from_slice(object).ok()?;
     match key {
         Value::Null if is_etcd_response => Some(ETCD_RESPONSE_HINT),
-        // That API spells the field "Key".
+        // Consul's HTTP API spells the field "Key".
         Value::Null if is_consul_api_key => Some(CONSUL_API_HINT),
         Value::Null => None,
         _ if is_etcd_key => (is_base64(&key) || is_base64(&value)).then_some(ETCD_KEY_HINT),
@@ -118,7 +119,7 @@ fn is_base64(field: &Value) -> bool {
     field.as_str().is_some_and(|text| !text.is_empty() && STANDARD.decode(text).is_ok())
 }
 
-/// What a file with this first line is, if it is a binary one of a known kind.
+/// Returns a hint if this first line of a file matches a known binary format.
 pub(super) fn binary_file_hint(line: &[u8]) -> Option<String> {
     let format = BINARY_FORMATS.iter().find(|format| {
         let from_offset = line.get(format.offset..).unwrap_or_default();
@@ -127,7 +128,7 @@ pub(super) fn binary_file_hint(line: &[u8]) -> Option<String> {
     Some(format!("the input is {}", format.description))
 }
 
-/// Whether a line begins like ASCII in UTF-16: every other byte is 0.
+/// Whether a line starts like UTF-16-encoded ASCII, in which every other byte is 0.
 pub(super) fn is_utf16(line: &[u8]) -> bool {
     const CHECKED_PAIRS: usize = 8;
     let has_one_zero = |pair: &[u8]| (pair[0] == 0) != (pair[1] == 0);

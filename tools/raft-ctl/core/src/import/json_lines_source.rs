@@ -1,7 +1,7 @@
-//! A file of JSON lines as a source, for an import that checks all lines before it writes any.
+//! An import source for a JSON lines file, used when all lines are validated before any is written.
 //!
-//! A large collection has several lines in a row. It is identified by the number of its first line,
-//! which each of them has as `key_start`.
+//! A large collection spans several consecutive lines. It is identified by the number of its first
+//! line, which each of its lines has as `key_start_line`.
 
 use std::collections::HashSet;
 
@@ -15,8 +15,8 @@ use crate::error::CliError;
 
 pub(super) struct JsonLinesSource {
     file: RereadableFile,
-    /// The first lines of the collections that the first pass has found to lack their last line. Later
-    /// passes omit these collections, so that none is written in part.
+    /// The first line numbers of the collections whose last line was missing in the first pass.
+    /// Later passes skip these collections, so that none is partially written.
     incomplete_collections: HashSet<u64>,
     leases: LeaseResolver,
     context: Context,

@@ -1,4 +1,4 @@
-//! Returns the keys of `backup export` to their leases of etcd, where the cluster still has those.
+//! Reattaches keys from `backup export` to their etcd leases, if those still exist in the cluster.
 
 use std::collections::HashMap;
 
@@ -11,7 +11,7 @@ use crate::output;
 
 pub(super) struct LeaseResolver {
     client: Client,
-    /// Whether each lease was alive when it was first named.
+    /// Whether each lease was alive when it was first looked up.
     liveness: HashMap<i64, bool>,
     skipped: u64,
 }
@@ -21,8 +21,9 @@ impl LeaseResolver {
         LeaseResolver { client: Client::from_setup(setup), liveness: HashMap::new(), skipped: 0 }
     }
 
-    /// Attaches a line to its lease, or else leaves it its deadline. If that has passed too, the line is
-    /// left out: it would delete a key that its owner may have put again with a new lease.
+    /// Attaches a line to its lease if the lease is alive, and otherwise keeps the line's expiry
+    /// time. If that has passed too, the line is skipped: it would delete a key that its owner may
+    /// have recreated with a new lease.
     pub(super) fn resolve(
         &mut self,
         mut line: ImportLine,
@@ -37,7 +38,7 @@ impl LeaseResolver {
         Ok(Some(line))
     }
 
-    /// Counts the lines that were left out, if there are any.
+    /// Returns a warning with the number of skipped lines, if there are any.
     pub(super) fn warning(&self) -> Option<String> {
         let keys = output::pluralize(self.skipped, "key", "keys");
         let message =

@@ -12,26 +12,25 @@ use crate::encoding::{BYTE_ORDER_MARK, Utf8Reader};
 use crate::input;
 use crate::output::OwnedBlob;
 
-/// The longest line that is accepted: a key and a value of the greatest length, with each of their
-/// bytes written as `\u00ff`.
+/// The maximum line length: a maximum-size key and value, with every byte escaped as in `\u00ff`.
 pub(super) const MAX_LINE_BYTES: usize = 6 * MAX_COMMAND_BYTES + (64 << 10);
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct ImportLine {
-    /// Counted from 1.
+    /// The 1-based line number.
     pub(crate) number: u64,
-    /// The number of the first line of its key; an earlier one if this line continues a collection. An
-    /// import can be resumed only at such a line.
+    /// The number of this key's first line, which precedes `number` if this line continues a
+    /// collection. An import can be resumed only at such a line.
     pub(crate) key_start_line: u64,
     pub(crate) record: ImportRecord,
-    /// The lease of etcd that the key had. The life of the record applies if that has ended.
+    /// The key's original etcd lease. The record's expiry applies if that lease no longer exists.
     pub(crate) lease: Option<i64>,
 }
 
-/// A line that can't be imported.
+/// Why a line can't be imported.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct LineError {
-    /// Counted from 1.
+    /// The 1-based line number.
     pub(crate) number: u64,
     pub(crate) reason: String,
 }
@@ -44,17 +43,16 @@ pub(crate) struct LineReader<R> {
     pub(super) line_number: u64,
     /// Whether the last line ended with a carriage return. A line feed may follow.
     after_cr: bool,
-    /// Whether a carriage return alone has ended a line, as on old Macs.
+    /// Whether any line has ended with a bare carriage return, as on classic Mac OS.
     has_bare_cr: bool,
-    /// Whether everything was read.
     pub(super) is_eof: bool,
     collections: CollectionTracker,
-    /// A line that was read and not returned yet, because an error about the collection before it came
-    /// first.
+    /// A line that was read but not returned yet, because an error about the preceding collection
+    /// had to be returned first.
     pending: Option<Result<ImportLine, LineError>>,
 }
 
-/// The fields of a line with a string.
+/// The fields of a line with a string value.
 #[derive(serde::Deserialize)]
 struct StringLineJson {
     #[serde(deserialize_with = "key")]
@@ -75,7 +73,7 @@ fn deserialize_value<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Owned
     deserialize_field("value", deserializer)
 }
 
-/// Reads a field. An error names the field.
+/// Deserializes a field, and adds its name to any error.
 fn deserialize_field<'de, D: Deserializer<'de>>(
     field: &str,
     deserializer: D,
@@ -98,17 +96,17 @@ impl<R: BufRead> LineReader<R> {
         }
     }
 
-    /// How many bytes were read.
     pub(crate) fn bytes_read(&self) -> u64 {
         self.input.bytes_read()
     }
 
-    /// Whether other tools split the input into the same lines.
+    /// Whether line-oriented tools would split the input into the same lines.
     pub(crate) fn is_splittable(&self) -> bool {
         !self.input.is_utf16() && !self.has_bare_cr
     }
 
-    /// The next line, or `None` at the end. After a wrong line, the next one can still be read.
+    /// Returns the next line, or `None` at the end of the input. Reading can continue after an
+    /// invalid line.
     pub(crate) fn next_line(&mut self) -> io::Result<Option<Result<ImportLine, LineError>>> {
         if self.pending.is_some() {
             return Ok(self.pending.take());
@@ -157,11 +155,11 @@ impl<R: BufRead> LineReader<R> {
             if self.line_number == 1
                 && let Some(reason) = format_hints::binary_file_hint(&self.buffer)
             {
-                // What follows aren't lines, even where a tarball has some.
+                // Stop reading a binary file, even if it contains lines, as a tarball may.
                 self.is_eof = true;
                 return Ok(Some(Err(LineError { number: 1, reason })));
             }
-            // Joined files have a byte order mark in the middle, too.
+            // Concatenated files can have a byte order mark in the middle, too.
             let text = self.buffer.strip_prefix(BYTE_ORDER_MARK.as_bytes());
             let text = text.unwrap_or(&self.buffer).trim_ascii();
             if self.buffer.len() > MAX_LINE_BYTES {
@@ -174,8 +172,8 @@ impl<R: BufRead> LineReader<R> {
         }
     }
 
-    /// Reads the next line into the buffer, with its end. Of a line that is too long, only the beginning
-    /// is kept. At the end of the input, the buffer stays empty.
+    /// Reads the next line into the buffer, including its terminator. An overlong line is
+    /// truncated. At the end of the input, the buffer stays empty.
     fn fill_buffer(&mut self) -> io::Result<()> {
         loop {
             let available = match self.input.fill_buf() {
@@ -202,7 +200,7 @@ impl<R: BufRead> LineReader<R> {
 
 fn parse_line(text: &[u8], number: u64) -> Result<ImportLine, LineError> {
     let line_error = |reason| LineError { number, reason };
-    // serde would also take an array for the fields of an object.
+    // serde would also accept an array in place of an object.
     if !text.starts_with(b"{") {
         let message = if text.starts_with(b"[") {
             "a JSON array, but import takes one object per line: convert it with `jq -c '.[]'`"
@@ -234,7 +232,7 @@ fn parse_lease_id(hex: &str) -> Result<i64, String> {
     id.map_err(|_| "\"etcd_lease\" must have up to 16 hexadecimal digits".to_owned())
 }
 
-/// What a line is, if it isn't text in UTF-8.
+/// Describes the problem if a line isn't UTF-8 text.
 fn encoding_error(text: &[u8]) -> Option<&'static str> {
     let has_zero = text.contains(&0);
     if has_zero && format_hints::is_utf16(text) {
@@ -248,8 +246,8 @@ fn encoding_error(text: &[u8]) -> Option<&'static str> {
     }
 }
 
-/// Why an object can't be read: what the line is instead, or the JSON library's message without its
-/// line number, which is always 1.
+/// Describes why a line failed to parse. The line number in `serde_json`'s message is always 1, so
+/// it is removed.
 fn describe_json_error(text: &[u8], error: &serde_json::Error) -> String {
     if let Some(message) = encoding_error(text) {
         return message.to_owned();
@@ -279,7 +277,7 @@ mod tests {
     }
 
     fn read_all(text: &[u8]) -> Vec<Result<ImportLine, LineError>> {
-        // A small buffer, so that lines don't end where reads do.
+        // Use a small buffer, so that lines span several reads.
         let mut reader = LineReader::new(io::BufReader::with_capacity(7, text));
         let mut results = Vec::new();
         while let Some(line) = reader.next_line().unwrap() {

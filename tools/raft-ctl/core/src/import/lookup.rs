@@ -1,4 +1,4 @@
-//! Looks up given keys in the cluster, together with the time at which they expire.
+//! Looks up keys and their expiry times in the cluster.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -10,12 +10,13 @@ use raft_state::kv::{Inspection, KeyRange, RangeQuery};
 
 use super::source::now_ms;
 
-/// The most keys of a lookup. The request fits even if all have the greatest length.
+/// The maximum number of keys per lookup. The request fits even if every key has the maximum
+/// length.
 pub(super) const MAX_KEYS: usize = 256;
 
 const NANOS_PER_MILLISECOND: u64 = 1_000_000;
 
-/// What a lookup returns in addition to the versions and lives of keys.
+/// Whether a lookup returns values in addition to versions and expiry times.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum LookupMode {
     WithValues,
@@ -23,9 +24,9 @@ pub(super) enum LookupMode {
 }
 
 pub(super) struct LookupResult {
-    /// An element for each key that was asked for; `None` if it doesn't exist.
+    /// One element per requested key, which is `None` if the key doesn't exist.
     pub(super) keys: Vec<Option<InspectedKey>>,
-    /// The cluster's time when it answered.
+    /// The cluster's log time when it responded.
     pub(super) log_time: LogTime,
     /// The timeout of a session that has none of its own.
     default_session_timeout: Duration,
@@ -62,15 +63,15 @@ fn range_query(range: &KeyRange) -> RangeQuery<'_> {
     RangeQuery::new(range.start(), range.end().unwrap_or_default())
 }
 
-/// Converts a log time to this machine's clock, in milliseconds since 1970. `now` is the current log
-/// time. A time in the past becomes the present.
+/// Converts a log time to Unix milliseconds on this host's clock. `now` is the current log time. A
+/// time in the past is clamped to the present.
 pub(super) fn to_unix_ms(time: LogTime, now: LogTime) -> i64 {
     let from_now_ms = time.0.saturating_sub(now.0) / NANOS_PER_MILLISECOND;
     now_ms() + from_now_ms.cast_signed()
 }
 
-/// When each of these keys expires, in milliseconds since 1970, or `None` if it is permanent. Keys that
-/// don't exist are left out. A key of a session expires when its session would without another request.
+/// Returns each key's expiry time in Unix milliseconds, or `None` for a permanent key. Missing keys
+/// are omitted. A session's key expires when the session would if it received no further request.
 pub(crate) fn expiry_times(
     client: &mut Client,
     keys: &[&[u8]],
@@ -100,7 +101,8 @@ pub(crate) fn expiry_times(
     Ok(expiry_times)
 }
 
-/// When a session expires if it gets no further request. For one that has ended, that is now.
+/// Returns when a session expires if it receives no further request, or the current time if it has
+/// already ended.
 fn session_expiry_ms(
     client: &mut Client,
     name: &[u8],

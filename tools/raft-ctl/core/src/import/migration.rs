@@ -1,11 +1,11 @@
-//! Moves a source (a server, or a file that can be read again) into the cluster. The steps are:
+//! Migrates a source (a server, or a file that can be reread) into the cluster. The steps are:
 //!
 //! 1. *Check*: read the source, and find what can't be imported. Nothing is written yet.
 //! 2. With `--replace`, delete the cluster's keys in the source's ranges.
 //! 3. *Write*: read the source again, and write its keys.
 //! 4. *Compare*: read it a third time, and look up each key in the cluster.
 //! 5. With `--follow`, apply the server's changes until the operator presses Ctrl-C.
-//! 6. Then *switch*: tell the operator to point the clients at the cluster, and compare again.
+//! 6. *Cut over*: prompt the operator to point the clients at the cluster, and compare again.
 //!
 //! `--dry-run` ends after step 1, and `--compare` has only steps 1 and 4.
 
@@ -50,7 +50,7 @@ struct SummaryJson {
     /// Changes that `--follow` has applied.
     changes: u64,
     compared: u64,
-    /// Keys of the cluster that the source lacks; `None` if the user may not count them.
+    /// Keys that exist only in the cluster, or `None` if the user isn't permitted to count them.
     other_keys: Option<u64>,
     seconds: Option<Seconds>,
 }
@@ -90,8 +90,8 @@ pub fn run(
 }
 
 impl Migration<'_> {
-    /// Counts the keys that the cluster already has in the source's ranges. If there are any, it needs
-    /// `--replace`, and the operator's consent.
+    /// Counts the keys that the cluster already has in the source's ranges. If there are any, the
+    /// import requires `--replace` and the operator's confirmation.
     fn check_existing_keys(&mut self) -> Result<(), CliError> {
         let ranges = self.source.ranges();
         let probe = ClusterProbe::new(self.context);
@@ -134,8 +134,8 @@ impl Migration<'_> {
             return Ok(check_report);
         }
 
-        // If nothing is left, the file is probably no export at all. Skipping would hide that. A
-        // server that is followed may still get keys.
+        // If nothing is importable, the file probably isn't an export at all, which skipping would
+        // hide. A followed server, however, may still receive keys.
         let has_importable_keys = check_report.keys + check_report.expired > 0 || self.args.follow;
         if self.args.skip_unsupported && has_importable_keys {
             return Ok(check_report);
@@ -157,11 +157,11 @@ impl Migration<'_> {
         if self.args.replace {
             self.delete_existing_keys()?;
         }
-        // `switch` sets this. Until then, the handler of a second Ctrl-C warns that the move is
+        // `cut_over` sets this flag. Until then, a second Ctrl-C warns that the migration is
         // unfinished.
         let is_switched = Arc::new(AtomicBool::new(false));
         let copy_result = self.copy_and_follow(check_report, &is_switched);
-        // This runs after a failure, too: it gives keys and leases their true times to live.
+        // This must also run after a failure, since it restores the real TTLs of keys and leases.
         let finish_result = self.source.finish(self.context);
         copy_result.and(finish_result)?;
         if self.args.follow {
@@ -187,14 +187,15 @@ impl Migration<'_> {
         Ok(())
     }
 
-    /// Tells the operator to start the clients, and meanwhile compares a new snapshot with the cluster.
+    /// Prompts the operator to start the clients, and meanwhile compares a new snapshot with the
+    /// cluster.
     fn cut_over(
         &mut self,
         check_report: &CheckReport,
         is_switched: &AtomicBool,
     ) -> Result<(), CliError> {
-        // An empty read returns the index of the cluster's last entry. It comes before the message,
-        // so that all writes of the clients have later indexes.
+        // An empty read returns the cluster's last index. It precedes the prompt, so that all
+        // client writes have later indexes.
         let response = self.context.request(|client| client.inspect(&Inspection::default()))?;
         let cutover_index = response.read_index;
         is_switched.store(true, Ordering::Relaxed);
@@ -227,7 +228,7 @@ impl Migration<'_> {
         write_result.and(finish_result)?;
         self.summary.imported = check_report.keys;
 
-        // The rate needs a time above zero.
+        // Avoid dividing by zero.
         let elapsed = self.started_at.elapsed().max(Duration::from_millis(1));
         let rate = output::format_count((check_report.keys as f64 / elapsed.as_secs_f64()) as u64);
         let totals = self.describe_totals(check_report);
@@ -236,8 +237,7 @@ impl Migration<'_> {
         Ok(())
     }
 
-    /// The third pass. After the switch, keys that clients have written since the entry `cutover_index`
-    /// aren't compared.
+    /// The third pass. Keys that clients have written after `cutover_index` aren't compared.
     fn compare_keys(
         &mut self,
         check_report: &CheckReport,
@@ -280,7 +280,7 @@ impl Migration<'_> {
         text
     }
 
-    /// Prints a line for people about a step that is done. `--json` has only the summary.
+    /// Prints a completed step in text mode. With `--json`, only the summary is printed.
     fn print_step(&mut self, step: &str, text: &str) {
         print_status(self.out, &format!("{} {text}", styled(GOOD, step)), None);
     }

@@ -1,4 +1,4 @@
-//! Opens the input of an import, and recognizes its format.
+//! Opens the input of an import, and detects its format.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Cursor, Read, Seek};
@@ -19,7 +19,7 @@ use crate::codes::Code;
 use crate::context::Context;
 use crate::error::CliError;
 
-/// So many bytes are enough to recognize a dump of Redis or Valkey.
+/// The number of bytes needed to detect a Redis or Valkey dump.
 const MAGIC_BYTES: u64 = 7;
 
 const PREFIX_USAGE_MESSAGE: &str = "--prefix is for etcd and Consul";
@@ -27,7 +27,7 @@ const PREFIX_USAGE_MESSAGE: &str = "--prefix is for etcd and Consul";
 pub enum ImportInput {
     /// JSON lines that are imported as they arrive. `file_bytes` is `None` for a pipe.
     Lines { reader: Box<dyn BufRead>, file_bytes: Option<u64> },
-    /// Anything that is checked before it is written.
+    /// A source that is validated before anything is written.
     Source(Box<dyn ImportSource>),
 }
 
@@ -73,7 +73,7 @@ fn open_file(args: &ImportArgs, context: &Context) -> Result<ImportInput, CliErr
     let path = args.input();
     let is_stdin = path == Path::new("-");
     let name = if is_stdin { "standard input".to_owned() } else { path.display().to_string() };
-    // What isn't a file may be a URL that lacks its scheme. An error must not show its password.
+    // A nonexistent path may be a URL without a scheme, whose password must not appear in an error.
     let name_in_errors = if path.exists() { &name } else { strip_credentials(&name) };
     let read_error = |error| CliError::file_io(Path::new(name_in_errors), "read", &error);
 
@@ -84,7 +84,7 @@ fn open_file(args: &ImportArgs, context: &Context) -> Result<ImportInput, CliErr
     let (format, head) = detect_format(&mut file).map_err(read_error)?;
     check_options(args, format)?;
 
-    // `recognize` has consumed `head`. A pipe can't be rewound, so `head` is put in front of the
+    // `detect_format` has consumed `head`. A pipe can't be rewound, so `head` is chained before the
     // rest.
     if format == InputFormat::JsonLines && args.is_streaming() {
         let whole_input = Cursor::new(head).chain(file);
@@ -130,8 +130,8 @@ fn check_options(args: &ImportArgs, format: InputFormat) -> Result<(), CliError>
     }
 }
 
-/// Returns the format, and the bytes that it has consumed to find that out. It waits for no more than
-/// the first JSON object, since the writer of a pipe may be slow.
+/// Returns the format, and the bytes consumed to detect it. It waits for at most the first JSON
+/// object, since a pipe's writer may be slow.
 fn detect_format(input: &mut impl Read) -> io::Result<(InputFormat, Vec<u8>)> {
     let mut magic = Vec::new();
     input.take(MAGIC_BYTES).read_to_end(&mut magic)?;
@@ -146,7 +146,7 @@ fn detect_format(input: &mut impl Read) -> io::Result<(InputFormat, Vec<u8>)> {
     Ok((format, recorder.recorded))
 }
 
-/// A reader that keeps a copy of all that is read from it.
+/// A reader that keeps a copy of everything read from it.
 struct RecordingReader<R> {
     input: R,
     recorded: Vec<u8>,

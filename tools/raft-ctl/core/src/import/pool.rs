@@ -1,8 +1,8 @@
-//! Distributes lines over several connections to the cluster. Each connection has a thread, its
-//! [`ImportWorker`]. All lines of one key go to the same worker, which keeps them in order.
+//! Distributes lines over several connections to the cluster, each with its own [`ImportWorker`]
+//! thread. All lines of a key go to the same worker, which keeps them in order.
 //!
-//! A [`ImportLine`] is a numbered record to write, whether or not it comes from a file. It first waits in
-//! its worker's *group*, which is sent through the worker's channel when it is full.
+//! An [`ImportLine`] is a numbered record to write, whether or not it comes from a file. Lines are
+//! buffered in one batch per worker, which is sent through the worker's channel when it is full.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::mem;
@@ -18,39 +18,38 @@ use super::session;
 use super::source::{ImportRecord, RecordValue};
 use super::worker::{ImportStats, ImportWorker, WorkerError};
 
-/// Lines go to a worker in groups of this size, which makes the channel cheap.
+/// Lines are sent to a worker in batches of this size, to amortize the cost of the channel.
 const BATCH_LINES: usize = 64;
 
-/// A line with more bytes or elements than this ends its group, so that a group's memory is bounded.
+/// A record with more bytes or elements than this ends its batch, which bounds a batch's memory.
 const LARGE_RECORD_BYTES: u64 = 16 << 10;
 const LARGE_RECORD_ELEMENTS: usize = 64;
 
-/// How many groups may wait for a worker. Beyond that, the sender blocks.
+/// How many batches may be queued for a worker before the sender blocks.
 const MAX_QUEUED_BATCHES: usize = 8;
 
-/// How often a thread that waits for the workers checks them.
+/// How often a thread polls the workers while it waits for them.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 #[derive(Default)]
 pub(super) struct WorkerPool {
-    /// The counts of written lines, and the refused ones. All workers add to it.
+    /// The counts of written lines, and the rejected lines. Shared by all workers.
     pub(super) stats: Arc<ImportStats>,
     /// A queue for each worker.
     queues: Vec<WorkerQueue>,
     threads: Vec<JoinHandle<Result<(), WorkerError>>>,
-    /// The number of the first line that was lost because its worker had ended. For a line that
-    /// continues a collection, it is that of the collection's first line, where an import can
-    /// resume.
+    /// The first line that was dropped because its worker had exited. If that line continues a
+    /// collection, this is the collection's first line, where an import can resume.
     pub(super) first_unsent: Option<u64>,
 }
 
 struct WorkerQueue {
     sender: SyncSender<Vec<ImportLine>>,
-    /// The group that is being filled.
+    /// The batch being filled.
     batch: Vec<ImportLine>,
 }
 
-/// A worker has ended, and takes no more lines. [`WorkerPool::finish`] says why.
+/// A worker has exited, and accepts no more lines. [`WorkerPool::finish`] returns the cause.
 pub(super) struct WorkerExitedError;
 
 impl WorkerPool {
@@ -100,24 +99,24 @@ impl WorkerPool {
         Ok(())
     }
 
-    /// Sends all groups, also those that aren't full.
+    /// Sends all batches, including partial ones.
     pub(super) fn flush_batches(&mut self) {
         for worker in 0..self.queues.len() {
-            // If one worker has ended, the others still get their lines.
+            // If one worker has exited, the other workers still get their lines.
             let _ = self.send_batch(worker);
         }
     }
 
-    /// Before [`WorkerPool::finish`], a worker ends only if it fails.
+    /// Before [`WorkerPool::finish`], a worker exits only if it fails.
     pub(super) fn has_exited_worker(&self) -> bool {
         self.threads.iter().any(JoinHandle::is_finished)
     }
 
-    /// Sends the remaining lines, and waits until all workers have ended. Returns their failures. Those
+    /// Sends the remaining lines, waits for all workers to exit, and returns their errors. Errors
     /// with an unknown outcome come first, since they matter most to the operator.
     pub(super) fn finish(&mut self, mut on_progress: impl FnMut()) -> Vec<WorkerError> {
         self.flush_batches();
-        // A worker ends when its channel is closed and empty.
+        // A worker exits when its channel is closed and empty.
         self.queues.clear();
         while !self.threads.iter().all(JoinHandle::is_finished) {
             thread::sleep(POLL_INTERVAL);
@@ -128,7 +127,7 @@ impl WorkerPool {
             let result = thread.join().expect("a worker doesn't panic");
             errors.extend(result.err());
         }
-        // `false` sorts first, so the refusals come last.
+        // `false` sorts first, so rejections come last.
         errors.sort_by_key(|error| matches!(error.cause, ClientError::Refused(_)));
         errors
     }

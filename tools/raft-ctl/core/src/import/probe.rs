@@ -1,4 +1,4 @@
-//! Asks the cluster whether it would accept a record, without changing a key.
+//! Checks whether the cluster would accept a record, without changing any key.
 //!
 //! The leader checks the permissions and sizes of both branches of a transaction. A transaction without
 //! conditions never takes its second branch. So a write in that branch is checked, and has no effect.
@@ -14,25 +14,25 @@ use crate::context::Context;
 use crate::error::CliError;
 use crate::{diagnose, dry_run, input, output};
 
-/// No cluster has a lower `MaxValueSize`.
+/// The lowest `MaxValueSize` that a cluster can have.
 const SAFE_VALUE_BYTES: usize = 1 << 10;
 
-/// What an import needs to do with a key. The later variant includes the earlier one.
+/// The access that an import needs to a key. `ReadWrite` implies `Write`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Permission {
     Write,
     ReadWrite,
 }
 
-/// Checks records, and remembers the cluster's answers, so that most records need no request.
+/// Checks records against the cluster. Responses are cached, so most records need no request.
 pub(super) struct ClusterProbe<'a> {
     context: &'a Context,
     /// The prefixes for which the user is known to have a permission.
     granted: Vec<(Vec<u8>, Permission)>,
-    /// The longest value that is known to fit. `MaxValueSize` lies between this and
-    /// `refused_bytes`, and each answer narrows that range.
+    /// The largest value size known to be accepted. `max_accepted_bytes <= MaxValueSize <
+    /// min_rejected_bytes`, and each response narrows that range.
     max_accepted_bytes: usize,
-    /// The shortest value that is known to be too long.
+    /// The smallest value size known to be rejected.
     min_rejected_bytes: usize,
 }
 
@@ -46,7 +46,8 @@ impl ClusterProbe<'_> {
         }
     }
 
-    /// Why the cluster can't hold this record, or `None` if it can. A missing permission is an error.
+    /// Returns why the cluster can't store this record, or `None` if it can. A missing permission
+    /// is an error.
     pub(super) fn rejection_reason(
         &mut self,
         record: &ImportRecord,
@@ -115,7 +116,7 @@ impl ClusterProbe<'_> {
         Ok(shortest)
     }
 
-    /// Succeeds if the user has the permission for all these keys.
+    /// Succeeds if the user has the permission for every key in `range`.
     pub(super) fn check_permission(
         &self,
         range: &KeyRange,
@@ -126,9 +127,9 @@ impl ClusterProbe<'_> {
         let mut builder = TransactionBuilder::default();
         let transaction =
             builder.then_do(&deletion).transaction().expect("it is within the limits");
-        // `check_permissions` is asked first: unlike a refused request, it causes no event in the
-        // node's log. Nodes before version 0.8 don't know it, so only a denial counts as an answer.
-        // Anything else is confirmed by real requests below.
+        // Try `check_permissions` first: unlike a rejected request, it logs no event on the node.
+        // Nodes before version 0.8 don't support it, so only a denial is conclusive. Any other
+        // result is confirmed by the real requests below.
         let intent = dry_run::write_intent(&Command::Transact { session: None, transaction });
         let result = self.context.client().check_permissions(vec![intent]);
         if result.as_ref().is_err_and(ClientError::is_permission_denied) {
@@ -141,7 +142,7 @@ impl ClusterProbe<'_> {
         Ok(())
     }
 
-    /// Asks whether a value of this size fits, unless earlier answers imply that.
+    /// Tests whether a value of this size is accepted, unless earlier responses imply the result.
     fn probe_value_size(&mut self, key: &[u8], value_bytes: usize) -> Result<(), CliError> {
         if value_bytes <= self.max_accepted_bytes || value_bytes >= self.min_rejected_bytes {
             return Ok(());
@@ -184,7 +185,7 @@ pub(super) fn scan_first_key(range: &KeyRange) -> Scan<'_> {
     Scan { from: range.start(), to, limit: 1, keys_only: true, ..Scan::ALL }
 }
 
-/// `MaxValueSize` applies to each word of a collection, not to their sum.
+/// `MaxValueSize` applies to each string in a collection, not to their sum.
 fn longest_value_bytes(record: &ImportRecord) -> usize {
     match &record.value {
         RecordValue::String(value) => value.len(),

@@ -1,4 +1,4 @@
-//! The server that an import reads: its address, the login, and TLS.
+//! The address, credentials and TLS settings of the server that an import reads.
 
 use std::fmt;
 use std::fs::File;
@@ -16,7 +16,7 @@ use crate::error::CliError;
 
 const PASSWORD_ENV_VAR: &str = "RAFT_FROM_PASSWORD";
 
-/// How much of a file with a password is read.
+/// The maximum number of bytes read from a password file.
 const MAX_PASSWORD_BYTES: u64 = 64 << 10;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -49,14 +49,15 @@ const SCHEMES: [UrlScheme; 4] = [
     UrlScheme { name: "etcds", store: StoreKind::Etcd, has_tls: true },
 ];
 
-/// So that no message shows the password, this has no `Debug`, and `Display` leaves out the login.
+/// A Redis or etcd server. To keep the password out of messages, it doesn't implement `Debug`, and
+/// `Display` omits the credentials.
 #[derive(Clone)]
 pub(crate) struct RemoteServer {
     pub(crate) store: StoreKind,
     /// Without the brackets of an IPv6 address.
     pub(crate) host: String,
     pub(crate) port: u16,
-    /// What follows the slash after the port.
+    /// The URL's path, without the leading slash.
     pub(crate) path: String,
     pub(crate) user: Option<String>,
     pub(crate) password: Option<String>,
@@ -65,7 +66,7 @@ pub(crate) struct RemoteServer {
 }
 
 impl RemoteServer {
-    /// The server that the options name; `None` if they name a file.
+    /// Returns the server that the arguments specify, or `None` if they specify a file.
     pub(crate) fn from_args(args: &ImportArgs) -> Result<Option<RemoteServer>, CliError> {
         let input = args.input().to_string_lossy();
         let Some((scheme, rest)) = input.split_once("://") else { return Ok(None) };
@@ -117,7 +118,7 @@ impl fmt::Display for RemoteServer {
 fn parse_url(scheme: &str, rest: &str) -> Result<(RemoteServer, UrlScheme), &'static str> {
     let scheme = SCHEMES.into_iter().find(|candidate| candidate.name.eq_ignore_ascii_case(scheme));
     let scheme = scheme.ok_or("has an unknown scheme")?;
-    // The login ends at the last @, so a password may contain @ and / as they are.
+    // The credentials end at the last @, so a password may contain unescaped @ and /.
     let (userinfo, location) = rest.rsplit_once('@').unwrap_or(("", rest));
     let (user, password) = userinfo.split_once(':').unwrap_or((userinfo, ""));
     let (address, path) = location.split_once('/').unwrap_or((location, ""));

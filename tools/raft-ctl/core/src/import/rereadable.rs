@@ -1,4 +1,5 @@
-//! Files that an import reads several times. Input that can be read only once is copied into one.
+//! Files that an import reads several times. Input that can be read only once is spooled to a
+//! temporary file.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read, Seek};
@@ -6,17 +7,16 @@ use std::path::Path;
 
 use crate::error::CliError;
 
-/// How many bytes of a file are read at once.
 pub(super) const READ_BUFFER_BYTES: usize = 256 << 10;
 
-/// Copies input, such as a pipe, into a temporary file without a name.
+/// Copies input, such as a pipe, into an anonymous temporary file.
 pub(super) fn spool(mut input: impl Read) -> Result<File, CliError> {
     let mut file = tempfile::tempfile().map_err(spool_io_error)?;
     io::copy(&mut input, &mut file).map_err(spool_io_error)?;
     Ok(file)
 }
 
-/// Explains an error of a temporary file.
+/// Converts an I/O error on a temporary file into a CLI error.
 pub(super) fn spool_io_error(error: io::Error) -> CliError {
     let directory = std::env::temp_dir();
     CliError::local_io(format!("the source can't be kept in {}", directory.display()), error)
@@ -26,7 +26,7 @@ pub(super) fn spool_io_error(error: io::Error) -> CliError {
 /// A file that is read several times.
 pub(super) struct RereadableFile {
     pub(super) file: File,
-    /// What messages call it.
+    /// The name to use in messages.
     pub(super) name: String,
 }
 

@@ -1,4 +1,5 @@
-//! The sessions in which an import writes. In a session, a write that is retried takes effect once.
+//! The client sessions in which an import writes. A session makes a retried write take effect only
+//! once.
 
 use std::time::Duration;
 
@@ -6,7 +7,7 @@ use std::time::Duration;
 /// an hour without requests.
 pub(super) const MAX_IDLE_TIME: Duration = Duration::from_secs(600);
 
-/// A name that no other session has.
+/// Returns a unique session name.
 pub(super) fn random_name() -> String {
     format!("import-{:016x}", rand::random::<u64>())
 }

@@ -1,4 +1,4 @@
-//! What an import needs of the store or the file that it reads.
+//! The interface between an import and the store or file that it reads.
 
 use std::time::{Duration, SystemTime};
 
@@ -19,13 +19,14 @@ use crate::error::CliError;
 /// The last two reads count the new snapshot, and compare it. A comparison that finds a difference
 /// reads once more.
 pub trait ImportSource {
-    /// What messages call the source. This contains no password.
+    /// The name to use in messages. It contains no password.
     fn name(&self) -> String;
 
-    /// Passes all items to `sink`, the same ones each time. An error of `sink` ends it at once.
+    /// Passes all items to `sink`, the same items on every call. Stops as soon as `sink` returns an
+    /// error.
     fn read(&mut self, sink: &mut ItemSink<'_>) -> Result<(), CliError>;
 
-    /// The ranges of the cluster in which the source's keys may lie.
+    /// The cluster's key ranges that the source's keys may fall into.
     fn ranges(&self) -> Vec<KeyRange> {
         vec![KeyRange::prefix(b"")]
     }
@@ -35,13 +36,13 @@ pub trait ImportSource {
         Ok(())
     }
 
-    /// Applies the changes since the snapshot to the cluster. Once `follower` is stopped, it applies
-    /// those made until then, and returns.
+    /// Applies the changes since the snapshot to the cluster. Once the observer is stopped, it
+    /// applies the changes made up to that point, and returns.
     fn follow(&mut self, _: &Context, _: &mut dyn FollowObserver) -> Result<(), CliError> {
         Err(CliError::usage("only a server can be followed"))
     }
 
-    /// Makes the cluster ready for clients. It runs whenever `prepare` has, also after a failure.
+    /// Makes the cluster ready for clients. It always runs if `prepare` ran, even after a failure.
     fn finish(&mut self, _: &Context) -> Result<(), CliError> {
         Ok(())
     }
@@ -52,18 +53,19 @@ pub trait ImportSource {
     }
 }
 
-/// The callback that gets the items of a source.
+/// The callback that receives a source's items.
 pub(crate) type ItemSink<'a> = dyn FnMut(SourceItem) -> Result<(), CliError> + 'a;
 
-/// Something that a source has found.
+/// An item that a source yields.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum SourceItem {
     Record(ImportRecord),
-    /// What can't be imported, and why. It stops an import without `--skip-unsupported`.
+    /// Describes something that can't be imported. It aborts the import unless `--skip-unsupported`
+    /// is given.
     Unsupported(String),
-    /// Something that the operator should know.
+    /// A warning for the operator.
     Warning(String),
-    /// How far the reading is, in any unit.
+    /// Read progress, in an arbitrary unit.
     Progress {
         done: u64,
         total: u64,
@@ -76,7 +78,7 @@ pub struct ImportRecord {
     /// The key as the cluster stores it: with the prefix of its Redis database, if it has one.
     pub(crate) key: Vec<u8>,
     pub(crate) value: RecordValue,
-    /// For a collection, only the life in its last part counts.
+    /// For a collection, only the expiry of the last part applies.
     pub(crate) expiry: RecordExpiry,
 }
 
@@ -88,32 +90,32 @@ pub(crate) enum RecordValue {
     Absent,
 }
 
-/// Some elements of a collection. Its parts follow each other.
+/// Some of a collection's elements. The parts of a collection are consecutive records.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct CollectionPart {
     pub(crate) kind: MapKind,
     pub(crate) database: Database,
-    /// They have passed `elements::check`.
+    /// Already validated by `elements::check`.
     pub(crate) elements: Vec<Element>,
-    /// How many elements the parts before it have. The first part replaces the key.
+    /// The number of elements in earlier parts. The first part replaces the key.
     pub(crate) offset: u64,
     /// Whether another part follows.
     pub(crate) has_more: bool,
 }
 
-/// How long a key lives.
+/// When an imported key expires.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum RecordExpiry {
     Permanent,
-    /// The key expires at this time, in milliseconds since 1970.
+    /// The key expires at this Unix time in milliseconds.
     At(i64),
-    /// The key ends with this lease of etcd, which the source has opened in the cluster.
+    /// The key expires with this etcd lease, which the source has created in the cluster.
     Lease(i64),
 }
 
-/// The operator's side of `--follow`.
+/// Receives lag reports during `--follow`, and signals when to stop.
 pub trait FollowObserver {
-    /// Whether the operator has asked for the end.
+    /// Whether the operator has requested a stop.
     fn is_stopped(&self) -> bool;
 
     /// Reports the current lag. A source calls this at least about once a second.
@@ -122,7 +124,7 @@ pub trait FollowObserver {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReplicationLag {
-    /// How much the server has that the cluster lacks.
+    /// How far the cluster is behind the source.
     pub(crate) behind: u64,
     /// The unit of `behind`, in the plural.
     pub(crate) unit: &'static str,
@@ -131,7 +133,7 @@ pub struct ReplicationLag {
 }
 
 impl ImportRecord {
-    /// The bytes of its value or elements.
+    /// Returns the total size of the value or elements.
     pub(crate) fn value_bytes(&self) -> u64 {
         match &self.value {
             RecordValue::String(value) => value.len() as u64,
@@ -152,27 +154,27 @@ impl ImportRecord {
 }
 
 impl CollectionPart {
-    /// The words of all its elements.
+    /// Iterates over the fields of all elements.
     pub(crate) fn fields(&self) -> impl Iterator<Item = &[u8]> {
         self.elements.iter().flatten().map(|field| &field[..])
     }
 }
 
 impl RecordExpiry {
-    /// The life of a key that has expired long ago.
+    /// An expiry time that has long passed.
     pub(crate) const EXPIRED: RecordExpiry = RecordExpiry::At(0);
 
-    /// `expires_at_ms` is in milliseconds since 1970. Without one, the key is permanent.
+    /// Converts an optional Unix time in milliseconds. `None` means that the key is permanent.
     pub(crate) fn from_unix_ms(expires_at_ms: Option<i64>) -> RecordExpiry {
         expires_at_ms.map_or(RecordExpiry::Permanent, RecordExpiry::At)
     }
 
-    /// The life that ends after this time from now.
+    /// Returns the expiry that is `ttl` from now.
     pub(crate) fn after(ttl: Duration) -> RecordExpiry {
         RecordExpiry::At(now_ms().saturating_add(saturating_millis(ttl)))
     }
 
-    /// The time until the deadline, if there is one. It is cut to the longest that the cluster allows.
+    /// Returns the remaining TTL, if any, clamped to the maximum that the cluster allows.
     pub(crate) fn ttl(self) -> Option<Duration> {
         let RecordExpiry::At(expires_at_ms) = self else { return None };
         let remaining_ms = expires_at_ms.saturating_sub(now_ms()).max(0);
@@ -184,7 +186,7 @@ impl RecordExpiry {
     }
 }
 
-/// The wall clock, in milliseconds since 1970.
+/// Returns the current Unix time in milliseconds.
 pub(crate) fn now_ms() -> i64 {
     SystemTime::UNIX_EPOCH.elapsed().map_or(0, saturating_millis)
 }

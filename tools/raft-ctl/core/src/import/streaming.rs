@@ -1,4 +1,4 @@
-//! Imports JSON lines as they arrive. Wrong lines are reported, and the others written.
+//! Imports JSON lines as they arrive. Invalid lines are reported, and valid lines are written.
 
 use std::io::{self, BufRead};
 use std::sync::Arc;
@@ -15,37 +15,37 @@ use crate::context::Context;
 use crate::diagnose;
 use crate::error::CliError;
 
-/// The import gives up after this many wrong lines.
+/// The import aborts after this many invalid lines.
 const MAX_LINE_ERRORS: usize = 1000;
 
 /// The result of an import, or of its dry run.
 #[derive(Default)]
 pub struct ImportReport {
-    /// Lines that were read, without empty ones.
+    /// Non-empty lines read.
     pub(crate) lines: u64,
     /// Lines that the cluster has acknowledged.
     pub(crate) written: u64,
-    /// Bytes of their values.
+    /// The total size of the values in those lines.
     pub(crate) value_bytes: u64,
-    /// Lines that can't be imported, in their order.
+    /// Lines that can't be imported, in input order.
     pub(crate) errors: Vec<LineError>,
-    /// Further wrong lines. A check reads on to the end, and only counts them.
+    /// Invalid lines beyond the limit. A dry run reads to the end, and only counts these.
     pub(crate) omitted_errors: u64,
-    /// Whether other tools split the input into the same lines. Only then can the operator cut off
-    /// the lines that are done, and resume with the rest.
+    /// Whether line-oriented tools would split the input into the same lines. Only then can the
+    /// operator remove the completed lines and resume with the rest.
     pub(crate) is_splittable: bool,
-    /// Says how many lines were left out because their lease has ended.
+    /// A warning about lines that were skipped because their lease has expired.
     pub(crate) warning: Option<String>,
     /// Why the import ended early, if it did.
     pub(crate) interruption: Option<ImportInterruption>,
 }
 
-/// An import that ended early.
+/// Why and where an import stopped early.
 pub struct ImportInterruption {
     pub(crate) reason: StopReason,
-    /// Every line before this one is done or wrong.
+    /// Every line before this one was either written or invalid.
     pub(crate) resume_line: u64,
-    /// How many lines were in flight: they may be done.
+    /// How many lines were in flight, and so may or may not have been written.
     pub(crate) uncertain_lines: u64,
 }
 
@@ -53,14 +53,14 @@ pub struct ImportInterruption {
 pub enum StopReason {
     /// The input can't be read.
     Input(io::Error),
-    /// The cluster didn't answer.
+    /// The cluster didn't respond.
     Cluster(ClientError),
-    /// Too many lines were wrong.
+    /// Too many lines were invalid.
     TooManyErrors,
 }
 
 impl ImportReport {
-    /// Counts a line that was read. Returns it unless it is wrong.
+    /// Counts a line, and returns it if it is valid.
     fn add_line(&mut self, line: Result<ImportLine, LineError>) -> Option<ImportLine> {
         self.lines += 1;
         match line {
@@ -72,8 +72,8 @@ impl ImportReport {
     }
 }
 
-/// The dry run: reads and checks all lines, and writes nothing. With a `context`, it also asks whether
-/// the cluster would accept them. `on_progress` gets the number of bytes read.
+/// The dry run: validates all lines without writing. With a `context`, it also checks whether the
+/// cluster would accept them. `on_progress` receives the number of bytes read.
 pub fn check<R: BufRead>(
     input: R,
     context: Option<&Context>,
@@ -99,7 +99,7 @@ pub fn check<R: BufRead>(
         }
         if let Some(line) = report.add_line(parsed) {
             report.value_bytes += line.record.value_bytes();
-            // Without a probe, the cluster doesn't answer.
+            // The probe is `None` if the cluster doesn't respond.
             if let (Some(leases), Some(context), Some(_)) = (&mut leases, context, &probe) {
                 leases
                     .resolve(line)
@@ -117,15 +117,15 @@ pub fn check<R: BufRead>(
     Ok(report)
 }
 
-/// Returns why the cluster would refuse a line. If the cluster doesn't answer, this drops the probe, and
-/// the dry run goes on without it.
+/// Returns why the cluster would reject a line. If the cluster doesn't respond, this drops the
+/// probe, and the dry run continues without it.
 fn probe_line(
     probe: &mut Option<ClusterProbe<'_>>,
     line: &ImportLine,
 ) -> Result<Option<String>, CliError> {
     let Some(active_probe) = probe else { return Ok(None) };
     let permission = match line.record.value {
-        // Collections are written with commands of Redis, which also read the key.
+        // Collections are written with Redis commands, which also read the key.
         RecordValue::Part(_) => Permission::ReadWrite,
         RecordValue::String(_) | RecordValue::Absent => Permission::Write,
     };
@@ -139,7 +139,7 @@ fn probe_line(
     }
 }
 
-/// Writes every line. `on_progress` gets the number of bytes read, and of lines done.
+/// Writes every line. `on_progress` receives the numbers of bytes read and of lines written.
 pub fn import<R: BufRead>(
     input: R,
     setup: &ClientSetup,
@@ -169,7 +169,7 @@ pub fn import<R: BufRead>(
                     break Some(StopReason::Cluster(client_error));
                 }
             };
-            // If a worker has ended, `finish` returns the reason.
+            // If a worker has exited, `finish` returns the reason.
             let Ok(()) = pool.enqueue(line) else { break None };
         }
         if report.errors.len() + stats.rejected().len() >= MAX_LINE_ERRORS {
@@ -186,7 +186,7 @@ pub fn import<R: BufRead>(
     report.errors.extend(stats.rejected().drain(..).map(|rejected| rejected.line));
     report.errors.sort_by_key(|line_error| line_error.number);
 
-    // A line may be undone because it wasn't read, wasn't sent to its worker, or wasn't written by it.
+    // Resume at the first line that wasn't read, wasn't sent to its worker, or wasn't written.
     let has_unread_lines = stop_reason.is_some() || !lines.is_eof;
     let first_unread = has_unread_lines.then_some(lines.resume_line());
     let first_unwritten =

@@ -1,4 +1,5 @@
-//! One connection of an import. It keeps many writes in flight, but only one for each key.
+//! A worker that writes imported lines over one connection. It keeps many writes in flight, but at
+//! most one per key.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,7 +17,7 @@ use super::lines::{ImportLine, LineError};
 use super::session::MAX_IDLE_TIME;
 use super::source::{CollectionPart, ImportRecord, RecordExpiry, RecordValue};
 
-/// What all workers together have achieved.
+/// Progress shared by all workers.
 #[derive(Default)]
 pub(super) struct ImportStats {
     lines_written: AtomicU64,
@@ -24,7 +25,7 @@ pub(super) struct ImportStats {
     rejected: Mutex<Vec<RejectedLine>>,
 }
 
-/// A line that the cluster has refused.
+/// A line that the cluster rejected.
 pub(super) struct RejectedLine {
     pub(super) key: Vec<u8>,
     pub(super) line: LineError,
@@ -35,7 +36,7 @@ impl ImportStats {
         self.lines_written.load(Ordering::Relaxed)
     }
 
-    /// The bytes of the values in the lines that are done.
+    /// The total size of the values written.
     pub(super) fn value_bytes(&self) -> u64 {
         self.value_bytes.load(Ordering::Relaxed)
     }
@@ -45,12 +46,12 @@ impl ImportStats {
     }
 }
 
-/// Why a worker has ended before its lines were done.
+/// Why a worker exited before writing all its lines.
 pub(super) struct WorkerError {
     pub(super) cause: ClientError,
-    /// The first of its lines that isn't known to be done.
+    /// The worker's first line that isn't known to be written.
     pub(super) resume_line: Option<u64>,
-    /// How many of its lines were in flight, and may be done.
+    /// How many lines were in flight, and so may or may not have been written.
     pub(super) uncertain_lines: u64,
 }
 
@@ -59,25 +60,25 @@ pub(super) struct ImportWorker {
     setup: ClientSetup,
     session: String,
     pipeline: Pipeline,
-    /// When the session was opened, or last got an answer.
+    /// When the session was opened, or last received a response.
     last_used: Instant,
     line_rx: Receiver<Vec<ImportLine>>,
     stats: Arc<ImportStats>,
-    /// The lines of the current group that aren't submitted yet.
+    /// Lines that were received but not submitted yet.
     pending: VecDeque<LineWrite>,
     in_flight: HashMap<Ticket, LineWrite>,
     /// Two lines with the same key are never in flight together, since they could take effect in the
     /// wrong order.
     keys_in_flight: HashSet<Vec<u8>>,
-    /// The first lines of the collections of which a line was refused. Their later lines are refused, too,
-    /// because they would leave a gap.
+    /// The first line numbers of collections that had a line rejected. Their later lines are
+    /// rejected too, because they would leave a gap.
     failed_collections: HashSet<u64>,
 }
 
 /// A line that is being written. A string takes one request, and a part of a collection may take several.
 struct LineWrite {
     line: ImportLine,
-    /// The requests for a part that aren't done yet.
+    /// The remaining requests for a collection part.
     batches: VecDeque<Batch>,
 }
 
@@ -90,7 +91,7 @@ impl LineWrite {
         LineWrite { line, batches }
     }
 
-    /// Submits its next request. Returns `None` if the pipeline has no room.
+    /// Submits the job's next request. Returns `None` if the pipeline is full.
     fn submit(&self, pipeline: &mut Pipeline) -> Option<Ticket> {
         let ImportRecord { key, value, expiry } = &self.line.record;
         let value = match value {
@@ -110,7 +111,7 @@ impl LineWrite {
         }
         let operation = match expiry.ttl() {
             None => Operation::Put { key, value },
-            // The key has expired. The cluster may have an older value of it.
+            // The key has expired, so delete any older value that the cluster has.
             Some(Duration::ZERO) => Operation::Delete { key },
             Some(ttl) => Operation::PutFor { key, value, lifetime: ExpiryPolicy::TimeToLive(ttl) },
         };
@@ -118,13 +119,13 @@ impl LineWrite {
     }
 }
 
-/// The Redis commands that add a part to its collection. Each batch is one transaction.
+/// Builds the Redis commands that add a part to its collection. Each batch is one transaction.
 fn build_batches(record: &ImportRecord, part: &CollectionPart) -> Vec<Batch> {
     let name = Bytes::copy_from_slice(part.database.strip_prefix(&record.key));
     let target = elements::RestoreTarget { database: part.database, name, kind: part.kind };
     let mut batches = target.build_batches(&part.elements, record.is_first());
-    // Only the last part sets the time to live. If the collection expired between two parts, the later
-    // parts would create it again.
+    // Only the last part sets the TTL. If the collection expired between two parts, the later parts
+    // would recreate it.
     if record.is_last()
         && let Some(ttl) = record.expiry.ttl()
     {
@@ -156,7 +157,7 @@ impl ImportWorker {
         })
     }
 
-    /// Writes lines until the channel is closed and all of them are answered.
+    /// Writes lines until the channel is closed and every line has a response.
     pub(super) fn run(mut self) -> Result<(), WorkerError> {
         loop {
             self.submit_lines().map_err(|cause| self.worker_error(cause))?;
@@ -164,7 +165,7 @@ impl ImportWorker {
                 self.pipeline.receive_encoded().map_err(|cause| self.worker_error(cause))?;
             // Nothing was in flight. `submit_lines` allows that only after the last line.
             if responses.is_empty() {
-                // A failure does no harm: a session that isn't closed expires.
+                // A failure is harmless, since an unclosed session expires.
                 let _ = self.pipeline.close();
                 return Ok(());
             }
@@ -174,8 +175,8 @@ impl ImportWorker {
         }
     }
 
-    /// Submits lines while there are any and the connection has room for them. If nothing is in
-    /// flight, it waits for a line.
+    /// Submits lines until none is available or the pipeline is full. If nothing is in flight, it
+    /// waits for a line.
     fn submit_lines(&mut self) -> Result<(), ClientError> {
         while self.pipeline.has_capacity() {
             if self.pending.is_empty() {
@@ -207,7 +208,7 @@ impl ImportWorker {
         Ok(())
     }
 
-    /// Takes the next group from the channel. It blocks only if there are no answers to wait for.
+    /// Receives the next lines from the channel. It blocks only if no responses are outstanding.
     fn receive_lines(&mut self) {
         let lines = if self.in_flight.is_empty() {
             self.line_rx.recv().ok()
@@ -235,7 +236,7 @@ impl ImportWorker {
             self.stats.lines_written.fetch_add(1, Ordering::Relaxed);
             self.stats.value_bytes.fetch_add(job.line.record.value_bytes(), Ordering::Relaxed);
         } else {
-            // Its next batch must precede any later line with the same key.
+            // The job's next batch must precede any later line with the same key.
             self.pending.push_front(job);
         }
     }
@@ -246,11 +247,11 @@ impl ImportWorker {
         self.stats.rejected().push(RejectedLine { key, line });
     }
 
-    /// Adds to a failure of the connection which lines it leaves undone.
+    /// Wraps a connection error, and adds which lines it leaves unwritten.
     fn worker_error(&self, cause: ClientError) -> WorkerError {
         let uncertain_lines = match cause {
             ClientError::Unknown(_) => self.in_flight.len() as u64,
-            // Every attempt was refused, so none of the lines in flight is done.
+            // Every attempt was rejected, so no in-flight line was written.
             ClientError::Refused(_) => 0,
         };
         let received =
@@ -260,7 +261,7 @@ impl ImportWorker {
     }
 }
 
-/// The first error in the answer to a batch, which has one transaction.
+/// Returns the first error in the response to a single-transaction batch.
 fn first_error(response: Bytes) -> Option<String> {
     let outcomes = CallOutcome::decode_all(&response).unwrap_or_default();
     match &outcomes[..] {
@@ -270,7 +271,7 @@ fn first_error(response: Bytes) -> Option<String> {
                 _ => None,
             })
         }
-        // The transaction as a whole was refused.
+        // The whole transaction was rejected.
         [CallOutcome::Reply(Reply::Error(text))] => Some(text.to_string()),
         _ => Some("the answer can't be read".to_owned()),
     }

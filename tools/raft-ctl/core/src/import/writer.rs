@@ -10,13 +10,13 @@ use crate::context::Context;
 use crate::error::CliError;
 use crate::{diagnose, output};
 
-/// Writes records that have passed the check. So it stops at the first one that the cluster refuses,
-/// whereas the import of plain JSON lines goes on.
+/// Writes records that have already been validated. Unlike a streaming import, it therefore stops
+/// at the first record that the cluster rejects.
 pub(super) struct RecordWriter<'a> {
     context: &'a Context,
     pool: WorkerPool,
-    /// How many records it was given. The pool works with numbered lines, so each record becomes a
-    /// line, with this count as its number.
+    /// The number of records queued so far. The pool works with numbered lines, so this count
+    /// serves as each record's line number.
     record_count: u64,
     /// The number of the first record of the latest key.
     key_start_line: u64,
@@ -32,7 +32,7 @@ impl<'a> RecordWriter<'a> {
         Ok(RecordWriter { context, pool, record_count: 0, key_start_line: 0 })
     }
 
-    /// Queues a record. An error may be that of an earlier record.
+    /// Queues a record. A returned error may belong to an earlier record.
     pub(super) fn write(&mut self, record: ImportRecord) -> Result<(), CliError> {
         self.record_count += 1;
         if record.is_first() {
@@ -46,7 +46,8 @@ impl<'a> RecordWriter<'a> {
         };
         let result = self.pool.enqueue(line);
         if result.is_err() || self.has_rejection() {
-            // A worker has failed, or the cluster has refused a record. `finish` returns that error.
+            // A worker has failed, or the cluster has rejected a record. `finish` returns that
+            // error.
             return self.finish();
         }
         Ok(())
@@ -68,7 +69,7 @@ impl<'a> RecordWriter<'a> {
         !self.pool.stats.rejected().is_empty()
     }
 
-    /// Writes the rest, and closes the connections.
+    /// Writes the remaining records, and closes the connections.
     pub(super) fn finish(&mut self) -> Result<(), CliError> {
         let errors = self.pool.finish(|| ());
         if let Some(error) = errors.first() {

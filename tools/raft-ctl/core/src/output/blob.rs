@@ -1,4 +1,5 @@
-//! Keys and values in JSON: a string if they are UTF-8, otherwise `{"b64":"..."}`.
+//! The JSON encoding of keys and values: a string if they are valid UTF-8, otherwise
+//! `{"b64":"..."}`.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -25,7 +26,7 @@ pub struct OwnedBlob(pub(crate) Vec<u8>);
 
 impl<'de> Deserialize<'de> for OwnedBlob {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<OwnedBlob, D::Error> {
-        // What serde derives would also take an array in place of the object.
+        // A derived implementation would also accept an array in place of the object.
         match Value::deserialize(deserializer)? {
             Value::String(text) => Ok(OwnedBlob(text.into_bytes())),
             other => {

@@ -1,7 +1,7 @@
-//! Keeps the text of users and servers from controlling a terminal.
+//! Prevents terminal escape injection through text from users and servers.
 //!
-//! Everything that is printed passes through here, so a command can't forget it. Only the styles of
-//! this program stay in force.
+//! All printed text passes through this module, so no command can omit the escaping. Only the
+//! styles that this program adds take effect.
 
 use std::borrow::Cow;
 use std::fmt::{self, Write};
@@ -9,12 +9,12 @@ use std::sync::LazyLock;
 
 use anstyle::Style;
 
-/// How the escape sequence of a style begins.
+/// The Control Sequence Introducer, which starts the escape sequence of a style.
 const CSI: &str = "\x1b[";
 
-/// How a style of this program begins until it is printed: with a random number as its first parameter.
-/// No text from outside can know that number, so it tells our styles from forged ones. As a part of the
-/// escape sequence, it takes no columns when a text is measured.
+/// The prefix of this program's styles until they are printed: the CSI with a random first
+/// parameter. External text can't know that number, so it distinguishes our styles from forged
+/// ones. Being part of the escape sequence, it doesn't count towards the display width.
 static TRUSTED_CSI: LazyLock<String> = LazyLock::new(|| format!("{CSI}{};", rand::random::<u64>()));
 
 /// Adds a style to `text`. [`Output::print_line`](super::Output::print_line) removes it if styles aren't shown.
@@ -25,8 +25,8 @@ pub fn styled(style: Style, text: impl fmt::Display) -> String {
     format!("{start}{text}{reset}")
 }
 
-/// The text as it is printed: with its styles, and with escapes for all other control characters but
-/// new lines and tabs.
+/// Prepares text for printing: keeps this program's styles, and escapes all other control
+/// characters except newlines and tabs.
 pub fn sanitize(text: &str) -> String {
     let segments: Vec<_> = text.split(&*TRUSTED_CSI).map(sanitize_unstyled).collect();
     segments.join(CSI)
@@ -37,7 +37,7 @@ pub(super) fn sanitize_unstyled(text: &str) -> Cow<'_, str> {
     replace_unsafe_chars(text, |ch, out| out.extend(ch.escape_default()))
 }
 
-/// JSON with the same values, in which no character controls a terminal.
+/// Returns equivalent JSON that contains no terminal control characters.
 pub fn sanitize_json(json: &str) -> Cow<'_, str> {
     replace_unsafe_chars(json, |ch, out| match ch {
         // JSON allows this only as white space between values, where an escape would be wrong.
@@ -57,22 +57,23 @@ fn replace_unsafe_chars(text: &str, replace: impl Fn(char, &mut String)) -> Cow<
     replaced.into()
 }
 
-/// Whether these bytes are text that has no effect on a terminal except for new lines and tabs.
+/// Whether the bytes are valid UTF-8 without terminal control characters, other than newlines and
+/// tabs.
 pub fn is_terminal_safe(bytes: &[u8]) -> bool {
     std::str::from_utf8(bytes).is_ok_and(|text| !text.contains(is_unsafe_char))
 }
 
-/// Whether a character controls a terminal, or changes how its neighbours are displayed. Each of them
-/// fits one `\uXXXX` of JSON.
+/// Whether a character controls a terminal, or changes how adjacent characters are displayed. Every
+/// such character fits into a single JSON `\uXXXX` escape.
 #[inline]
 pub(super) fn is_unsafe_char(ch: char) -> bool {
     match ch {
         ' '..='~' | '\n' | '\t' => false,
-        // The Arabic letter mark, characters of zero width, and the marks of direction.
+        // The Arabic letter mark, zero-width characters, and directional marks.
         '\u{61c}' | '\u{200b}'..='\u{200f}' => true,
-        // The separators of lines and paragraphs, and the overrides of direction.
+        // Line and paragraph separators, and directional overrides.
         '\u{2028}'..='\u{202e}' => true,
-        // Invisible operators, the isolates of direction, and the byte order mark.
+        // Invisible operators, directional isolates, and the byte order mark.
         '\u{2060}'..='\u{206f}' | '\u{feff}' => true,
         _ => ch.is_control(),
     }

@@ -1,4 +1,4 @@
-//! Formats numbers, times and bytes for people.
+//! Human-readable formatting of numbers, times and byte strings.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use unicode_width::UnicodeWidthStr;
 use super::escape::{is_terminal_safe, is_unsafe_char};
 use crate::archive::WallTime;
 
-/// A number with commas between its thousands.
+/// Formats a number with commas as thousands separators.
 pub fn format_count(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::with_capacity(digits.len() + digits.len() / 3);
@@ -20,12 +20,12 @@ pub fn format_count(number: u64) -> String {
     text
 }
 
-/// A number of things: `1 entry`, `1,024 entries`.
+/// Formats a count with the matching form of a noun: `1 entry`, `1,024 entries`.
 pub fn pluralize(number: u64, singular: &str, plural: &str) -> String {
     format!("{} {}", format_count(number), if number == 1 { singular } else { plural })
 }
 
-/// A size: `512 B`, `16.0 MiB`.
+/// Formats a size: `512 B`, `16.0 MiB`.
 pub fn format_bytes(size: u64) -> String {
     let mut scaled = size as f64;
     if size < 1024 {
@@ -40,7 +40,7 @@ pub fn format_bytes(size: u64) -> String {
     format!("{:.1} PiB", scaled / 1024.0)
 }
 
-/// A duration with about three digits: `0.18 ms`, `6.0 s`, `3d 4h`.
+/// Formats a duration with about three significant digits: `180 us`, `6.0 s`, `3d 4h`.
 pub fn format_duration(duration: Duration) -> String {
     let seconds = duration.as_secs_f64();
     let whole_secs = duration.as_secs();
@@ -56,7 +56,7 @@ pub fn format_duration(duration: Duration) -> String {
     }
 }
 
-/// How long something has lasted: `3d 4h`, `12s`.
+/// Formats an elapsed time without fractions of a second: `3d 4h`, `12s`.
 pub fn format_elapsed(elapsed: Duration) -> String {
     if elapsed < Duration::from_secs(60) {
         format!("{}s", elapsed.as_secs())
@@ -65,7 +65,8 @@ pub fn format_elapsed(elapsed: Duration) -> String {
     }
 }
 
-/// Joins parts with two spaces, in as many lines as the width requires. Styles take no columns.
+/// Joins `parts` with two spaces, and wraps between parts at `width` columns. Styles have zero
+/// width.
 pub fn wrap_parts(parts: &[String], width: usize) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     let mut line_width = 0;
@@ -86,8 +87,8 @@ pub fn wrap_parts(parts: &[String], width: usize) -> Vec<String> {
     lines
 }
 
-/// Wraps a sentence at `width` columns, and indents all lines but the first by `indent`. Words stay
-/// whole.
+/// Wraps text at `width` columns, and indents continuation lines by `indent`. Words are never
+/// split.
 pub fn wrap_text(text: &str, indent: usize, width: usize) -> String {
     let mut lines = String::new();
     let mut line_width = 0;
@@ -107,7 +108,7 @@ pub fn wrap_text(text: &str, indent: usize, width: usize) -> String {
     lines
 }
 
-/// How long ago something happened: `2h ago`.
+/// Formats how long ago something happened: `2h ago`.
 pub fn format_ago(age: Duration) -> String {
     let whole_secs = age.as_secs();
     match whole_secs {
@@ -118,23 +119,23 @@ pub fn format_ago(age: Duration) -> String {
     }
 }
 
-/// An exact duration, for configured limits: `5s`, `1s 500ms`.
+/// Formats a duration without rounding, for configured limits: `5s`, `1s 500ms`.
 pub fn format_exact_duration(duration: Duration) -> String {
     humantime::format_duration(duration).to_string()
 }
 
-/// A date and time: `2026-11-23T13:05:17.204Z`.
+/// Formats a Unix time in nanoseconds: `2026-11-23T13:05:17.204Z`.
 pub fn format_wall_time(nanoseconds: u64) -> String {
     WallTime::from_nanos(nanoseconds).to_string()
 }
 
-/// Bytes between quotation marks. Unprintable ones are escaped, so that they can't control a
+/// Encloses bytes in double quotes. Unprintable bytes are escaped, so that they can't control a
 /// terminal.
 pub fn quote(bytes: &[u8]) -> String {
     format!("\"{}\"", escape_bytes(bytes))
 }
 
-/// What [`quote`] has between the quotation marks.
+/// Like [`quote`], but without the surrounding quotes.
 pub fn escape_bytes(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len());
     decode_chars(bytes).for_each(|ch| ch.push_escaped(&mut text));
@@ -147,7 +148,8 @@ pub fn quote_short(bytes: &[u8]) -> String {
     quote_truncated(bytes, MAX_WIDTH)
 }
 
-/// Like [`quote`], in about `width` columns: a longer value is cut, and its size is added.
+/// Like [`quote`], but limited to about `width` columns. A longer value is truncated, and its size
+/// is appended.
 pub fn quote_truncated(bytes: &[u8], width: usize) -> String {
     let suffix = format!("... ({} bytes)", format_count(bytes.len() as u64));
     let max_prefix_width = width.saturating_sub(suffix.len() + 2).max(MIN_TRUNCATED_WIDTH);
@@ -169,10 +171,11 @@ pub fn quote_truncated(bytes: &[u8], width: usize) -> String {
     if fits { quote(bytes) } else { format!("\"{prefix}\"{suffix}") }
 }
 
-/// The least number of columns to show, however narrow the space is.
+/// The minimum number of columns that truncation keeps, however small the requested width is.
 const MIN_TRUNCATED_WIDTH: usize = 8;
 
-/// The width of a text in columns. Styles take none, some characters take two.
+/// The width of `text` in terminal columns. Styles have zero width, and wide characters take two
+/// columns.
 pub fn display_width(text: &str) -> usize {
     anstream::adapter::strip_str(text).to_string().width()
 }
@@ -185,8 +188,8 @@ enum DecodedChar {
 }
 
 impl DecodedChar {
-    /// Appends it, escaped if unprintable. A listing of the log does that billions of times, so it
-    /// avoids `format!`.
+    /// Appends the character, escaped if it is unprintable. Listing the log can call this billions
+    /// of times, so it avoids `format!`.
     #[inline]
     fn push_escaped(self, text: &mut String) {
         const HEX_DIGITS: &[u8; 16] = b"0123456789abcdef";
@@ -289,7 +292,7 @@ mod tests {
         assert_eq!(truncated, format!("\"{}\"... (5,000 bytes)", "x".repeat(21)));
         assert_eq!(quote_truncated(&[0xff; 5], 22), "\"\\xff\\xff\\xff\\xff\\xff\"");
         assert_eq!(quote_truncated(&[0xff; 6], 22), "\"\\xff\\xff\"... (6 bytes)");
-        // A letter of two columns, three bytes each.
+        // This character is two columns wide and three bytes long.
         let wide = "\u{6f22}".repeat(50);
         assert_eq!(display_width(&quote_truncated(wide.as_bytes(), 41)), 41);
     }

@@ -1,19 +1,19 @@
-//! What all JSON objects have in common.
+//! Definitions shared by all JSON output.
 
 use std::time::Duration;
 
 use serde::{Serialize, Serializer};
 
-/// The version of the JSON: the value of `"v"`. It changes when a key changes its meaning or
-/// disappears, not when one is added.
+/// The JSON schema version, printed as `"v"`. It changes when a key is removed or changes its
+/// meaning, but not when a key is added.
 pub const VERSION: u32 = 1;
 
-/// A duration as a number of seconds.
+/// A duration that is serialized as a number of seconds.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Seconds(pub Duration);
 
 impl Seconds {
-    /// A number of milliseconds; a negative one counts as none.
+    /// Converts from milliseconds. Negative values are clamped to zero.
     pub fn from_millis(milliseconds: i64) -> Seconds {
         Seconds(Duration::from_millis(u64::try_from(milliseconds).unwrap_or_default()))
     }

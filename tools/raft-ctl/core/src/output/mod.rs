@@ -1,7 +1,7 @@
-//! Prints text for people, and JSON for programs.
+//! Prints command output as human-readable text or as JSON.
 //!
-//! Standard output carries the answer and nothing else; errors, warnings and progress go to
-//! standard error. Colours appear on a terminal only.
+//! Standard output carries only the command's result; errors, warnings and progress go to standard
+//! error. Colours are used only on a terminal.
 
 mod blob;
 mod escape;
@@ -39,15 +39,15 @@ use crate::error::CliError;
 pub const BAD: Style = AnsiColor::Red.on_default().bold();
 pub const GOOD: Style = AnsiColor::Green.on_default();
 pub const WARN: Style = AnsiColor::Yellow.on_default();
-/// The style of headings and main figures.
+/// The style of headings and key numbers.
 pub const BOLD: Style = Style::new().bold();
 /// The style of secondary details.
 pub const DIM: Style = Style::new().dimmed();
 
-/// The width of text without a terminal.
+/// The line width when the output isn't a terminal.
 const DEFAULT_WIDTH: usize = 80;
 
-/// Prints the answer.
+/// A buffered writer that prints a command's result to standard output.
 pub struct Output {
     format: OutputFormat,
     is_terminal: bool,
@@ -59,7 +59,8 @@ impl Output {
     pub fn stdout(format: OutputFormat) -> Output {
         let is_terminal = io::stdout().is_terminal();
         let width = if is_terminal { terminal_width(io::stdout()) } else { DEFAULT_WIDTH };
-        // Values must pass byte for byte, so styles are removed when a text is made, not here.
+        // Values must pass through byte for byte, so styles are stripped per line of text, not by
+        // the writer.
         Output { format, is_terminal, width, out: BufWriter::new(io::stdout()) }
     }
 
@@ -75,15 +76,15 @@ impl Output {
         self.width
     }
 
-    /// Takes in the present size of the terminal, and returns how many rows it has. Other outputs
-    /// have no end.
+    /// Updates the cached terminal width, and returns the number of usable rows. Returns
+    /// `usize::MAX` if the output isn't a terminal.
     pub fn refresh_size(&mut self) -> usize {
         if !self.is_terminal {
             return usize::MAX;
         }
         self.width = terminal_width(io::stdout());
         match rustix::termios::tcgetwinsize(io::stdout()) {
-            // A line break after the last row would move the first one away.
+            // A line break after the last row would scroll the first row off the screen.
             Ok(size) if size.ws_row > 1 => usize::from(size.ws_row) - 1,
             _ => usize::MAX,
         }
@@ -96,7 +97,7 @@ impl Output {
         )
     }
 
-    /// The same for an object that is text already.
+    /// Prints an already serialized JSON object on a line of its own.
     pub fn print_json_str(&mut self, json: &str) -> Result<(), CliError> {
         writeln!(self.out, "{}", sanitize_json(json)).map_err(CliError::stdout_io)
     }
@@ -111,7 +112,7 @@ impl Output {
         writeln!(self.out, "{text}").map_err(CliError::stdout_io)
     }
 
-    /// Prints a line of words. On a terminal it is wrapped, and all lines but the first are
+    /// Prints a line of prose. On a terminal it is word-wrapped, and continuation lines are
     /// indented by `indent`.
     pub fn print_wrapped(&mut self, text: &str, indent: usize) -> Result<(), CliError> {
         if self.is_terminal {
@@ -141,8 +142,9 @@ impl Output {
         self.out.flush().map_err(CliError::stdout_io)
     }
 
-    /// Waits, or fails as soon as nobody reads standard output any more. Otherwise a command that
-    /// runs until it is interrupted would notice that only when it prints its next line.
+    /// Sleeps for `duration`, but fails as soon as the reader of standard output closes it.
+    /// Otherwise a command that runs until it is interrupted would notice the broken pipe only when
+    /// it prints its next line.
     pub fn sleep(&mut self, duration: Duration) -> Result<(), CliError> {
         self.flush()?;
         let deadline = Instant::now() + duration;
@@ -169,7 +171,7 @@ impl Output {
     }
 }
 
-/// Whether the terminal can move its cursor. The one of an editor may not.
+/// Whether the terminal supports cursor movement. A terminal embedded in an editor may not.
 pub fn supports_cursor_movement() -> bool {
     env::var_os("TERM").is_none_or(|name| name != "dumb")
 }
@@ -186,7 +188,7 @@ fn terminal_width(terminal: impl AsFd) -> usize {
     }
 }
 
-/// Prints a note beside the answer, on standard error.
+/// Prints a note to standard error.
 pub fn print_note(text: &str) {
     // If this can't be printed, the exit code still shows the outcome.
     let _ = writeln!(anstream::stderr(), "{}", sanitize(text));

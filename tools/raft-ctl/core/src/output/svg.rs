@@ -1,18 +1,19 @@
-//! Writes pictures as SVG, readable on a light and on a dark page.
+//! A minimal SVG writer, for images that are readable in both light and dark mode.
 
 use std::fmt::{Arguments, Write};
 
-/// The style of text and paper. `title` is the class of a heading.
+/// The CSS for text and the background (`paper`). Headings use the class `title`.
 const BASE_CSS: &str = "text{font:13px system-ui,sans-serif;fill:#57606a}.title{font-weight:600;\
 font-size:15px;fill:#1f2328}.paper{fill:#fff}.grid{stroke:#d8dee4}";
 const BASE_DARK_CSS: &str =
     "text{fill:#9198a1}.title{fill:#f0f6fc}.paper{fill:#0d1117}.grid{stroke:#2f353d}";
 
-/// A picture that is being drawn.
+/// An SVG document under construction.
 pub struct Svg(String);
 
 impl Svg {
-    /// An empty picture. The styles, for light and for dark pages, come after the general ones.
+    /// Creates an empty image. `css` and `dark_css` are appended to the base styles for light and
+    /// dark mode.
     pub fn new((width, height): (f64, f64), title: &str, (css, dark_css): (&str, &str)) -> Svg {
         let mut svg = Svg(String::new());
         svg.add_element(format_args!(
@@ -43,7 +44,7 @@ impl Svg {
         ));
     }
 
-    /// The complete file.
+    /// Closes the document and returns its text.
     pub fn finish(mut self) -> String {
         self.0.push_str("</svg>\n");
         self.0

@@ -1,4 +1,4 @@
-//! Tables: a header and rows, in columns as wide as they need.
+//! Plain-text tables whose columns are sized to fit their content.
 
 use anstyle::Style;
 use comfy_table::{CellAlignment, presets};
@@ -10,7 +10,8 @@ pub struct Table {
 }
 
 impl Table {
-    /// `>` before a name aligns its column to the right, as in `format!`. That is for numbers.
+    /// Creates a table with these column names. As in `format!`, a leading `>` right-aligns the
+    /// column, which is meant for numbers.
     pub fn new(columns: &[&'static str]) -> Table {
         Table { columns: columns.to_vec(), rows: Vec::new() }
     }
@@ -26,7 +27,7 @@ impl Table {
         self.lines().iter().map(|line| super::display_width(line)).max().unwrap_or(0)
     }
 
-    /// Leaves out these columns, one after the other, until the table fits the width.
+    /// Removes `optional_columns` in order until the table fits into `width`.
     pub fn fit_to_width(&mut self, width: usize, optional_columns: &[&str]) {
         for name in optional_columns {
             if self.width() <= width {
@@ -48,7 +49,7 @@ impl Table {
         self.columns.iter().map(|column| column.trim_start_matches('>'))
     }
 
-    /// The lines, without trailing spaces.
+    /// Renders the table as lines without trailing spaces.
     pub fn lines(&self) -> Vec<String> {
         let mut table = comfy_table::Table::new();
         table.load_style(presets::NOTHING);
@@ -71,17 +72,18 @@ impl Table {
     }
 }
 
-/// The cell of a value, or a dash if there is none.
+/// Formats an optional value as a cell, using a dash for `None`.
 pub fn or_dash<T>(value: Option<T>, format_value: impl FnOnce(T) -> String) -> String {
     value.map_or_else(|| "-".to_owned(), format_value)
 }
 
-/// The cell of a node's number, which may be unknown.
+/// Formats a node id as a cell, using `?` if it is unknown.
 pub fn node_cell(node_id: Option<u16>) -> String {
     node_id.map_or_else(|| "?".to_owned(), |node_id| node_id.to_string())
 }
 
-/// Keeps a cell from breaking its row in two. It is escaped here, because that changes its width.
+/// Keeps a cell on a single line, and escapes it. Escaping must precede the layout, because it
+/// changes the cell's width.
 fn sanitize_cell(cell: &str) -> String {
     super::escape::sanitize_unstyled(&cell.replace(['\n', '\r', '\t'], " ")).into_owned()
 }

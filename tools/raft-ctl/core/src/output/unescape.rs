@@ -1,10 +1,10 @@
-//! Reads back the escapes with which keys and values are printed.
+//! Parses the escape sequences that are used to print keys and values.
 
 /// The hint for a text with an invalid escape.
 pub const ESCAPES_HINT: &str =
     "write \\\\ for a backslash, \\xff for a byte and \\u{202e} for a character";
 
-/// Decodes the escapes of a text. Returns `None` if a `\` begins no escape.
+/// Decodes the escape sequences in `text`. Returns `None` if one is invalid.
 pub fn unescape_bytes(mut text: &str) -> Option<Vec<u8>> {
     let mut bytes = Vec::new();
     while !text.is_empty() {
@@ -39,7 +39,7 @@ fn decode_next<'a>(text: &'a str, bytes: &mut Vec<u8>) -> Option<&'a str> {
     Some(rest)
 }
 
-/// The character that the text after a `\` stands for, and the text after that escape.
+/// Parses the text after a backslash. Returns the escaped character and the remaining text.
 fn parse_escape(escape: &str) -> Option<(char, &str)> {
     match split_first_char(escape)? {
         ('n', rest) => Some(('\n', rest)),
@@ -50,7 +50,7 @@ fn parse_escape(escape: &str) -> Option<(char, &str)> {
             let code_point = u32::from_str_radix(digits, 16).ok()?;
             Some((char::from_u32(code_point)?, rest))
         }
-        // The messages of nodes escape an apostrophe, too.
+        // Messages from nodes also escape apostrophes.
         literal @ ('"' | '\'' | '\\', _) => Some(literal),
         _ => None,
     }

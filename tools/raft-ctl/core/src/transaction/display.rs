@@ -1,4 +1,4 @@
-//! Shows transactions as text.
+//! Formats transactions as text.
 
 use raft_model::Index;
 use raft_state::kv::{
@@ -62,7 +62,6 @@ pub fn format_condition(condition: &Condition<'_>) -> String {
     format!("{subject}({key}) {} {operand}", condition.sign.symbol())
 }
 
-/// Formats the end of a range.
 fn format_range_end(to: &[u8]) -> String {
     if to.is_empty() { "the end".to_owned() } else { output::quote(to) }
 }
@@ -112,12 +111,12 @@ fn format_operation(operation: &Operation<'_>) -> String {
     }
 }
 
-/// Formats a time to live, as it follows `for` or a key.
+/// Formats an expiry policy in the syntax used after `for` or `ttl KEY`.
 pub fn format_expiry_policy(policy: ExpiryPolicy) -> String {
     match policy {
         ExpiryPolicy::Permanent => "ever".to_owned(),
         ExpiryPolicy::TimeToLive(ttl) => {
-            // Without spaces between the units, the time is one word.
+            // Remove the spaces between the units, so that the duration is a single token.
             humantime::format_duration(ttl).to_string().replace(' ', "")
         }
         ExpiryPolicy::Session => "session".to_owned(),

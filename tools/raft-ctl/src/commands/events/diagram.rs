@@ -1,5 +1,5 @@
-//! Draws how a cluster finds its leader, as an SVG file. Each node has a vertical lane in the colours of
-//! its roles. Each event is a row, and time goes down.
+//! Draws leader elections as an SVG sequence diagram. Each node has a vertical lane, coloured by
+//! its role. Each event is a row, and time runs downwards.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
@@ -17,10 +17,10 @@ const ROW_HEIGHT: f64 = 26.0;
 const FIRST_LANE_X: f64 = 120.0;
 const LANE_WIDTH: f64 = 76.0;
 const SENTENCE_WIDTH: f64 = 500.0;
-/// A text looks centred on a line if its baseline is this far below that.
+/// Text looks centred on a line if its baseline is this far below the line.
 const BASELINE_OFFSET: f64 = 4.0;
 
-/// The styles for a light page, and what differs on a dark one.
+/// The CSS for light mode, and the overrides for dark mode.
 const STYLES: (&str, &str) = (
     ".role{stroke-width:6;stroke-linecap:round}.follower{stroke:#8c959f}.candidate{stroke:#d4a72c}\
      .leader{stroke:#1a7f37}.down{stroke:#cf222e;stroke-width:2;stroke-dasharray:2 6}\
@@ -29,7 +29,7 @@ const STYLES: (&str, &str) = (
      .what{fill:#f0f6fc}",
 );
 
-/// The picture of these events. Those that have nothing to do with the leader are left out.
+/// Renders the diagram. Events that are unrelated to elections are omitted.
 pub(super) fn render_svg(events: &[Event]) -> String {
     let rows = build_rows(events);
     let nodes: BTreeSet<NodeId> =
@@ -66,7 +66,7 @@ fn lane_x(index: usize) -> f64 {
     FIRST_LANE_X + LANE_WIDTH * index as f64
 }
 
-/// The middle of a row.
+/// The vertical centre of a row.
 fn row_y(index: usize) -> f64 {
     FIRST_ROW_TOP + ROW_HEIGHT * (index as f64 + 0.5)
 }
@@ -122,8 +122,8 @@ fn draw_lane(svg: &mut Svg, x: f64, rows: &[NarrativeRow<'_>], node: NodeId) {
     for (&start, &end) in node_rows.iter().zip(&node_rows[1..]) {
         let ends_with_restart = rows.get(end).is_some_and(|row| row.event.name == "node_started");
         let lost_at = (start..end).find(reports_node_lost);
-        // A killed node records no end. It counts as down from when another node lost it, but only if its
-        // next event is a start, or it has none.
+        // A killed node doesn't record its exit. It counts as down from when a peer lost the
+        // connection to it, but only if its next event is a start, or if it has no further events.
         let down_from = if ends_with_restart {
             lost_at.unwrap_or(start)
         } else if end == bottom {
@@ -196,7 +196,8 @@ mod tests {
         ];
         assert_eq!(actions, expected);
         let svg = render_svg(&events);
-        // The leader's line ends where its connection is lost, and is broken until it starts again.
+        // The leader's lane ends where its connection is lost, and is dashed until the node
+        // restarts.
         let [start_y, lost_y, restart_y] = [0, 1, 7].map(row_y);
         let x = format!("{FIRST_LANE_X:.1}");
         assert!(

@@ -1,4 +1,4 @@
-//! The events in the data directory of a node.
+//! Reads the event log from a node's data directory.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -10,11 +10,12 @@ use raft_storage::EVENT_FILES;
 
 use super::{Event, MissingEvents};
 
-/// Reads the events in a data directory, or says why there are none.
+/// Reads the events in a data directory. The inner error means that the directory has no event
+/// files.
 pub(super) fn read_events(directory: &Path) -> Result<Result<Vec<Event>, MissingEvents>, CliError> {
     let mut files = Vec::new();
-    // The newer file comes first: while this reads, a running node may rename it to the older one.
-    // Then its events are found twice, not lost.
+    // Read the newer file first, because a running node may rotate it concurrently. In this order,
+    // its events are read twice rather than lost.
     for name in EVENT_FILES.iter().rev() {
         let path = directory.join(name);
         match fs::read(&path) {
@@ -24,7 +25,7 @@ pub(super) fn read_events(directory: &Path) -> Result<Result<Vec<Event>, Missing
         }
     }
     if files.is_empty() {
-        // This fails if it isn't the directory of a node.
+        // This fails if the path isn't a node's data directory.
         log::open_directory(directory)?;
         let reason = "its node was last run by a version that didn't record them".to_owned();
         let name = directory.display().to_string();

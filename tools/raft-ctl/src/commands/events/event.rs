@@ -1,4 +1,4 @@
-//! An event, as its node has recorded it: a line of the log in its JSON format.
+//! Parses and formats events. Each is one JSON line of a node's event log.
 
 use std::fmt;
 use std::time::SystemTime;
@@ -16,10 +16,10 @@ use serde_json::Value;
 /// The value of the field `v` in the lines that this version understands.
 const FORMAT_VERSION: u32 = 1;
 
-/// An event. docs/monitoring.md lists them.
+/// An event that a node has recorded. docs/monitoring.md lists all events.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct Event {
-    /// When it happened, by the clock of the node's host, in milliseconds.
+    /// The timestamp from the node's wall clock, with millisecond precision.
     pub(crate) time: SystemTime,
     pub(crate) level: Level,
     pub(crate) node: NodeId,
@@ -28,13 +28,13 @@ pub(crate) struct Event {
     pub(crate) role: Option<String>,
     /// What happened, for example `voted`.
     pub(crate) name: String,
-    /// The other fields of the line, in their order.
+    /// The event-specific fields, in their original order.
     pub(crate) details: Vec<(String, Value)>,
-    /// The whole line, for `--json`.
+    /// The complete JSON line, for `--json`.
     pub(crate) json_line: String,
 }
 
-/// A line as serde reads it.
+/// The serde representation of an event.
 #[derive(Deserialize)]
 struct RawEvent {
     v: u32,
@@ -49,7 +49,7 @@ struct RawEvent {
     details: OrderedDetails,
 }
 
-/// Fields in their order, which `serde_json` doesn't keep.
+/// JSON fields in their original order, which `serde_json` doesn't preserve.
 struct OrderedDetails(Vec<(String, Value)>);
 
 impl<'de> Deserialize<'de> for OrderedDetails {
@@ -77,7 +77,8 @@ impl<'de> Visitor<'de> for OrderedDetailsVisitor {
     }
 }
 
-/// Writes the fields in the format of the log. Unlike [`Event::json_line`], this shows changed details.
+/// Serializes the event in the log's JSON format. Unlike [`Event::json_line`], this reflects
+/// changes to `details`.
 impl Serialize for Event {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut map = serializer.serialize_map(None)?;
@@ -101,7 +102,8 @@ impl Serialize for Event {
 }
 
 impl Event {
-    /// Reads a line. `None` if it isn't an event: a crash may have torn it.
+    /// Parses a line. Returns `None` if it isn't a valid event, for example because a crash tore
+    /// it.
     pub(crate) fn parse(json_line: &str) -> Option<Event> {
         let json_line = rename_duplicate_level(json_line)?;
         let raw: RawEvent = serde_json::from_str(&json_line).ok()?;
@@ -121,7 +123,7 @@ impl Event {
         })
     }
 
-    /// Reads all events in these lines.
+    /// Parses newline-separated events, skipping invalid lines.
     pub(super) fn parse_all(lines: &[u8]) -> impl Iterator<Item = Event> {
         lines
             .split(|byte| *byte == b'\n')
@@ -132,13 +134,13 @@ impl Event {
         self.details.iter().find(|(key, _)| key == name).map(|(_, value)| value)
     }
 
-    /// The node whose number is the detail `name`.
+    /// Returns the detail `name` as a node id.
     pub(super) fn node_detail(&self, name: &str) -> Option<NodeId> {
         let number = self.detail(name)?.as_u64()?;
         NodeId::new(number.try_into().ok()?)
     }
 
-    /// The event in the text format of the log, with colours, and without empty details.
+    /// Formats the event in the log's text format, with colours and without empty details.
     pub(crate) fn to_styled_text(&self) -> String {
         let line = self.to_plain_text();
         let level_style = match self.level {
@@ -147,14 +149,14 @@ impl Event {
             Level::Info => GOOD,
             Level::Debug | Level::Trace => return line,
         };
-        // The styles are added afterwards, because the output escapes any that `styled` hasn't made.
+        // Add the styles afterwards, because the output escapes any that don't come from `styled`.
         let name = format!(" {}", self.name);
         let level = self.level.as_str().to_lowercase();
         let line = line.replacen(&name, &styled(BOLD, &name), 1);
         line.replacen(&level, &styled(level_style, &level), 1)
     }
 
-    /// Has the code of the log format the event, so that it looks the same as there.
+    /// Formats the event with the logger's own code, so that it looks the same as in the log.
     fn to_plain_text(&self) -> String {
         let mut pairs: Vec<(&str, kv::Value<'_>)> = Vec::new();
         pairs.extend(self.term.map(|term| ("term", term.into())));
@@ -183,16 +185,18 @@ impl Event {
     }
 }
 
-/// Earlier versions have recorded a detail `level` in addition to the event's own level, and serde refuses
-/// a field twice. This gives the detail the prefix with which this version writes it.
+/// Earlier versions recorded a `level` detail in addition to the event's own level, and serde
+/// rejects duplicate fields. This adds the prefix that the current version writes to the detail's
+/// name.
 fn rename_duplicate_level(line: &str) -> Option<String> {
-    // The details follow the field `event`. No text can look like a field, since JSON escapes its quotes.
+    // The details follow the `event` field. No string value can look like a field, since JSON
+    // escapes its quotes.
     let (common_fields, details) = line.split_at(line.find(r#""event":"#)?);
     let details = details.replace(r#","level":"#, &format!(r#","{DETAIL_PREFIX}level":"#));
     Some(format!("{common_fields}{details}"))
 }
 
-/// The value with which a node has logged a detail.
+/// Converts a JSON detail back to the value that the node logged.
 fn to_log_value(value: &Value) -> kv::Value<'_> {
     match value {
         Value::Bool(value) => (*value).into(),
@@ -201,7 +205,7 @@ fn to_log_value(value: &Value) -> kv::Value<'_> {
     }
 }
 
-/// An event of a node, so many seconds after 13:00. `payload` is its name and its details.
+/// Builds an event at `seconds` after 13:00. `payload` is the JSON for its name and details.
 #[cfg(test)]
 pub(crate) fn test_event(
     node: u16,
@@ -264,7 +268,7 @@ mod tests {
                 let index = rng.random_range(0..bytes.len());
                 bytes[index] = rng.random();
             }
-            // Whatever it is, it is no reason to fail.
+            // No input may cause a panic.
             Event::parse_all(&bytes).for_each(|event| drop(event.to_styled_text()));
         }
         let lines = format!("{LINE}\n\0\0\0\n\u{fffd}{LINE}\n{LINE}\n{}", &LINE[..40]);

@@ -1,5 +1,5 @@
-//! Keeps the events of all nodes up to date for `raft-ctl ui`. The result is that of
-//! [`read`](super::read), but each update fetches only the new events.
+//! Keeps the events of all nodes up to date for `raft-ctl ui`. The result is the same as that of
+//! [`collect`](super::collect), but each update fetches only the new events.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -13,12 +13,12 @@ use raft_ctl_core::parallel::parallel_map;
 use super::source::{self, EventSource};
 use super::{ClusterEvents, Event, MissingEvents, SaturatedLeader};
 
-/// At this many events of a node, they are dropped and read again. The node itself keeps far fewer, so
-/// this bounds the memory.
+/// When a node's cached events reach this count, they are dropped and fetched again. The node
+/// itself retains far fewer, so this bounds memory use.
 const MAX_EVENTS_PER_NODE: usize = 20_000;
 
-/// The events of all nodes. If a node stops answering, its events so far are kept, and it is listed as
-/// missing.
+/// A cache of the events of all nodes. If a node stops responding, its events are kept, and it is
+/// listed as missing.
 #[derive(Default)]
 pub(crate) struct EventFeed {
     by_node: BTreeMap<u16, NodeEvents>,
@@ -27,7 +27,7 @@ pub(crate) struct EventFeed {
     saturated_leader: Option<SaturatedLeader>,
 }
 
-/// The events of one node so far, and the connection that fetches further ones.
+/// The cached events of one node, and the source of further ones.
 struct NodeEvents {
     source: EventSource,
     events: Vec<Event>,
@@ -51,15 +51,16 @@ impl NodeEvents {
 }
 
 impl EventFeed {
-    /// Asks those of the nodes that have answered. Returns all events, or `None` if nothing has changed.
+    /// Polls the nodes that responded to the status request. Returns all events, or `None` if
+    /// nothing has changed.
     pub(in crate::commands) fn update(
         &mut self,
         nodes: &ClusterStatus,
         context: &Context,
     ) -> Result<Option<ClusterEvents>, CliError> {
-        // The known nodes are split three ways. Those that answer go back into `by_node`, and are
-        // asked below. Silent ones are set aside until then. What stays in `unmatched` has left the
-        // cluster.
+        // Split the known nodes three ways. Responding nodes go back into `by_node`, and are polled
+        // below. Unreachable nodes are put back after the polling. Nodes that remain in `unmatched`
+        // have left the cluster.
         let mut unmatched = mem::take(&mut self.by_node);
         let mut unreachable = BTreeMap::new();
         for node in &nodes.nodes {
@@ -81,8 +82,8 @@ impl EventFeed {
         let has_new_events = new_counts.iter().any(|count| *count > 0);
         let sources = self.by_node.values().map(|node_events| &node_events.source);
         let has_no_events = self.by_node.values().all(|node_events| node_events.events.is_empty());
-        // A refusal, as for lack of a permission, is an error only if there is nothing to show at
-        // all.
+        // A rejection, such as for a missing permission, is an error only if there are no events to
+        // display.
         if has_no_events && let Some(error) = source::first_rejection(sources.clone(), context) {
             return Err(error);
         }

@@ -1,4 +1,6 @@
-//! `events`: show what nodes have recorded.
+//! `events`: print the merged event logs of all nodes.
+//!
+//! Events are fetched from running nodes, or read from the data directories of stopped ones.
 
 mod diagram;
 mod directory;
@@ -33,31 +35,33 @@ pub(super) use self::feed::EventFeed;
 pub(super) use self::narrative::{NarrativeStep, latest_steps};
 use self::source::EventSource;
 
-/// How often running nodes are asked for new events.
+/// How often running nodes are polled for new events.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How long the events of the fastest nodes wait for those of the others, to be printed in order.
+/// How long to wait for slower nodes in each round, so that events can be printed in time order.
 const MERGE_WINDOW: Duration = Duration::from_millis(100);
 
-/// How many earlier events --follow prints.
+/// How many past events --follow prints at the start.
 const FOLLOW_BACKLOG: usize = 10;
 
-/// What nodes have recorded.
+/// The events of all nodes, and each node's reachability when they were collected.
 #[derive(Debug, Default)]
 pub(crate) struct ClusterEvents {
-    /// The events, those of each node in the order in which they happened. Its clock may have been
-    /// set meanwhile.
+    /// Each node's events are in the order in which they happened. Their timestamps may not be,
+    /// since the node's clock may have been stepped.
     pub(crate) events: Vec<Event>,
-    /// The directories without events, and the nodes that don't answer and have no directory here.
+    /// The directories without events, and the nodes that don't respond and whose directory wasn't
+    /// given.
     pub(crate) missing: Vec<MissingEvents>,
-    /// The nodes with events that answer.
+    /// The nodes that responded to the request for events.
     pub(crate) running: HashSet<u16>,
-    /// The nodes that don't answer, although their processes may be there.
+    /// The nodes that don't respond, although their processes may still exist.
     pub(crate) unresponsive: HashSet<u16>,
     pub(crate) saturated_leader: Option<SaturatedLeader>,
 }
 
-/// A leader whose status says that it has no room for another client. No event tells whether that lasts.
+/// A leader that is at its connection limit. This comes from its status, since no event shows
+/// whether the condition persists.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SaturatedLeader {
     pub(crate) node: u16,
@@ -78,17 +82,17 @@ impl SaturatedLeader {
 /// A node or a directory whose events are missing.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct MissingEvents {
-    /// The node's number, if it is known.
+    /// The node id, if it is known.
     pub(crate) node: Option<u16>,
     /// `node 3`, an address or a path.
     pub(crate) name: String,
     pub(crate) reason: String,
-    /// Whether the node's host has refused the connection, so that its process is gone.
+    /// Whether the connection was refused, which means that the node's process is gone.
     pub(crate) is_port_closed: bool,
 }
 
 impl MissingEvents {
-    /// A node whose events are missing because a request to it has failed.
+    /// Describes a node whose events are missing because a request to it failed.
     fn from_error(node: Option<u16>, name: String, error: &ClientError) -> MissingEvents {
         let last_result = error.attempts().last().map(|attempt| &attempt.result);
         let is_port_closed = matches!(
@@ -98,7 +102,8 @@ impl MissingEvents {
         MissingEvents { node, name, reason: short_reason(error), is_port_closed }
     }
 
-    /// The node's number if its process may exist: its host hasn't said that the port is closed.
+    /// Returns the node id unless the node's port is closed, that is, if its process may still
+    /// exist.
     pub(crate) fn unresponsive_node(&self) -> Option<u16> {
         if self.is_port_closed { None } else { self.node }
     }
@@ -108,8 +113,9 @@ impl MissingEvents {
     }
 }
 
-/// Reads the events of all nodes that answer, and those in the data `directories` of stopped nodes.
-/// With directories, there needn't be any node. Also returns the nodes, to ask for later events.
+/// Collects the events of all responding nodes, and from the data `directories` of stopped nodes.
+/// If directories are given, no node needs to be reachable. Also returns a source per node, for
+/// polling later events.
 pub(crate) fn collect(
     global: GlobalArgs,
     directories: &[PathBuf],
@@ -129,7 +135,8 @@ pub(crate) fn collect(
     Ok((cluster_events, sources))
 }
 
-/// Evaluates the options. With `directories`, they needn't name any nodes.
+/// Builds the context from the global options. If `directories` are given, the options needn't name
+/// any nodes.
 pub(super) fn optional_context(
     global: GlobalArgs,
     directories: &[PathBuf],
@@ -140,7 +147,7 @@ pub(super) fn optional_context(
     }
 }
 
-/// Like [`read`], but it is no error if all nodes are down or refuse.
+/// Like [`collect`], but doesn't fail if all nodes are down or reject the request.
 pub(super) fn collect_available(
     cluster: Option<(&Context, ClusterStatus)>,
     directories: &[PathBuf],
@@ -168,7 +175,7 @@ pub(super) fn collect_available(
         });
     }
     if !directories.is_empty() {
-        // The directory of a running node has the same events as the node.
+        // Deduplicate: a running node returns the same events as its directory.
         let mut seen = HashSet::new();
         events.retain(|event| seen.insert(event.json_line.clone()));
     }
@@ -205,8 +212,8 @@ pub(super) fn run(
     if args.follow { follow(sources, args.level, out) } else { Ok(Exit::Success) }
 }
 
-/// Prints new events until it is interrupted, and notes which nodes stop answering. A node that is
-/// slow to answer doesn't delay the events of the others.
+/// Prints new events until interrupted, and reports nodes that stop responding. A slow node doesn't
+/// delay the events of other nodes.
 fn follow(
     mut idle_sources: Vec<EventSource>,
     level: Level,
@@ -216,7 +223,7 @@ fn follow(
     let source_count = idle_sources.len();
     loop {
         out.sleep(POLL_INTERVAL)?;
-        // A source that is still busy with an earlier round isn't asked again.
+        // A source that is still busy with an earlier round isn't polled again.
         for source in idle_sources.drain(..) {
             source.read_in_background(sender.clone());
         }

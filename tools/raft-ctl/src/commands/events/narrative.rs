@@ -1,5 +1,5 @@
-//! The *story* of a cluster: the events that show how it finds its leader, each as a sentence.
-//! `diagram.rs` draws it, and the page of `raft-ctl ui` lists it.
+//! Turns the election-related events into a narrative, with one sentence per event. `diagram.rs`
+//! draws the narrative, and `raft-ctl ui` lists it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,10 +8,10 @@ use serde::Serialize;
 
 use super::Event;
 
-/// The reason with which a pre-candidate withdraws.
+/// The `reason` that a pre-candidate records when it withdraws.
 const REASON_BETTER_CANDIDATE: &str = "another node is the better candidate";
 
-/// A node's role, as far as the story distinguishes them.
+/// A node's role, simplified for display.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum DisplayRole {
     Follower,
@@ -21,19 +21,19 @@ pub(super) enum DisplayRole {
     Down,
 }
 
-/// One event of the story.
+/// One event of the narrative.
 pub(super) struct NarrativeRow<'a> {
     pub(super) event: &'a Event,
-    /// What its node does: the words after "Node 2".
+    /// What the node does: the text that follows "Node 2".
     pub(super) action: String,
     /// The node's role from now on.
     pub(super) role: DisplayRole,
     pub(super) voted_for: Option<NodeId>,
-    /// Another node that seems to have ended, since its connection was lost.
+    /// A peer that seems to have exited, since the connection to it was lost.
     pub(super) lost_peer: Option<NodeId>,
 }
 
-/// A [`NarrativeRow`] for the page of `raft-ctl ui`.
+/// The JSON form of a [`NarrativeRow`], for `raft-ctl ui`.
 #[derive(Serialize)]
 pub(crate) struct NarrativeStep {
     time: String,
@@ -53,7 +53,7 @@ impl<'a> NarrativeRow<'a> {
     }
 }
 
-/// The last rows of the story, the newest first.
+/// The last `limit` rows of the narrative, newest first.
 pub(crate) fn latest_steps(events: &[Event], limit: usize) -> Vec<NarrativeStep> {
     let to_step = |row: &NarrativeRow<'_>| NarrativeStep {
         time: humantime::format_rfc3339_millis(row.event.time).to_string(),
@@ -65,10 +65,10 @@ pub(crate) fn latest_steps(events: &[Event], limit: usize) -> Vec<NarrativeStep>
     build_rows(events).iter().rev().take(limit).map(to_step).collect()
 }
 
-/// The story of these events, which must be in the order of their times.
+/// Builds the narrative from `events`, which must be sorted by time.
 pub(super) fn build_rows(events: &[Event]) -> Vec<NarrativeRow<'_>> {
     let mut roles: BTreeMap<NodeId, DisplayRole> = BTreeMap::new();
-    // The nodes whose end the story has already shown, until they have a row of their own again.
+    // The nodes already shown as down. A node is removed when it gets a row of its own again.
     let mut known_down = BTreeSet::new();
     let mut rows = Vec::new();
     for event in events {
@@ -91,7 +91,8 @@ pub(super) fn build_rows(events: &[Event]) -> Vec<NarrativeRow<'_>> {
     rows
 }
 
-/// Returns `None` if the event is no part of the story. `previous_role` is `None` at a node's first row.
+/// Returns `None` if the event isn't part of the narrative. `previous_role` is `None` for a node's
+/// first row.
 fn row_for_event(event: &Event, previous_role: Option<DisplayRole>) -> Option<NarrativeRow<'_>> {
     let current_role = previous_role.unwrap_or(DisplayRole::Follower);
     let term = event.term.unwrap_or_default();
@@ -101,7 +102,7 @@ fn row_for_event(event: &Event, previous_role: Option<DisplayRole>) -> Option<Na
             NarrativeRow::new(event, DisplayRole::Follower, action.to_owned())
         }
         "stopped" => NarrativeRow::new(event, DisplayRole::Down, "stops".to_owned()),
-        // A node that is killed records nothing, so this is the only sign of its end.
+        // A killed node records nothing, so this is the only sign that it is gone.
         "connection_dropped" => {
             let peer = event.node_detail("peer")?;
             let action = format!("loses its connection to node {peer}");
@@ -149,7 +150,7 @@ fn row_for_role_change(event: &Event, previous_role: DisplayRole) -> Option<Narr
         _ if matches!(previous_role, DisplayRole::Leader | DisplayRole::Candidate) => {
             (DisplayRole::Follower, format!("hears of term {term} and gives way"))
         }
-        // A follower that enters a new term gets its row with its vote.
+        // A follower that enters a new term gets a row only when it votes.
         _ => return None,
     };
     Some(NarrativeRow::new(event, role, action))

@@ -1,4 +1,4 @@
-//! Reads the events of running nodes, again and again.
+//! Polls a running node for new events.
 
 use std::sync::mpsc::Sender;
 use std::thread;
@@ -13,7 +13,7 @@ use raft_wire::EventPage;
 
 use super::{Event, MissingEvents};
 
-/// A node whose events are read.
+/// A connection to a node, and the read position in its event log.
 pub(crate) struct EventSource {
     pub(super) node: Option<u16>,
     name: String,
@@ -25,27 +25,27 @@ pub(crate) struct EventSource {
 
 /// The result of [`EventSource::read_in_background`].
 pub(super) struct PollResult {
-    /// It comes back to be asked again.
+    /// The source, handed back for the next poll.
     pub(super) source: EventSource,
     pub(super) events: Vec<Event>,
-    /// Why later events are missing, if the node has just stopped answering.
+    /// Set if the node has just stopped responding.
     pub(super) missing_events: Option<MissingEvents>,
 }
 
-/// Up to where the events of a node were read.
+/// The read position in a node's event log.
 struct EventCursor {
-    /// The number of the next event; 0 before the first page.
+    /// The sequence number of the next event; 0 before the first page.
     next_seq: u64,
     /// The time of the last event that was read.
     last_event_time: SystemTime,
-    /// Events up to this time are skipped, until all that the node has were read. It is a time by the
-    /// clock of the node's host.
+    /// Events up to this time, by the node's clock, are skipped until the cursor reaches the end of
+    /// the event log.
     skip_until: SystemTime,
 }
 
 impl EventCursor {
-    /// Moves past a page, and returns those of its events that are new. The page after the last one is
-    /// empty.
+    /// Advances past a page, and returns its new events. An empty page marks the end of the event
+    /// log.
     fn advance(&mut self, page: &EventPage) -> Vec<Event> {
         if page.lines.is_empty() {
             // From now on every event is new, even if the clock is set back.
@@ -54,7 +54,7 @@ impl EventCursor {
         }
         let has_restarted = self.next_seq != 0 && page.first != self.next_seq;
         if has_restarted {
-            // The node has numbered its events anew, and begins with some that were read before.
+            // The node has renumbered its events, and starts with some that were already read.
             self.skip_until = self.last_event_time;
         }
         self.next_seq = page.next;
@@ -69,14 +69,15 @@ impl EventCursor {
 
 impl EventSource {
     pub(super) fn from_node(node: QueriedNode, context: &Context) -> EventSource {
-        // When a silent node answers, only what has happened meanwhile is news.
+        // If the node is unreachable now, only its events from now on are of interest once it
+        // responds.
         let skip_until =
             if node.response.is_ok() { SystemTime::UNIX_EPOCH } else { SystemTime::now() };
         let source = EventSource::starting_after(skip_until, &node, context);
         EventSource { last_error: node.response.err(), ..source }
     }
 
-    /// A source of the events after this time.
+    /// Creates a source that yields only the events after `skip_until`.
     pub(super) fn starting_after(
         skip_until: SystemTime,
         node: &QueriedNode,
@@ -98,18 +99,18 @@ impl EventSource {
         }
     }
 
-    /// Whether it answered the last time.
+    /// Whether the last request succeeded.
     pub(super) const fn is_responsive(&self) -> bool {
         self.last_error.is_none()
     }
 
-    /// Why its events are missing, if they are.
+    /// Why the node's events are missing, if the last request failed.
     pub(super) fn missing_events(&self) -> Option<MissingEvents> {
         let error = self.last_error.as_ref()?;
         Some(MissingEvents::from_error(self.node, self.name.clone(), error))
     }
 
-    /// Reads the new events in a thread of its own, which sends them when it is done.
+    /// Reads the new events on a separate thread, and sends the result to `sender`.
     pub(super) fn read_in_background(mut self, sender: Sender<PollResult>) {
         thread::spawn(move || {
             let was_responsive = self.is_responsive();
@@ -120,7 +121,7 @@ impl EventSource {
         });
     }
 
-    /// Reads the events since the last call. After a failure, it returns those that it has got.
+    /// Reads the events since the last call. On an error, returns the events received so far.
     pub(super) fn read_new_events(&mut self) -> Vec<Event> {
         let mut events = Vec::new();
         loop {
@@ -140,8 +141,8 @@ impl EventSource {
     }
 }
 
-/// The error of the first node that was reached but refused the request, for example for lack of a
-/// permission.
+/// The error of the first node that was reachable but rejected the request, for example because of
+/// a missing permission.
 pub(super) fn first_rejection<'a>(
     sources: impl IntoIterator<Item = &'a EventSource>,
     context: &Context,
@@ -170,7 +171,7 @@ mod tests {
         let epoch = SystemTime::UNIX_EPOCH;
         let mut cursor = EventCursor { next_seq: 0, last_event_time: epoch, skip_until: epoch };
         assert_eq!(cursor.advance(&page(7, 30)).len(), 1);
-        // The node has been started again: the same event has another number.
+        // The node has restarted, so the same event has a different sequence number.
         assert_eq!(cursor.advance(&page(70, 30)).len(), 0);
         cursor.advance(&EventPage { first: 71, next: 71, lines: String::new().into() });
         assert_eq!(cursor.advance(&page(71, 10)).len(), 1);

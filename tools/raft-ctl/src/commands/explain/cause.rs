@@ -1,4 +1,4 @@
-//! The cause of an incident: a code for programs, and words for people.
+//! The cause of an incident: a machine-readable code and a human-readable message.
 
 use serde::Serialize;
 
@@ -6,63 +6,63 @@ use serde::Serialize;
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Debug)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum CauseCode {
-    /// The cluster elected its first leader.
+    /// Bootstrap: the cluster elected its first leader.
     Formed,
-    /// The leader was told to stop.
+    /// The leader was shut down gracefully.
     Stopped,
-    /// The leader transferred leadership, usually because a client asked for that.
+    /// The leader transferred leadership, usually at a client's request.
     Transfer,
     /// The leader transferred leadership to a node with a higher priority.
     Preferred,
     /// The leader is no longer a voter.
     Removed,
 
-    /// The leader ended with an error.
+    /// The leader exited with an error.
     Failed,
-    /// The leader ended without shutting down.
+    /// The leader crashed or was killed.
     Killed,
-    /// The leader is gone, and the events don't show whether it has ended.
+    /// The leader is gone, and the events don't show whether its process exited.
     Unreachable,
     /// The leader came back without its data directory.
     Wiped,
-    /// Most nodes ended, and were started again.
+    /// A majority of the nodes exited and were restarted.
     Restart,
-    /// Most nodes ended, and there is no leader since.
+    /// A majority of the nodes exited, and there has been no leader since.
     Down,
 
-    /// The leader's process stood still.
+    /// The leader's process was suspended, or stalled for an unknown reason.
     Paused,
-    /// The leader waited for a processor.
+    /// The leader was starved of CPU time.
     Overloaded,
     /// The leader's own work kept its event loop busy.
     Busy,
     SlowDisk,
     FullDisk,
     FullMemory,
-    /// The leader turned new clients away.
+    /// The leader rejected new clients at its connection limit.
     FullConnections,
     SlowCommand,
     SlowScript,
-    /// A program's own state machine.
+    /// A custom state machine was slow.
     SlowMachine,
 
-    /// Too many followers had trouble.
+    /// Too many followers were faulty.
     LostMajority,
-    /// Nodes refused each other's certificates.
+    /// Nodes rejected each other's certificates.
     Certificate,
-    /// The leader sends heartbeats more rarely than a follower waits for them.
+    /// The leader's heartbeat interval is at least as long as a follower's election timeout.
     HeartbeatInterval,
     Network,
     Unknown,
 }
 
 impl CauseCode {
-    /// Whether it is named only because no event shows anything else.
+    /// Whether this is a fallback, reported only because no event shows another cause.
     pub(super) fn is_guess(self) -> bool {
         matches!(self, CauseCode::Network | CauseCode::Unknown)
     }
 
-    /// Whether an operator has asked for it.
+    /// Whether the cause is an intentional operator action.
     pub(super) fn is_planned(self) -> bool {
         use CauseCode::{Formed, Preferred, Removed, Stopped, Transfer};
         matches!(self, Formed | Stopped | Transfer | Preferred | Removed)
@@ -73,11 +73,11 @@ impl CauseCode {
 #[derive(Clone, PartialEq, Eq, Serialize, Debug)]
 pub(super) struct Cause {
     pub(super) code: CauseCode,
-    /// The node that was the cause, if it was a single one.
+    /// The responsible node, if there is exactly one.
     pub(super) node: Option<u16>,
-    /// The cause in words, without a capital letter and a full stop.
+    /// A description of the cause, without an initial capital or a final full stop.
     pub(super) message: String,
-    /// Since when clients' writes can't have succeeded, if that is known.
+    /// The time from which client writes can't have succeeded, if it is known.
     #[serde(skip)]
     pub(super) writes_stopped_at: Option<i64>,
 }
@@ -87,12 +87,11 @@ impl Cause {
         Cause { code, node: Some(node), message, writes_stopped_at: None }
     }
 
-    /// A cause that lies with no single node.
+    /// Creates a cause that isn't attributable to a single node.
     pub(super) fn for_cluster(code: CauseCode, message: String) -> Cause {
         Cause { code, node: None, message, writes_stopped_at: None }
     }
 
-    /// Adds the time at which writes stopped.
     pub(super) fn with_writes_stopped_at(self, at: i64) -> Cause {
         Cause { writes_stopped_at: Some(at), ..self }
     }

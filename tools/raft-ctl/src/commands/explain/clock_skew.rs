@@ -1,13 +1,14 @@
-//! Corrects the times of events for clocks that differ between hosts, or that were set.
+//! Corrects event times for clock skew between hosts, and for clock steps.
 //!
-//! Elections tie the clocks together. A node votes after the candidate has asked, and at most
-//! shortly after the candidate has won. It hears of a leader only after the election. This bounds
-//! the offset of its clock from the winner's:
+//! Elections tie the clocks together. A node votes after the candidate has requested votes, and at
+//! most shortly after the candidate has won. It learns of the leader only after the election. This
+//! bounds the offset of its clock from the winner's:
 //!
 //! ```text
-//! winner   --- asked ------------- won ---------------
-//!                  \               /   \
-//! voter    -------- voted --------      heard of it --
+//! winner   --- campaigned -------- won --------------------
+//!                  |               ^ |
+//!                  v               | v
+//! voter    ------ voted -----------+ learned of leader ----
 //! ```
 //!
 //! A clock is corrected only by as much as it lies outside these bounds.
@@ -16,31 +17,31 @@ use std::collections::BTreeMap;
 
 use super::timeline::{EventsByNode, TimedEvent};
 
-/// How long after the end of an election a vote may still be cast. Only a node that was paused is later.
+/// How long after the end of an election a vote may still be cast. Only a stalled node votes later.
 pub(super) const MAX_VOTE_DELAY_MILLIS: i64 = 100;
 
-/// A vote is taken to be delayed if a pause or a start is among this many events before it.
+/// A vote is considered delayed if a stall or a node start is among this many preceding events.
 const VOTE_LOOKBACK_EVENTS: usize = 6;
 
-/// A lower bound that bounds nothing. Subtracting from it can't overflow.
+/// Stands for no lower bound. Subtracting from it can't overflow.
 const UNBOUNDED: i64 = i64::MIN / 4;
 
-/// An election by the clock of its winner.
+/// A won election, timed by the winner's clock.
 struct ElectionWin {
     winner: u16,
     candidacy_at: i64,
     won_at: i64,
 }
 
-/// By how many milliseconds a node's clock is at least and at most ahead of that of a winner.
+/// Bounds on how far a node's clock is ahead of a winner's, in milliseconds.
 #[derive(Clone, Copy)]
 struct OffsetBounds {
     min: i64,
     max: i64,
 }
 
-/// Converts all times to the clock of the latest leader. Returns by how many milliseconds the clock of
-/// each node was ahead of it.
+/// Converts all times to the clock of the latest leader. Returns how many milliseconds each node's
+/// clock was ahead of that clock.
 pub(super) fn correct_times(events: &mut EventsByNode<'_>) -> BTreeMap<u16, i64> {
     for node_events in events.values_mut() {
         compensate_clock_steps(node_events);
@@ -55,7 +56,7 @@ pub(super) fn correct_times(events: &mut EventsByNode<'_>) -> BTreeMap<u16, i64>
     offsets
 }
 
-/// Shifts the events before each setting of the clock by as much as the clock was set.
+/// Shifts the events before each clock step by the size of the step.
 fn compensate_clock_steps(events: &mut [TimedEvent<'_>]) {
     let mut later_steps_millis = 0;
     for event in events.iter_mut().rev() {
@@ -66,12 +67,12 @@ fn compensate_clock_steps(events: &mut [TimedEvent<'_>]) {
     }
 }
 
-/// By how many milliseconds each clock is ahead of the latest winner's. The elections are taken in
-/// the order of their terms: each places the winner's clock, and then the others relative to it. A
-/// node that took part in none gets no offset.
+/// Estimates how many milliseconds each clock is ahead of the latest winner's. Elections are
+/// processed in term order: each fixes the winner's offset, and then the other nodes' offsets
+/// relative to it. A node that took part in no election gets no offset.
 fn estimate_offsets(events: &EventsByNode<'_>) -> BTreeMap<u16, i64> {
     let wins = find_wins(events);
-    // Until the end of this function, the offsets are from the clock of the first winner.
+    // Until the end of this function, the offsets are relative to the first winner's clock.
     let mut offsets: BTreeMap<u16, i64> = BTreeMap::new();
     for (&term, win) in &wins {
         let mut all_bounds = Vec::new();
@@ -92,7 +93,7 @@ fn estimate_offsets(events: &EventsByNode<'_>) -> BTreeMap<u16, i64> {
                 // This clock was compared before, so only the upper bound applies. A vote that
                 // seems too late may have been delayed, but nothing can happen before its cause.
                 Some(known_offset) => (*known_offset).min(max),
-                // A new clock is taken to agree with the winner's, as far as the bounds allow.
+                // Assume that a new clock agrees with the winner's, as far as the bounds allow.
                 None => clamp_lenient(winner_offset, min, max),
             };
             offsets.insert(node, offset);
@@ -149,8 +150,8 @@ fn offset_bounds(events: &[TimedEvent<'_>], term: u64, win: &ElectionWin) -> Opt
     let vote_index = find_event("voted", "candidate");
     let leader_event_index = find_event("leader", "leader");
 
-    // If the clock were further ahead, the node would have voted before it was asked, or would have
-    // heard of the leader before the election.
+    // If the clock were further ahead, the node would have voted before the vote request, or
+    // learned of the leader before the election.
     let max_by_vote = vote_index.map(|index| events[index].at - win.candidacy_at);
     let max_by_leader_event = leader_event_index.map(|index| events[index].at - win.won_at);
     let max = max_by_vote.into_iter().chain(max_by_leader_event).min()?;
@@ -164,8 +165,8 @@ fn offset_bounds(events: &[TimedEvent<'_>], term: u64, win: &ElectionWin) -> Opt
     Some(OffsetBounds { min: min.min(max), max })
 }
 
-/// Whether the event at `index` follows a pause (`was_away`) or a start. Such a node hears late of
-/// everything.
+/// Whether the event at `index` follows a stall (`was_away`) or a node start, after which a node
+/// processes all messages late.
 fn is_delayed(events: &[TimedEvent<'_>], index: usize) -> bool {
     let preceding = &events[index.saturating_sub(VOTE_LOOKBACK_EVENTS)..index];
     preceding.iter().any(|event| event.has_name("was_away") || event.has_name("node_started"))

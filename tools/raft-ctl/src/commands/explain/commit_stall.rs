@@ -1,11 +1,13 @@
-//! Stalls: times in which the leader stayed, but couldn't commit, because no majority stored its writes.
+//! Commit stalls: periods in which the leader couldn't commit, because no majority stored its
+//! writes.
 //!
-//! For each leader's time in office, [`find_pauses`] does this:
+//! For each leader's tenure, [`find_pauses`] takes these steps:
 //!
-//! 1. It collects the [`FollowerFault`]s of the followers: the times in which one of them stored no writes.
-//! 2. Where so many faults overlap that no majority was left, there is a stall.
-//! 3. Each slow commit that the leader reports, and that no such overlap accounts for, is a stall, too.
-//! 4. Stalls that another incident accounts for are dropped, and repeats are merged into one [`WritePause`].
+//! 1. Collect each [`FollowerFault`]: a period in which a follower stored no writes.
+//! 2. Record a stall wherever so many faults overlap that no majority remained.
+//! 3. Record a stall for each slow commit that the leader reports and that no such overlap
+//!    explains.
+//! 4. Drop the stalls that another incident explains, and merge repeats into one [`WritePause`].
 
 use std::collections::BTreeSet;
 
@@ -21,20 +23,21 @@ use super::time_span::{ONGOING, TimeSpan};
 use super::timeline::Timeline;
 use super::write_pause::WritePause;
 
-/// A shorter stall is ignored. The times of two nodes aren't much more exact.
+/// Shorter stalls are ignored, since times on different nodes can't be compared much more
+/// precisely.
 const MIN_STALL_MILLIS: i64 = 250;
 
 /// Stalls with the same cause are reported together if they are at most this far apart.
 const MAX_GAP_MILLIS: i64 = 30_000;
 
-/// What was found before the stalls. The same time isn't reported a second time as a stall.
+/// The incidents found so far. Their periods aren't reported again as stalls.
 pub(super) struct KnownIncidents<'a> {
     pub(super) elections: &'a [Election],
     pub(super) leader_pauses: &'a [WritePause],
     pub(super) slow_executions: &'a [WritePause],
 }
 
-/// A time in which a follower stored no writes.
+/// A period in which a follower stored no writes.
 #[derive(Clone, Copy, Debug)]
 struct FollowerFault {
     follower: u16,
@@ -45,9 +48,9 @@ struct FollowerFault {
 /// A stall, or a series of stalls with the same cause.
 #[derive(Debug)]
 struct CommitStall {
-    /// In their order; at least one.
+    /// In chronological order, and never empty.
     spans: Vec<TimeSpan>,
-    /// What was wrong with which node meanwhile.
+    /// The faulty nodes during the stall, with their conditions.
     conditions: BTreeSet<(u16, NodeCondition)>,
     evidence: StallEvidence,
 }
@@ -62,7 +65,7 @@ enum StallEvidence {
     SlowCommit,
 }
 
-/// All stalls that haven't ended before `start`.
+/// Returns a pause for each series of stalls that didn't end before `start`.
 pub(super) fn find_pauses(
     timeline: &Timeline<'_>,
     known_incidents: &KnownIncidents<'_>,
@@ -86,7 +89,7 @@ pub(super) fn find_pauses(
     pauses
 }
 
-/// The time in which a leader is known to have served.
+/// The period in which a leader is known to have served.
 fn leader_tenure(
     leadership: &Leadership,
     next: Option<&Leadership>,
@@ -100,12 +103,12 @@ fn leader_tenure(
 }
 
 impl KnownIncidents<'_> {
-    /// Whether one of these incidents already reports the time of this stall.
+    /// Whether a known incident already covers the period of `stall`.
     fn explains(&self, stall: &CommitStall) -> bool {
         let is_due_to = |pauses: &[WritePause]| {
             pauses.iter().any(|pause| stall.extent().may_be_due_to(pause.span))
         };
-        // A slow script makes commits late, but doesn't excuse faults of the followers.
+        // A slow script delays commits, but doesn't explain follower faults.
         is_due_to(self.leader_pauses)
             || (stall.evidence == StallEvidence::SlowCommit && is_due_to(self.slow_executions))
     }
@@ -122,7 +125,7 @@ fn merge_repeats(stalls: Vec<CommitStall>) -> Vec<CommitStall> {
     merged
 }
 
-/// The stalls while this node led, in their order.
+/// The stalls during the tenure of `leader`, oldest first.
 fn stalls_during_tenure(
     timeline: &Timeline<'_>,
     leader: u16,
@@ -148,7 +151,8 @@ fn stalls_during_tenure(
             continue;
         }
         let mut span = wait;
-        // Several writes wait at once. The time that the previous one has covered must not count twice.
+        // Several writes can wait concurrently. Don't count the time that the previous wait covered
+        // twice.
         if let Some(previous) = stalls.last()
             && previous.evidence == StallEvidence::SlowCommit
         {
@@ -170,14 +174,14 @@ fn stalls_during_tenure(
     stalls
 }
 
-/// The times for which the leader reports that a write waited for its commit.
+/// The periods in which, according to the leader, a write waited to be committed.
 fn slow_commits(timeline: &Timeline<'_>, leader: u16, tenure: TimeSpan) -> Vec<TimeSpan> {
     let reports = timeline.node_events(leader).iter().filter(|event| event.has_name("slow_commit"));
     let waits = reports.filter_map(|report| report.reported_span("seconds")?.intersection(tenure));
     waits.filter(|wait| wait.duration_millis() >= MIN_STALL_MILLIS).collect()
 }
 
-/// The times in which a follower stored nothing while this leader was in office.
+/// The periods within `tenure` in which a follower stored no writes.
 fn follower_faults(
     timeline: &Timeline<'_>,
     follower: u16,
@@ -199,7 +203,8 @@ fn follower_faults(
         } else if let Some(stall) = event.event_loop_stall() {
             add_fault(stall.span, NodeCondition::Stalled);
         } else if let Some(sync) = event.slow_sync()
-            // An operation that isn't known to have ended may be one of a snapshot, which holds up no write.
+            // An operation that isn't known to have finished may belong to a snapshot, which delays
+            // no write.
             && sync.is_finished
         {
             add_fault(sync.span, NodeCondition::SlowDisk);
@@ -226,8 +231,8 @@ fn follower_faults(
         add_fault(link_failure.span, NodeCondition::DisconnectedFromLeader);
     }
 
-    // A follower that hangs now can't be asked, and its connections stay open. Only the leader's
-    // report of its silence shows since when it hangs.
+    // A follower that is currently hung can't be queried, and its connections stay open. Only the
+    // leader's report of its silence shows when the hang started.
     let is_connected = disconnections.last().is_none_or(|last| !last.span.is_ongoing());
     if is_connected
         && timeline.is_unresponsive(follower)
@@ -238,7 +243,8 @@ fn follower_faults(
     faults
 }
 
-/// When the leader last heard a follower, if it has reported its silence, and no new connection since.
+/// The leader's last contact with a follower, if it has reported the follower as silent and no new
+/// connection since.
 fn silent_since(timeline: &Timeline<'_>, follower: u16, leader: u16) -> Option<i64> {
     let last_report = timeline.node_events(leader).iter().rfind(|event| {
         event.has_peer(follower) && (event.has_name("peer_silent") || event.has_name("connected"))
@@ -248,9 +254,9 @@ fn silent_since(timeline: &Timeline<'_>, follower: u16, leader: u16) -> Option<i
     Some(silence.start)
 }
 
-/// The times in which more than `tolerated_faults` followers had a fault, in their order.
+/// The periods in which more than `tolerated_faults` followers had a fault, oldest first.
 fn stalls_without_majority(faults: &[FollowerFault], tolerated_faults: usize) -> Vec<CommitStall> {
-    // Between two neighbours of these times, no fault begins or ends.
+    // No fault starts or ends between two adjacent boundaries.
     let boundaries: BTreeSet<i64> =
         faults.iter().flat_map(|fault| [fault.span.start, fault.span.end]).collect();
     let mut stalls: Vec<CommitStall> = Vec::new();
@@ -312,7 +318,7 @@ impl CommitStall {
         let effect = match (downtime_millis.map(format_millis), self.spans.len()) {
             (None, _) => format!("Writes have been waiting since {time}"),
             (Some(length), 1) => format!("Writes {verb} for {length} from {time} on"),
-            // "At least", because a node records only so many repeats of an event.
+            // "At least", because a node rate-limits repeated events.
             (Some(length), count) => {
                 format!("Writes {verb} at least {count} times from {time} on, for {length} in all")
             }

@@ -1,8 +1,9 @@
-//! What was wrong with a node, in a few words that fit one node or several.
+//! Short descriptions of what was wrong with a node, phrased to fit one node or several.
 
 use super::formatting::{format_nodes, join_with_and};
 
-/// If a node had several conditions, a sentence names them in this order.
+/// What was wrong with a node. Several conditions of one node are listed in the order of the
+/// variants.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum NodeCondition {
     IsUnreachable,
@@ -21,7 +22,7 @@ pub(super) enum NodeCondition {
 }
 
 impl NodeCondition {
-    /// The words that follow "node 2" or "nodes 2 and 3".
+    /// The text that follows "node 2" or "nodes 2 and 3".
     pub(super) fn phrase(self) -> &'static str {
         match self {
             NodeCondition::IsUnreachable => "can't be reached",
@@ -41,7 +42,7 @@ impl NodeCondition {
     }
 }
 
-/// Names the nodes with the same condition together: `nodes 2 and 3 stood still and node 4 shut down`.
+/// Describes the nodes, grouped by condition: `nodes 2 and 3 stalled and node 4 shut down`.
 pub(super) fn describe_conditions(
     conditions: impl IntoIterator<Item = (u16, NodeCondition)>,
 ) -> String {

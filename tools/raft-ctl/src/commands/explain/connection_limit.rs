@@ -1,4 +1,5 @@
-//! Times in which the leader turned new clients away, because its connections were used up.
+//! Finds the periods in which the leader rejected new clients because it had reached its connection
+//! limit.
 
 use raft_ctl_core::output::Seconds;
 
@@ -8,13 +9,14 @@ use super::time_span::TimeSpan;
 use super::timeline::{TimedEvent, Timeline};
 use super::write_pause::WritePause;
 
-/// Refusals that are at most this far apart are one incident. A node doesn't record each of them.
+/// Rejections that are at most this far apart form one incident, since a node doesn't record every
+/// rejection.
 const MAX_GAP_MILLIS: i64 = 30_000;
 
 const ADVICE: &str = "Clients that were already connected could go on. Close idle connections, or \
                       raise MaxConnections and the limit of open files (LimitNOFILE).";
 
-/// All such times that haven't ended before `start`.
+/// Returns the pauses due to the connection limit that didn't end before `start`.
 pub(super) fn find_pauses(timeline: &Timeline<'_>, start: i64) -> Vec<WritePause> {
     let pauses = timeline.nodes().flat_map(|node| node_pauses(timeline, node));
     pauses.filter(|pause| pause.span.end >= start).collect()

@@ -1,35 +1,38 @@
-//! What the events of the other nodes show about a leader that is gone. Its own may be missing.
+//! Infers how a leader went away from the events of its peers, since its own events may be missing.
 
 use super::cause::{Cause, CauseCode};
 use super::formatting::format_leader;
 use super::leader_change::LeaderChange;
 use super::time_span::TimeSpan;
 
-/// How long before a span of interest a connection may have ended, and still count.
+/// Connections that were dropped up to this long before the period of interest still count.
 const LOOKBACK_MILLIS: i64 = 1000;
 
-/// How the connections of a node to the others ended. The order matters: a later variant says more
-/// than an earlier one, so `max` picks the clearer of two signs.
+/// How a node's connections to its peers ended. Later variants are more conclusive, so `max` picks
+/// the stronger evidence.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum DepartureKind {
-    /// They stayed open, or nothing is known of them.
+    /// The connections stayed open, or nothing is known about them.
     Silent,
-    /// They were reset. Any host with the node's address does that to connections that it doesn't know.
+    /// The connections were reset. Any host with the node's address resets connections that it
+    /// doesn't know.
     Reset,
-    /// They were closed without a reason. The end of a process does that, but so does a proxy.
+    /// The connections were closed without a reason. A process exit does that, but so does a proxy.
     Closed,
-    /// None was closed, but nothing listened at its port. The end of a process would have closed some.
+    /// No connection was closed, but nothing listened on the node's port. A process exit would have
+    /// closed some.
     Vanished,
-    /// They were closed, and then nothing listened at its port, as when a process has ended.
+    /// The connections were closed, and then nothing listened on the node's port, as after a
+    /// process exit.
     PortClosed,
-    /// The node said that it is stopping, but not that it was told to.
+    /// The node announced that it was stopping, but not that a shutdown had been requested.
     Failed,
-    /// The node said that it has shut down as it was told to.
+    /// The node announced that it had completed a requested shutdown.
     Stopped,
 }
 
 impl DepartureKind {
-    /// Classifies the reason of an event `connection_dropped`.
+    /// Classifies the reason of a `connection_dropped` event.
     fn from_reason(reason: &str) -> DepartureKind {
         match reason {
             "the other side says: the node has stopped" => DepartureKind::Stopped,
@@ -49,7 +52,7 @@ impl DepartureKind {
         }
     }
 
-    /// The cause of an election, if nothing else is known of the leader's end.
+    /// The cause of an election, if nothing else is known about how the leader was lost.
     pub(super) fn to_cause(self, leader: u16) -> Cause {
         let (code, description) = match self {
             DepartureKind::Stopped => (CauseCode::Stopped, "was told to stop"),
@@ -81,7 +84,8 @@ impl DepartureKind {
 }
 
 impl LeaderChange<'_> {
-    /// How the connections of `node` ended during this span, by the clearest sign at any other node.
+    /// How the connections of `node` ended during `period`, according to the strongest evidence at
+    /// any peer.
     pub(super) fn departure(&self, node: u16, period: TimeSpan) -> DepartureKind {
         let window = period.start - LOOKBACK_MILLIS..=period.end;
         let mut departure = DepartureKind::Silent;
@@ -90,7 +94,8 @@ impl LeaderChange<'_> {
             // The events are read backwards, from the end of the span.
             let events = self.timeline.node_events(observer).iter();
             for event in events.filter(|event| window.contains(&event.at)).rev() {
-                // The node was back before the span began, so earlier drops say nothing.
+                // The node had reconnected before the period started, so earlier drops are
+                // irrelevant.
                 if event.is_connection_to(node) && event.at <= period.start {
                     break;
                 }
@@ -106,7 +111,7 @@ impl LeaderChange<'_> {
         departure
     }
 
-    /// Whether `node` is no voter in the last configuration before the new leader.
+    /// Whether `node` isn't a voter in the last configuration before the new leader.
     pub(super) fn is_removed(&self, node: u16) -> bool {
         let last_configuration_at = |observer| {
             self.events_since_old_term(observer)

@@ -1,4 +1,4 @@
-//! Finds out why a leader was lost. It tries the possible causes from the most certain to the least.
+//! Diagnoses why a leader was lost, by trying the possible causes from most to least certain.
 
 use super::cause::{Cause, CauseCode};
 use super::condition::{NodeCondition, describe_conditions};
@@ -10,7 +10,7 @@ use super::node_fault::NodeFault;
 use super::time_span::TimeSpan;
 use super::timeline::TimedEvent;
 
-/// How long a shutdown may take, from the transfer of leadership to the end of the connections.
+/// How long a shutdown may take, from the leadership transfer until the connections are closed.
 pub(super) const MAX_SHUTDOWN_MILLIS: i64 = 5000;
 
 impl<'a> LeaderChange<'a> {
@@ -28,7 +28,8 @@ impl<'a> LeaderChange<'a> {
             .unwrap_or_else(|| self.diagnose_from_connections(&old))
     }
 
-    /// A majority of the nodes, with the leader among them, has ended: a restart, or a power failure.
+    /// Returns the cause if a majority that includes the leader exited, as in a cluster restart or
+    /// a power loss.
     fn diagnose_majority_exit(&self, old: &Leadership) -> Option<Cause> {
         let last_led_at = self.last_led_at()?;
         let exited_nodes: Vec<u16> =
@@ -60,7 +61,7 @@ impl<'a> LeaderChange<'a> {
             message += &format!("; node {} said: {reason}", error.node_id());
         }
 
-        // If the leader was the last to end, writes had stopped when it lost its quorum.
+        // If the leader was the last to exit, writes had already stopped when it lost its quorum.
         let leader_exited_at = self.stop_event(old.leader).map(|event| event.at);
         let quorum_lost_at = self.quorum_loss(old).map(|loss| loss.silence.start);
         let writes_stopped_at = leader_exited_at.into_iter().chain(quorum_lost_at).min();
@@ -68,7 +69,8 @@ impl<'a> LeaderChange<'a> {
         Some(Cause { code, node: None, message, writes_stopped_at })
     }
 
-    /// Whether the node's process ended between the old leader's last event and the new leader.
+    /// Whether the node's process exited between the old leader's last event and the new leader's
+    /// election.
     fn has_exited(&self, node: u16, old: &Leadership, last_led_at: i64) -> bool {
         let window = last_led_at..=self.ended_at();
         let events = self.timeline.node_events(node).iter();
@@ -81,8 +83,8 @@ impl<'a> LeaderChange<'a> {
         was_restarted || is_still_down
     }
 
-    /// The first event with which a node announced its end. It may lie in an earlier term, if the node
-    /// was still down at the old leader's last event.
+    /// The first event in which a node announced its exit. It may be from an earlier term, if the
+    /// node was still down at the old leader's last event.
     fn stop_event(&self, node: u16) -> Option<&'a TimedEvent<'a>> {
         let old = self.old?;
         let last_led_at = self.last_led_at()?;
@@ -95,7 +97,7 @@ impl<'a> LeaderChange<'a> {
         later_events.iter().find(|event| event.has_name("stopping") || event.has_name("stopped"))
     }
 
-    /// The node's `stop_event`, if that has an exit code other than 0.
+    /// The node's `stop_event`, if it has a non-zero exit code.
     fn fatal_error(&self, node: u16) -> Option<&'a TimedEvent<'a>> {
         self.stop_event(node).filter(|event| event.u64_detail("code").is_some_and(|code| code != 0))
     }
@@ -110,8 +112,8 @@ impl<'a> LeaderChange<'a> {
         }
     }
 
-    /// The leader's own events show that it ended or stood still, but no follower has missed it: it had
-    /// none, or all of them had failed.
+    /// Returns the cause if the leader's own events show that it exited or stalled, but no follower
+    /// noticed, because there were no followers or all had failed.
     fn diagnose_unnoticed_failure(&self, old: &Leadership) -> Option<Cause> {
         let last_led_at = self.last_led_at()?;
         let fault = self
@@ -124,7 +126,7 @@ impl<'a> LeaderChange<'a> {
         Some(Cause { writes_stopped_at, ..fault.to_leader_cause(old.leader, last_led_at) })
     }
 
-    /// The last resort: only the connections to the leader may show what happened to it.
+    /// The last resort: infers the cause from how the connections to the leader ended.
     fn diagnose_from_connections(&self, old: &Leadership) -> Cause {
         let leader = old.leader;
         let unknown_cause = || {
@@ -136,7 +138,7 @@ impl<'a> LeaderChange<'a> {
             events.iter().find(|event| event.has_name("leader_lost"))
         });
         let Some(last_loss) = losses.max_by_key(|loss| loss.at) else { return unknown_cause() };
-        // A leader that has recorded something since then hasn't ended.
+        // A leader that has recorded an event since then hasn't exited.
         let last_leader_event = self.timeline.node_events(leader).last();
         if last_leader_event.is_some_and(|event| event.at >= last_loss.at) {
             return unknown_cause();

@@ -1,6 +1,6 @@
-//! Describes a change of the leader, as data and in sentences.
+//! Describes a leader change, both as structured data and as sentences.
 //!
-//! An [`Election`] has four times, in milliseconds since 1970:
+//! An [`Election`] has four timestamps, all Unix times in milliseconds:
 //!
 //! ```text
 //! --- worked_until ------- lost_at ----------- at ------------- ready_at --->
@@ -22,10 +22,10 @@ use super::votes::Vote;
 /// How many lost elections get a sentence each. Further ones are counted.
 const MAX_LISTED_LOSERS: usize = 3;
 
-/// The setting of a clock is mentioned if it was at most this long before the election.
+/// A clock step is mentioned if it happened at most this long before the election.
 const CLOCK_STEP_WINDOW_MILLIS: i64 = 600_000;
 
-/// One change of the leader, or the loss of a leader without a successor so far.
+/// A leader change, or the loss of a leader that has no successor yet.
 #[derive(Serialize, Debug)]
 pub(super) struct Election {
     /// `at` as a timestamp.
@@ -39,12 +39,12 @@ pub(super) struct Election {
     votes: Vec<Vote>,
     /// How long clients' writes failed or waited. `None` if that is unknown, or ongoing.
     pub(super) writes_stopped_seconds: Option<Seconds>,
-    /// The whole election in words. The first sentence names the cause.
+    /// The human-readable description. The first sentence states the cause.
     pub(super) sentences: Vec<String>,
     /// When the new leader's term began. If there is none, when the old leader was lost.
     #[serde(skip)]
     pub(super) at: i64,
-    /// Until when the old leader is known to have worked.
+    /// The last time at which the old leader is known to have worked.
     #[serde(skip)]
     pub(super) worked_until: i64,
     /// When the old leader was lost.
@@ -65,7 +65,7 @@ impl LeaderChange<'_> {
             Some(new) => Some(candidacy_at.unwrap_or(new.elected_at)),
             None => known_lost_at,
         };
-        // If no event says when the leader was lost, that was after the last event of all.
+        // If no event shows when the leader was lost, the loss came after the last recorded event.
         let at = known_time.or_else(|| self.timeline.last_event_time()).unwrap_or_default();
         let lost_at = known_lost_at.unwrap_or(at);
         let votes = self.collect_votes(lost_at);
@@ -100,7 +100,7 @@ impl LeaderChange<'_> {
         }
     }
 
-    /// For how long writes stopped, if the events show both ends of that.
+    /// How long writes were unavailable, if the events show both the start and the end.
     fn downtime_millis(&self, cause: &Cause) -> Option<i64> {
         let stopped_at = cause.writes_stopped_at?;
         let resumed_at = self.new?.ready_at?;
@@ -114,8 +114,8 @@ impl LeaderChange<'_> {
     /// Whether the old leader was replaced before it had committed anything.
     fn old_leader_never_served(&self) -> bool {
         let Some(old) = self.old else { return false };
-        // The lack of `leader_ready` proves that only if its events are complete from its election to its
-        // replacement. A leader that was killed may not have stored its last ones.
+        // A missing `leader_ready` is proof only if the leader's events are complete from its
+        // election to its replacement. A killed leader may not have persisted its last events.
         let has_recorded_election = self.events_while_leading().any(|event| event.has_name("role"));
         let has_recorded_replacement = self
             .events_since_following(old.leader)
@@ -133,7 +133,7 @@ impl LeaderChange<'_> {
         }
     }
 
-    /// Why the new leader stood for election.
+    /// Describes why the new leader campaigned.
     fn describe_candidacy(&self) -> Option<String> {
         let winner = self.new?.leader;
         let old_leader = self.old?.leader;
@@ -190,14 +190,14 @@ impl LeaderChange<'_> {
     /// What delayed the election.
     fn describe_obstacles(&self, cause: &Cause, lost_at: i64) -> Vec<String> {
         let Some(obstacles) = self.obstacles(lost_at) else { return Vec::new() };
-        // The headline of such a cause has already said what was wrong with the followers.
+        // For these causes, the headline already describes the followers' faults.
         let cause_names_followers = cause.node.is_none() || cause.code == CauseCode::LostMajority;
         let mut sentences = if cause_names_followers { Vec::new() } else { obstacles.node_faults };
         sentences.extend(obstacles.network_faults);
         sentences
     }
 
-    /// A clock that was set causes no election, but it confuses a reader of the logs.
+    /// A clock step causes no election, but is mentioned because it makes the logs confusing.
     fn describe_clock_step(&self, node: u16, lost_at: i64) -> Option<String> {
         let step_event =
             self.events_since_old_term(node).iter().rfind(|event| event.has_name("clock_set"))?;
@@ -212,7 +212,7 @@ impl LeaderChange<'_> {
         ))
     }
 
-    /// What the change meant for clients.
+    /// Describes the impact on client writes.
     fn describe_downtime(&self, downtime_millis: Option<i64>) -> Option<String> {
         let Some(new) = self.new else { return Some(self.describe_outlook()) };
         match downtime_millis {

@@ -1,4 +1,4 @@
-//! What kept the other nodes from electing a leader, once the old one was lost.
+//! Explains what delayed the election of a new leader after the old one was lost.
 
 use super::formatting::{format_millis, format_nodes, to_sentence};
 use super::leader_change::LeaderChange;
@@ -6,11 +6,11 @@ use super::silence::REACTION_TIME_MILLIS;
 use super::time_span::TimeSpan;
 use super::timeline::is_majority;
 
-/// Sentences about what was wrong while there was no leader.
+/// Sentences that describe the faults during the leaderless period.
 pub(super) struct ElectionObstacles {
-    /// About single voters.
+    /// Faults of individual voters.
     pub(super) node_faults: Vec<String>,
-    /// About the connections between them.
+    /// Faults of the connections between voters.
     pub(super) network_faults: Vec<String>,
 }
 
@@ -27,9 +27,9 @@ impl LeaderChange<'_> {
         let mut other_voters = self.timeline.voters_at(self.ended_at());
         other_voters.retain(|node| *node != old.leader);
 
-        // A node that is down now seems to have ended at its last event. That may be its vote for
-        // the new leader, and then it was no obstacle. So only trouble in the first half of the
-        // time counts.
+        // A node that is down now appears to have exited at its last event. That event may be its
+        // vote for the new leader, in which case the node was no obstacle. So only faults in the
+        // first half of the period count.
         let first_half =
             TimeSpan { start: lost_at, end: lost_at + leaderless.duration_millis() / 2 };
         let mut node_faults = Vec::new();
@@ -49,16 +49,17 @@ impl LeaderChange<'_> {
         Some(ElectionObstacles { node_faults, network_faults })
     }
 
-    /// A sentence if a majority asked for votes for a long time, and got no answer: not even a refusal.
+    /// Returns a sentence if a majority requested votes for a long time without any response, not
+    /// even a rejection.
     fn describe_unanswered_requests(&self, other_voters: &[u16]) -> Option<String> {
         let requests =
             other_voters.iter().filter_map(|&node| Some((node, self.first_pre_vote_at(node)?)));
         let (pre_candidates, start_times): (Vec<u16>, Vec<i64>) = requests.unzip();
-        // The time in which all of them were asking: it begins when the last one has begun.
+        // The period in which all pre-candidates were campaigning, from when the last one started.
         let campaign_span =
             TimeSpan { start: start_times.into_iter().max()?, end: self.ended_at() };
 
-        // The answers just before the end are those that elected the new leader.
+        // Ignore the responses just before the end, which elected the new leader.
         let before_election = campaign_span.start..campaign_span.end - REACTION_TIME_MILLIS;
         let got_response = self.timeline.all_events().any(|event| {
             let is_response = event.has_name("vote_refused") || event.has_name("voted");
@@ -85,9 +86,10 @@ impl LeaderChange<'_> {
         }))
     }
 
-    /// When a node began to ask for pre-votes.
+    /// When a node first requested pre-votes.
     fn first_pre_vote_at(&self, node: u16) -> Option<i64> {
-        // While there is no leader, the sentence is about the present. A node that is down no longer asks.
+        // While there is no leader, the sentence describes the present, and a node that is down is
+        // no longer campaigning.
         if self.new.is_none() && !self.timeline.is_running(node) {
             return None;
         }
@@ -95,8 +97,8 @@ impl LeaderChange<'_> {
         events.iter().find(|event| event.is_role_change_to("pre_candidate")).map(|event| event.at)
     }
 
-    /// A sentence that says until when writes will fail. It is for a cluster that still has no
-    /// leader.
+    /// For a cluster that still has no leader, describes what must happen before writes succeed
+    /// again.
     pub(super) fn describe_outlook(&self) -> String {
         if let Some(advice) = self.timeline.advice_for_lost_majority() {
             return advice;

@@ -1,12 +1,13 @@
-//! Errors that come from a lack of file descriptors. Nodes of earlier versions blame their disk for them.
+//! Corrects error messages about file descriptor exhaustion, which earlier node versions blame on
+//! the disk.
 
-/// How the texts of `EMFILE` and `ENFILE` end, and the limit that each has reached.
+/// The message suffixes of `EMFILE` and `ENFILE`, each with the limit that was reached.
 const LIMITS: [(&str, &str); 2] = [
     ("(os error 24)", "its limit of open files (LimitNOFILE)"),
     ("(os error 23)", "the host's limit of open files (fs.file-max)"),
 ];
 
-/// A node's error, with the right advice if it has run out of descriptors.
+/// Replaces the advice in a node's error message if the node ran out of file descriptors.
 pub(super) fn correct_advice(error: &str) -> String {
     for (code, limit) in LIMITS {
         if let Some((prefix, _advice)) = error.split_once(code) {

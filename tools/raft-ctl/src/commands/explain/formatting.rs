@@ -1,28 +1,28 @@
-//! Formats times, durations and lists of nodes for sentences.
+//! Formats times, durations and node lists for the sentences that `explain` prints.
 
 use std::time::Duration;
 
 use raft_ctl_core::output;
 
-/// A time in the format of the log: `2026-11-23T13:05:17.204Z`.
+/// Formats a time as the log does: `2026-11-23T13:05:17.204Z`.
 pub(super) fn format_timestamp(at: i64) -> String {
     let since_epoch = Duration::from_millis(u64::try_from(at).unwrap_or_default());
     output::format_wall_time(u64::try_from(since_epoch.as_nanos()).unwrap_or(u64::MAX))
 }
 
-/// A time without its date: `13:05:17.204`.
+/// Formats a time without its date: `13:05:17.204`.
 pub(super) fn format_time_of_day(at: i64) -> String {
     let timestamp = format_timestamp(at);
     let time = timestamp.split_once('T').and_then(|(_date, time)| time.strip_suffix('Z'));
     time.unwrap_or(&timestamp).to_owned()
 }
 
-/// `400 ms`, `2.5 s`.
+/// Formats a duration: `400 ms`, `2.5 s`.
 pub(super) fn format_millis(millis: i64) -> String {
     output::format_duration(Duration::from_millis(u64::try_from(millis).unwrap_or_default()))
 }
 
-/// `node 2`, `nodes 2 and 3`.
+/// Formats node ids: `node 2`, `nodes 2 and 3`.
 pub(super) fn format_nodes(nodes: &[u16]) -> String {
     let ids: Vec<String> = nodes.iter().map(ToString::to_string).collect();
     match nodes.len() {
@@ -32,12 +32,12 @@ pub(super) fn format_nodes(nodes: &[u16]) -> String {
     }
 }
 
-/// `node 1, the leader,` as the subject of a sentence.
+/// Formats the leader as the subject of a sentence: `node 1, the leader,`.
 pub(super) fn format_leader(node: u16) -> String {
     format!("node {node}, the leader,")
 }
 
-/// `a, b and c`.
+/// Joins the parts as in `a, b and c`.
 pub(super) fn join_with_and(parts: &[String]) -> String {
     match parts {
         [] => String::new(),
@@ -46,7 +46,7 @@ pub(super) fn join_with_and(parts: &[String]) -> String {
     }
 }
 
-/// The text as a sentence: with a capital letter and a full stop.
+/// Capitalizes the text and appends a full stop.
 pub(super) fn to_sentence(text: &str) -> String {
     let mut chars = text.chars();
     match chars.next() {

@@ -1,12 +1,13 @@
-//! Leaders whose heartbeats come later than other nodes wait for them. That can happen because each host
-//! has its own raft.ini, and no node knows the settings of another one.
+//! Detects a leader whose heartbeat interval is at least as long as a follower's election timeout.
+//! That can happen because each host has its own raft.ini, and nodes don't know each other's
+//! settings.
 
 use super::formatting::{format_leader, format_millis, to_sentence};
 use super::timeline::{TimedEvent, Timeline};
 
 impl Timeline<'_> {
-    /// If the follower has missed the leader of this term, and their settings made that inevitable, this
-    /// returns the words that say so.
+    /// Returns a description if `follower` timed out on the leader of `term`, and their settings
+    /// made that inevitable.
     pub(super) fn heartbeat_mismatch(&self, follower: u16, term: u64) -> Option<String> {
         let last_in_term = |node: u16, name: &str| {
             self.node_events(node)

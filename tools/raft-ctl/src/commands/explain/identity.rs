@@ -1,8 +1,8 @@
-//! Who a node is: whether the process with a member's number still has that member's data.
+//! Determines whether the process that uses a member's node id still has that member's data.
 //!
-//! An emptied node has lost its events too, so the evidence comes from the members that refuse it. Causes
-//! describe the past and give no advice. Advice depends on the present: once a node has joined anew, its old
-//! directory is of no use.
+//! A wiped node has lost its events too, so the evidence comes from the members that reject its
+//! connections. Causes describe the past and give no advice. Advice depends on the current state:
+//! once a node has rejoined as a new member, its old directory is useless.
 
 use raft_server::identity::HAS_LOST_STATE;
 
@@ -13,18 +13,20 @@ use super::leader_change::LeaderChange;
 use super::time_span::{ONGOING, TimeSpan};
 use super::timeline::{TimedEvent, Timeline, is_majority};
 
-/// How a member's refusal of an emptied node begins, on an incoming and on an outgoing connection.
+/// The prefixes of a member's reason for rejecting a wiped node, on an inbound and on an outbound
+/// connection.
 const WIPED_REJECTION_PREFIXES: [&str; 2] =
     ["refused, wiped:", "this node refuses the other one, wiped:"];
 
-/// The events in which a node tells what it has found out about an identity, and what to do.
+/// The events in which a node reports an identity problem, along with advice.
 const IDENTITY_EVENTS: [&str; 4] =
     ["entries_set_aside", "regressed", "second_claimant", "other_cluster"];
 
-/// Part of the refusal of an emptied node that applies with `AutoJoin`.
+/// Appears in the rejection of a wiped node that has requested to join with `AutoJoin`.
 const JOIN_PENDING_MARKER: &str = "waits to be added";
 
-/// A member has accepted a node, or refused it as empty or as an older copy.
+/// A connection attempt in which a member accepted a node, or rejected it as wiped or as an older
+/// copy.
 #[derive(Clone, Copy)]
 struct HandshakeOutcome<'a> {
     at: i64,
@@ -36,9 +38,9 @@ fn reports_state_loss(node: u16, rejection: &str) -> bool {
 }
 
 impl<'a> Timeline<'a> {
-    /// The contacts of `observer` with `node`, in their order.
+    /// The handshakes of `observer` with `node`, oldest first.
     fn handshakes(&self, observer: u16, node: u16) -> impl Iterator<Item = HandshakeOutcome<'a>> {
-        // Empty nodes accept each other. They have no term.
+        // Ignore events without a term: nodes without data accept each other.
         let member_events = self.node_events(observer).iter().filter(|event| event.term() > 0);
         member_events.filter_map(move |event| self.handshake_from_event(event, node))
     }
@@ -54,7 +56,7 @@ impl<'a> Timeline<'a> {
         }
         let reason = event.drop_reason(node)?;
         let is_wiped = WIPED_REJECTION_PREFIXES.iter().any(|prefix| reason.starts_with(prefix));
-        // If the member itself was running, the refusal concerns a second process with its number.
+        // If the member itself was running, the rejection concerns a second process with its id.
         let lacks_data =
             (is_wiped || reports_state_loss(node, reason)) && !self.ran_with_data(node, at);
         lacks_data.then_some(HandshakeOutcome { at, rejection: Some(reason) })
@@ -71,7 +73,7 @@ impl<'a> Timeline<'a> {
             && self.process_exit(node, TimeSpan::instant(at)).is_none()
     }
 
-    /// The reason for which the members refused `node` as empty at this time, if they did.
+    /// The reason why the members were rejecting `node` for lost data at time `at`, if they were.
     fn rejection_at(&self, node: u16, at: i64) -> Option<&'a str> {
         if self.ran_with_data(node, at) {
             return None;
@@ -81,7 +83,8 @@ impl<'a> Timeline<'a> {
         earlier.max_by_key(|handshake| handshake.at)?.rejection
     }
 
-    /// When a node that was lost came back empty. A witness that has accepted it in between doesn't count.
+    /// When a lost node returned without its data. An observer that accepted it in between doesn't
+    /// count.
     fn returned_wiped_at(&self, node: u16, lost_at: i64) -> Option<i64> {
         let first_handshake =
             |observer| self.handshakes(observer, node).find(|handshake| handshake.at > lost_at);
@@ -95,7 +98,7 @@ impl<'a> Timeline<'a> {
         self.rejection_at(node, ONGOING).is_some()
     }
 
-    /// What to do if so many voters lack their data that the others are no majority.
+    /// Returns advice if the voters that still have their data aren't a majority.
     pub(super) fn advice_for_lost_majority(&self) -> Option<String> {
         let voters = self.voters_at(ONGOING);
         let (wiped, intact): (Vec<u16>, Vec<u16>) =
@@ -113,7 +116,8 @@ impl<'a> Timeline<'a> {
         ))
     }
 
-    /// What to do about each voter that lacks its data now, while the others are a majority.
+    /// Returns advice for each voter that currently lacks its data, provided that the remaining
+    /// voters are a majority.
     pub(super) fn identity_warnings(&self) -> Vec<String> {
         if self.advice_for_lost_majority().is_some() {
             return Vec::new();
@@ -122,7 +126,8 @@ impl<'a> Timeline<'a> {
         voters.filter_map(|node| self.advice_for_node(node)).collect()
     }
 
-    /// The latest finding of each kind. It may be settled by now, so only its first sentence is told.
+    /// Describes the latest identity event of each kind. The problem may be resolved by now, so
+    /// only the first sentence is quoted.
     pub(super) fn describe_identity_events(&self) -> impl Iterator<Item = String> {
         IDENTITY_EVENTS.into_iter().filter_map(|name| {
             let event = self
@@ -160,7 +165,7 @@ impl<'a> Timeline<'a> {
 }
 
 impl LeaderChange<'_> {
-    /// The leader, which was lost at this time, didn't come back as the member that it was.
+    /// Returns the cause if the leader, lost at `lost_at`, came back without its data.
     pub(super) fn identity_cause(&self, leader: u16, lost_at: i64) -> Option<Cause> {
         let returned_at = format_time_of_day(self.timeline.returned_wiped_at(leader, lost_at)?);
         let mut message = format!(
@@ -173,7 +178,7 @@ impl LeaderChange<'_> {
         Some(Cause::for_node(CauseCode::Wiped, leader, message))
     }
 
-    /// A follower was silent because it was no longer the member that the leader knew.
+    /// Returns the condition if a follower was silent because it had lost its data.
     pub(super) fn identity_condition(
         &self,
         follower: u16,

@@ -1,4 +1,4 @@
-//! Which node led in which term, and the changes from one leader to the next.
+//! Reconstructs the leader of each term, and the changes from one leader to the next.
 
 use std::collections::BTreeMap;
 
@@ -10,14 +10,14 @@ use super::timeline::{TimedEvent, Timeline};
 pub(super) struct Leadership {
     pub(super) term: u64,
     pub(super) leader: u16,
-    /// When the leader was elected. If its events are missing, the earliest time at which it is known to
-    /// have led.
+    /// When the leader was elected. If its events are missing, this is the earliest time at which
+    /// it is known to have been the leader.
     pub(super) elected_at: i64,
-    /// When it had committed its first entry, and could serve writes.
+    /// When the leader had committed its first entry, and could serve writes.
     pub(super) ready_at: Option<i64>,
 }
 
-/// The way from one leader to the next. Other files of this module add methods to it.
+/// The transition from one leader to the next. Sibling modules add further methods.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LeaderChange<'a> {
     pub(super) timeline: &'a Timeline<'a>,
@@ -27,30 +27,30 @@ pub(super) struct LeaderChange<'a> {
     pub(super) new: Option<Leadership>,
 }
 
-/// When and why a node stood for election.
+/// When and why a node campaigned.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Candidacy<'a> {
     pub(super) node: u16,
-    /// When it became a candidate, or a pre-candidate if it has got no further.
+    /// When the node became a candidate, or a pre-candidate if it got no further.
     pub(super) at: i64,
     reason: &'a str,
 }
 
 impl Candidacy<'_> {
-    /// Whether the old leader has told the node to stand.
+    /// Whether the campaign was triggered by a leadership transfer.
     pub(super) fn is_by_transfer(&self) -> bool {
         self.reason == "the leader transfers leadership"
     }
 }
 
-/// All leaderships that the events show, in the order of their terms.
+/// All leaderships that the events show, ordered by term.
 pub(super) fn find_leaderships(timeline: &Timeline<'_>) -> Vec<Leadership> {
     let mut by_term: BTreeMap<u64, Leadership> = BTreeMap::new();
     for inferred in timeline.all_events().filter_map(infer_leadership) {
         let merged = by_term.entry(inferred.term).or_insert(inferred);
         merged.elected_at = merged.elected_at.min(inferred.elected_at);
     }
-    // A leader's own events override what the others imply.
+    // A leader's own events override what was inferred from other nodes.
     for event in timeline.all_events().filter(|event| event.role() == "leader") {
         let Some(leadership) = by_term.get_mut(&event.term()) else { continue };
         if event.has_name("role") {
@@ -80,7 +80,7 @@ fn infer_leadership(event: &TimedEvent<'_>) -> Option<Leadership> {
     Some(Leadership { term: event.term(), leader, elected_at: led_at, ready_at: None })
 }
 
-/// All changes of the leader, in their order.
+/// All leader changes, oldest first.
 pub(super) fn find_leader_changes<'a>(timeline: &'a Timeline<'a>) -> Vec<LeaderChange<'a>> {
     let mut changes = Vec::new();
     let mut latest = None;
@@ -91,7 +91,8 @@ pub(super) fn find_leader_changes<'a>(timeline: &'a Timeline<'a>) -> Vec<LeaderC
     if latest.is_some_and(|latest| is_leader_lost(timeline, &latest)) {
         changes.push(LeaderChange { timeline, old: latest, new: None });
     }
-    // Unless the events reach back to the bootstrap, they don't show how the first leader came to lead.
+    // Unless the events reach back to the bootstrap, they don't show how the first leader was
+    // elected.
     let has_bootstrap = timeline.all_events().any(|event| event.has_name("founding"));
     if !changes.is_empty() && !has_bootstrap {
         changes.remove(0);
@@ -102,7 +103,8 @@ pub(super) fn find_leader_changes<'a>(timeline: &'a Timeline<'a>) -> Vec<LeaderC
 /// Whether the latest leader has been lost, as far as the nodes know.
 fn is_leader_lost(timeline: &Timeline<'_>, latest: &Leadership) -> bool {
     let leader_events = timeline.node_events(latest.leader);
-    // With only the directory of a follower, and no node to ask, nothing shows whether the leader runs.
+    // With only a follower's directory and no node to query, nothing shows whether the leader is
+    // running.
     let has_evidence = !leader_events.is_empty()
         || !timeline.missing().is_empty()
         || timeline.nodes().any(|node| timeline.is_running(node));
@@ -127,14 +129,14 @@ fn has_stepped_down(events: &[TimedEvent<'_>]) -> bool {
     })
 }
 
-/// Whether a node hasn't led since its last start. An emptied one has no earlier events.
+/// Whether a node hasn't been the leader since its last start. A wiped node has no earlier events.
 fn has_restarted(events: &[TimedEvent<'_>]) -> bool {
     let last_relevant =
         events.iter().rfind(|event| event.has_name("node_started") || event.role() == "leader");
     last_relevant.is_some_and(|event| event.has_name("node_started"))
 }
 
-/// Whether, by its last word on that, a node follows the leader of this term or a later one.
+/// Whether a node's latest events show that it follows the leader of `term` or of a later term.
 fn follows_leader_since_term(events: &[TimedEvent<'_>], term: u64) -> bool {
     let last_relevant =
         events.iter().rfind(|event| matches!(event.name(), "leader" | "leader_lost" | "stopped"));
@@ -147,7 +149,7 @@ impl<'a> LeaderChange<'a> {
         self.new.map_or(ONGOING, |new| new.elected_at)
     }
 
-    /// Whether a term is later than the old leader's, and not later than the new one's.
+    /// Whether `old.term < term <= new.term`. An absent leader imposes no bound.
     pub(super) fn covers_term(&self, term: u64) -> bool {
         self.old.is_none_or(|old| term > old.term) && self.new.is_none_or(|new| term <= new.term)
     }
@@ -168,7 +170,7 @@ impl<'a> LeaderChange<'a> {
         last.map_or(events, |last| &events[..=last])
     }
 
-    /// The same, without the events before the old leader's term.
+    /// Like `events_until_new_leader`, but without the events before the old leader's term.
     pub(super) fn events_since_old_term(&self, node: u16) -> &'a [TimedEvent<'a>] {
         let events = self.events_until_new_leader(node);
         let first =
@@ -176,8 +178,8 @@ impl<'a> LeaderChange<'a> {
         &events[first.unwrap_or(0)..]
     }
 
-    /// Those of these events that came after the node last began to follow the old leader. Earlier ones
-    /// may report trouble from which the cluster had recovered.
+    /// Like `events_since_old_term`, but only the events after the node last started following the
+    /// old leader. Earlier events may report faults from which the cluster had recovered.
     pub(super) fn events_since_following(&self, node: u16) -> &'a [TimedEvent<'a>] {
         let events = self.events_since_old_term(node);
         let last_follow_index = self.old.and_then(|old| {
@@ -186,7 +188,7 @@ impl<'a> LeaderChange<'a> {
         &events[last_follow_index.map_or(0, |index| index + 1)..]
     }
 
-    /// The events of the old leader while it led.
+    /// The events that the old leader recorded as the leader of its term.
     pub(super) fn events_while_leading(&self) -> impl Iterator<Item = &TimedEvent<'_>> {
         self.old.into_iter().flat_map(|old| {
             let leader_events = self.timeline.node_events(old.leader).iter();
@@ -194,7 +196,7 @@ impl<'a> LeaderChange<'a> {
         })
     }
 
-    /// The time of the old leader's last event while it led.
+    /// The time of the old leader's last event as the leader.
     pub(super) fn last_led_at(&self) -> Option<i64> {
         self.events_while_leading().last().map(|event| event.at)
     }
@@ -220,7 +222,7 @@ impl<'a> LeaderChange<'a> {
                 .iter()
                 .rposition(|event| event.role() == "candidate" && event.term() == new.term)?,
             None => role_changes.iter().position(|event| match event.role() {
-                // A pre-candidate asks about the next term, without entering it.
+                // A pre-candidate requests pre-votes for the next term, without entering it.
                 "pre_candidate" => self.covers_term(event.term() + 1),
                 "candidate" => self.covers_term(event.term()),
                 _ => false,
@@ -228,7 +230,7 @@ impl<'a> LeaderChange<'a> {
         };
         let campaign_event = role_changes[index];
         let mut reason = campaign_event.str_detail("reason");
-        // In that case, the true reason is that of the pre-vote.
+        // After a pre-vote, the underlying reason is the one recorded for the pre-vote.
         if reason == "won the pre-vote"
             && let Some(previous) = role_changes[..index].last()
             && previous.role() == "pre_candidate"

@@ -1,42 +1,45 @@
-//! What the events show about the connections between two nodes.
+//! Reconstructs connection failures between pairs of nodes from their events.
 
 use super::formatting::format_time_of_day;
 use super::time_span::{ONGOING, TimeSpan};
 use super::timeline::{TimedEvent, Timeline};
 
-/// Reasons for which a node ends a connection although nothing is wrong with it.
+/// Reasons for which a node closes a healthy connection.
 const BENIGN_DROP_REASONS: [&str; 2] =
     ["a newer connection to the same node replaces it", "the certificates were loaded again"];
 
-/// How long connections must fail to count as a [`LinkFailure`]. Nodes reconnect sooner after a mere hiccup.
+/// How long connections must fail to count as a [`LinkFailure`]. After a transient error, nodes
+/// reconnect sooner.
 const MIN_LINK_FAILURE_MILLIS: i64 = 1000;
 
-/// One node's view: a time in which its connections to a peer ended or failed, and none was made.
+/// A period in which, from one node's point of view, connections to a peer were dropped or failed,
+/// and none was established.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Disconnection<'a> {
     pub(super) span: TimeSpan,
     /// Why the last attempt failed.
     reason: &'a str,
-    /// Whether the peer's host ever said that nothing listens at the port.
+    /// Whether any attempt failed with "connection refused".
     pub(super) was_port_closed: bool,
 }
 
-/// A time in which each of two nodes had a [`Disconnection`] from the other. Both were running, since
-/// both recorded it, so the link between them was at fault.
+/// A period in which each of two nodes had a [`Disconnection`] from the other. Both were running,
+/// since both recorded it, so the link between them was at fault.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LinkFailure<'a> {
     pub(super) span: TimeSpan,
-    /// The reason that the first node gives.
+    /// The reason that the first node recorded.
     reason: &'a str,
 }
 
 impl<'a> TimedEvent<'a> {
-    /// Whether the event says that a connection to `peer` was made.
+    /// Whether the event reports an established connection to `peer`.
     pub(super) fn is_connection_to(&self, peer: u16) -> bool {
         self.has_name("connected") && self.has_peer(peer)
     }
 
-    /// Why a connection to `peer` ended or failed, if the event reports that, and it isn't harmless.
+    /// The reason if the event reports a dropped or failed connection to `peer`, unless the reason
+    /// is benign.
     pub(super) fn drop_reason(&self, peer: u16) -> Option<&'a str> {
         if !self.has_name("connection_dropped") || !self.has_peer(peer) {
             return None;
@@ -45,27 +48,27 @@ impl<'a> TimedEvent<'a> {
         if BENIGN_DROP_REASONS.contains(&reason) { None } else { Some(reason) }
     }
 
-    /// Whether the event says that nothing listens at the port of `peer`.
+    /// Whether the event reports that nothing listens on the port of `peer`.
     pub(super) fn reports_closed_port(&self, peer: u16) -> bool {
         self.drop_reason(peer).is_some_and(|reason| reason.starts_with("Connection refused"))
     }
 }
 
 impl<'a> Timeline<'a> {
-    /// The times in which the connections of `node` to `peer` failed, in their order.
+    /// The periods in which the connections from `node` to `peer` failed, oldest first.
     pub(super) fn disconnections(&self, node: u16, peer: u16) -> Vec<Disconnection<'a>> {
         let mut disconnections = Vec::new();
         let mut current: Option<Disconnection<'a>> = None;
         let mut previous_event_at = 0;
         for event in self.node_events(node) {
             if event.has_name("node_started") {
-                // The node knows nothing about the time in which it was down itself.
+                // The node knows nothing about its own downtime.
                 disconnections
                     .extend(current.take().map(|ongoing| ongoing.with_end(previous_event_at)));
             } else if event.is_connection_to(peer) {
                 disconnections.extend(current.take().map(|ongoing| ongoing.with_end(event.at)));
             } else if let Some(reason) = event.drop_reason(peer)
-                // Before the first term, the cluster is still being set up.
+                // Before the first term, the cluster is still bootstrapping.
                 && event.term() > 0
             {
                 let span = TimeSpan::ongoing_since(event.at);
@@ -76,14 +79,14 @@ impl<'a> Timeline<'a> {
             }
             previous_event_at = event.at;
         }
-        // If the node doesn't answer now, its last event is the last that is known of its
-        // connections.
+        // If the node doesn't respond now, the state of its connections is known only up to its
+        // last event.
         let known_until = if self.is_running(node) { ONGOING } else { previous_event_at };
         disconnections.extend(current.map(|ongoing| ongoing.with_end(known_until)));
         disconnections
     }
 
-    /// The times in which the disconnections of both nodes from each other overlap for long enough.
+    /// The periods in which both nodes' disconnections from each other overlap for long enough.
     pub(super) fn link_failures(&self, first: u16, second: u16) -> Vec<LinkFailure<'a>> {
         let seen_by_second = self.disconnections(second, first);
         let mut failures = Vec::new();
@@ -99,7 +102,7 @@ impl<'a> Timeline<'a> {
         failures
     }
 
-    /// A sentence for each pair of these nodes whose link was cut at some time of this span.
+    /// A sentence for each pair of `nodes` whose link failed during `period`.
     pub(super) fn describe_link_failures(&self, nodes: &[u16], period: TimeSpan) -> Vec<String> {
         let mut sentences = Vec::new();
         for &first in nodes {
@@ -112,7 +115,8 @@ impl<'a> Timeline<'a> {
         sentences
     }
 
-    /// Quotes the first complaint of either node about a certificate, if that kept them apart in this span.
+    /// Quotes the first certificate error of either node, if it kept them disconnected during
+    /// `period`.
     pub(super) fn describe_certificate_error(
         &self,
         first: u16,
@@ -133,8 +137,8 @@ impl<'a> Timeline<'a> {
         ))
     }
 
-    /// The first event in which `node` blames a certificate for its last disconnection from `peer` in
-    /// this span.
+    /// The first event in which `node` blames a certificate for its last disconnection from `peer`
+    /// during `period`.
     fn certificate_error_event(
         &self,
         node: u16,
@@ -147,7 +151,8 @@ impl<'a> Timeline<'a> {
         self.node_events(node)
             .iter()
             .filter(|event| window.contains(&event.at))
-            // If the peer had ended first, that is the cause, even if it came back with a bad certificate.
+            // If the peer exited first, that is the cause, even if it came back with a bad
+            // certificate.
             .take_while(|event| !event.reports_closed_port(peer))
             .find(|event| {
                 event.drop_reason(peer).is_some_and(|reason| reason.contains("certificate"))
@@ -162,7 +167,7 @@ impl Disconnection<'_> {
     }
 }
 
-/// Describes the last of these cuts, and counts the others.
+/// Describes the last failure, and mentions the total count.
 fn describe_pair_failures(first: u16, second: u16, failures: &[LinkFailure<'_>]) -> Option<String> {
     let LinkFailure { span, reason } = failures.last()?;
     let from = format_time_of_day(span.start);

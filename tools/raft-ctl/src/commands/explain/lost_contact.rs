@@ -1,13 +1,13 @@
-//! Why the leader and its followers no longer heard each other.
+//! Diagnoses why the leader and its followers lost contact.
 //!
-//! `diagnosis.rs` asks for two causes, depending on which side has noticed the silence:
+//! `diagnosis.rs` uses two entry points, depending on which side noticed the silence:
 //!
-//! - `leader_lost_quorum`: the leader heard no majority, and stepped down.
-//! - `leader_fell_silent`: a follower didn't hear the leader, and gave up on it.
+//! - `diagnose_quorum_loss`: the leader got no responses from a majority, and stepped down.
+//! - `diagnose_leader_silence`: a follower received nothing from the leader, and gave up on it.
 //!
-//! Both look for a node that was *inactive* during the silence: its process had ended, or
-//! *stood still* (it existed, but its event loop answered nobody). Then they look for refused
-//! certificates. The network is blamed last, since no event can prove its fault.
+//! Both first look for a node that was *inactive* during the silence: its process had exited, or
+//! its event loop was stalled. Then they look for rejected certificates. The network is blamed
+//! last, since no event can prove that it was at fault.
 
 use super::cause::{Cause, CauseCode};
 use super::condition::{NodeCondition, describe_conditions};
@@ -18,14 +18,15 @@ use super::node_fault::NodeFault;
 use super::silence::{LeaderSilence, REACTION_TIME_MILLIS};
 use super::time_span::TimeSpan;
 
-/// An old leader that hears the new one within this time can receive, even if the silence was shorter.
+/// An old leader that learns of the new leader within this time is considered able to receive, even
+/// if the silence was shorter.
 const MIN_RECEIVE_WINDOW_MILLIS: i64 = 1000;
 
-/// What a leader has recorded when it stepped down because no majority answered it.
+/// The details that a leader recorded when it stepped down because no majority responded.
 pub(super) struct QuorumLoss {
-    /// From when it last heard a majority until it stepped down.
+    /// From the leader's last contact with a majority until it stepped down.
     pub(super) silence: TimeSpan,
-    /// The voters that didn't answer.
+    /// The voters that didn't respond.
     silent_nodes: Vec<u16>,
 }
 
@@ -42,8 +43,8 @@ impl LeaderChange<'_> {
         Some(QuorumLoss { silence, silent_nodes })
     }
 
-    /// The leader has stepped down because no majority answered it. That may be its own fault, that of
-    /// its followers, or that of the network.
+    /// Returns the cause if the leader stepped down because no majority responded. The fault may
+    /// lie with the leader, its followers or the network.
     pub(super) fn diagnose_quorum_loss(&self, old: &Leadership) -> Option<Cause> {
         let leader = old.leader;
         let QuorumLoss { silence, silent_nodes } = self.quorum_loss(old)?;
@@ -78,8 +79,8 @@ impl LeaderChange<'_> {
         )
     }
 
-    /// The leader lost its quorum, although no event shows trouble at it or at these silent
-    /// followers.
+    /// The cause of a quorum loss where no event shows a fault at the leader or at the silent
+    /// `followers`.
     fn cause_between_healthy_nodes(
         &self,
         leader: u16,
@@ -96,7 +97,7 @@ impl LeaderChange<'_> {
         self.network_cause(leader, followers, silence)
     }
 
-    /// `None` if the follower was alive, and no event shows trouble.
+    /// Why a follower was silent, or `None` if it was alive and no event shows a fault.
     fn silent_follower_condition(
         &self,
         follower: u16,
@@ -118,7 +119,7 @@ impl LeaderChange<'_> {
         if was_alive { None } else { Some(NodeCondition::IsUnreachable) }
     }
 
-    /// The followers have heard nothing from the leader.
+    /// Returns the cause if a follower stopped receiving messages from the leader.
     pub(super) fn diagnose_leader_silence(&self, old: &Leadership) -> Option<Cause> {
         let silence = self.best_silence()?;
         let cause = self.silent_leader_cause(old.leader, &silence);
@@ -141,7 +142,7 @@ impl LeaderChange<'_> {
             return cause;
         }
         let departure = self.departure(leader, span);
-        // Its disk isn't considered: a leader with a slow or full disk still sends heartbeats.
+        // Disk faults aren't considered: a leader with a slow or full disk still sends heartbeats.
         if let Some(fault) = self.timeline.inactivity_fault(leader, span) {
             return self.reconcile_fault_and_departure(&fault, leader, departure, silence);
         }
@@ -164,9 +165,9 @@ impl LeaderChange<'_> {
         }
     }
 
-    /// Combines `fault`, which the leader's own events show, with `departure`, which the other
-    /// nodes saw. A leader whose events just break off counts as `Killed`, and then the others may
-    /// know better.
+    /// Combines `fault`, from the leader's own events, with `departure`, which its peers observed.
+    /// A leader whose events simply stop counts as `Killed`, in which case the peers may have
+    /// better evidence.
     fn reconcile_fault_and_departure(
         &self,
         fault: &NodeFault<'_>,
@@ -175,11 +176,13 @@ impl LeaderChange<'_> {
         silence: &LeaderSilence,
     ) -> Cause {
         match (fault, departure) {
-            // The leader told the others that it was ending, but didn't store its last events.
+            // The leader notified its peers that it was exiting, but didn't persist its last
+            // events.
             (NodeFault::Killed { .. }, DepartureKind::Stopped | DepartureKind::Failed) => {
                 departure.to_cause(leader)
             }
-            // Only its closed port suggests that it has ended, and that may be another host's.
+            // Only the closed port suggests that the leader exited, and the port may be another
+            // host's.
             (NodeFault::Killed { restarted_at: None }, DepartureKind::Vanished) => {
                 departure.to_cause(leader)
             }
@@ -198,7 +201,8 @@ impl LeaderChange<'_> {
         }
     }
 
-    /// The leader had this trouble. If most nodes stood still together with it, the cause names them all.
+    /// The cause for a leader with this fault. If a majority stalled at the same time, the cause
+    /// lists all stalled nodes.
     fn inactive_leader_cause(&self, leader: u16, fault: &NodeFault<'_>, period: TimeSpan) -> Cause {
         let cause = fault.to_leader_cause(leader, period.start);
         if !fault.is_stall() {
@@ -211,7 +215,7 @@ impl LeaderChange<'_> {
         Cause { node: None, message, ..cause }
     }
 
-    /// The leader and a follower didn't accept each other's certificates.
+    /// Returns the cause if a certificate error disconnected the leader and `follower`.
     pub(super) fn certificate_cause(
         &self,
         leader: u16,
@@ -230,10 +234,11 @@ impl LeaderChange<'_> {
         )
     }
 
-    /// No event shows that anything was wrong with the leader. `followers` are the nodes that didn't
-    /// hear it, or that it didn't hear. The network is blamed only if all of them were provably active.
+    /// The fallback if no event shows a fault at the leader. `followers` are the nodes that lost
+    /// contact with it, in either direction. The network is blamed only if all nodes involved were
+    /// provably active.
     fn network_cause(&self, leader: u16, followers: &[u16], silence: TimeSpan) -> Cause {
-        // An active leader notices that nobody answers, and records that, before it is replaced.
+        // An active leader notices and records the lack of responses before it is replaced.
         let window = silence.end_of_first_third()..=self.ended_at() + REACTION_TIME_MILLIS;
         let leader_was_active =
             self.timeline.node_events(leader).iter().any(|event| window.contains(&event.at));
@@ -265,7 +270,8 @@ impl LeaderChange<'_> {
         Cause::for_node(CauseCode::Network, leader, message).with_writes_stopped_at(silence.start)
     }
 
-    /// Whether the old leader soon heard the new one, while the new one didn't hear the old one.
+    /// Detects a one-way partition: the old leader soon learned of the new leader, while the new
+    /// leader received nothing from the old one.
     fn could_only_receive(&self, old_leader: u16, silence: TimeSpan) -> bool {
         let Some(new) = self.new.filter(|new| new.leader != old_leader) else { return false };
         let events_in_new_term =
@@ -283,7 +289,7 @@ impl LeaderChange<'_> {
     }
 }
 
-/// The followers took the leader for ended, but it has recorded later events.
+/// The cause if the followers presumed the leader dead, although it recorded later events.
 fn port_refused_cause(leader: u16, silence: TimeSpan) -> Cause {
     let message = format!(
         "{} kept running, but its port refused connections, as when a firewall rejects them, a \

@@ -1,4 +1,5 @@
-//! Times in which the leader refused new data, because a member had no memory for more.
+//! Finds the periods in which the leader rejected new data because a member had reached its memory
+//! limit.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +12,7 @@ use super::time_span::TimeSpan;
 use super::timeline::Timeline;
 use super::write_pause::WritePause;
 
-/// A time in which the memory of at least one node was full.
+/// A period in which at least one node was at its memory limit.
 struct MemoryShortage {
     span: TimeSpan,
     /// The term in which it began.
@@ -19,8 +20,8 @@ struct MemoryShortage {
     nodes: BTreeSet<u16>,
 }
 
-/// All such times that haven't ended before `start`. An election doesn't end one, since the next leader
-/// refuses data as well.
+/// Returns the pauses due to the memory limit that didn't end before `start`. An election doesn't
+/// end such a pause, since the next leader rejects new data too.
 pub(super) fn find_pauses(timeline: &Timeline<'_>, start: i64) -> Vec<WritePause> {
     // All nodes have the same data, so most of them reach their limits together. That is one incident.
     let mut merged: Vec<MemoryShortage> = Vec::new();
@@ -37,7 +38,7 @@ pub(super) fn find_pauses(timeline: &Timeline<'_>, start: i64) -> Vec<WritePause
     merged.iter().map(|shortage| shortage.to_pause(timeline)).collect()
 }
 
-/// In the order in which they began.
+/// The shortages of the individual nodes, sorted by start time.
 fn per_node_shortages(timeline: &Timeline<'_>) -> Vec<MemoryShortage> {
     let mut shortages = Vec::new();
     for node in timeline.nodes() {
@@ -63,8 +64,8 @@ impl MemoryShortage {
         let nodes: Vec<u16> = self.nodes.iter().copied().collect();
         let names = format_nodes(&nodes);
         let time = format_timestamp(self.span.start);
-        // A node reports room only when there is plenty, so writes may have resumed earlier. The words
-        // are cautious for that reason.
+        // A node reports recovery only once plenty of memory is free, so writes may have resumed
+        // earlier. Hence the cautious wording.
         let (message, sentences) = match self.span.final_duration_millis().map(format_millis) {
             Some(length) => {
                 let message = format!("{names} had no memory for more data");

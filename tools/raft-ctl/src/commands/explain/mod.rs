@@ -1,18 +1,19 @@
-//! `explain`: why there was an election, and for how long writes stopped.
+//! `explain`: diagnose why there was an election, and how long writes were unavailable.
 //!
-//! [`Timeline`] puts the recorded events of all nodes on one clock. All times in this module are
-//! milliseconds since 1970 by that clock, and all durations are milliseconds. Two kinds of [`Incident`]
-//! are found in it:
+//! [`Timeline`] puts the recorded events of all nodes on a common clock. Throughout this module,
+//! times are Unix times in milliseconds on that clock, and durations are milliseconds. The timeline
+//! is searched for two kinds of [`Incident`]:
 //!
-//! - An [`Election`] for each change of the leader (`leader_change.rs`). `diagnosis.rs` finds its cause, with the
-//!   help of `transfer.rs`, `lost_contact.rs`, `silence.rs` and `departure.rs`. `election.rs`, `votes.rs` and
-//!   `election_delay.rs` describe its course.
-//! - A [`WritePause`] of writes under one leader: because of the leader itself (`write_pause.rs`), its followers
-//!   (`commit_stall.rs`), slow scripts (`slow_execution.rs`), full memory (`memory_limit.rs`), or too many clients
-//!   (`connection_limit.rs`).
+//! - An [`Election`] for each leader change (`leader_change.rs`). `diagnosis.rs` finds its cause,
+//!   using `transfer.rs`, `lost_contact.rs`, `silence.rs` and `departure.rs`. `election.rs`,
+//!   `votes.rs` and `election_delay.rs` describe how it went.
+//! - A [`WritePause`] without a leader change, caused by the leader itself (`write_pause.rs`), its
+//!   followers (`commit_stall.rs`), slow scripts (`slow_execution.rs`), the memory limit
+//!   (`memory_limit.rs`) or the connection limit (`connection_limit.rs`).
 //!
-//! Both ask `node_fault.rs` what was wrong with a node, and `links.rs` what was wrong between two.
-//! `identity.rs` knows whether a node still has the data of the member with its number.
+//! Both use `node_fault.rs` for the faults of a single node, and `links.rs` for faults between two
+//! nodes. `identity.rs` determines whether a node still has the data of the member whose id it
+//! uses.
 
 mod cause;
 mod clock_skew;
@@ -73,18 +74,18 @@ struct ExplainJson<'a> {
     remarks: &'a [String],
 }
 
-/// A time in which writes stopped.
+/// A period in which writes were unavailable.
 #[derive(Serialize, Debug)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 enum Incident {
     /// The leader changed, or was lost.
     Election(Election),
-    /// The leader stayed.
+    /// The leader didn't change.
     Pause(WritePause),
 }
 
 impl Incident {
-    /// The time that its text names, and by which incidents are sorted.
+    /// The time that appears in the incident's description, and by which incidents are sorted.
     fn reported_time(&self) -> i64 {
         match self {
             Incident::Election(election) => election.at,
@@ -108,7 +109,7 @@ impl Incident {
         }
     }
 
-    /// For how long writes stopped; 0 if that isn't known.
+    /// How long writes were unavailable, or 0 if that is unknown.
     fn downtime_millis(&self) -> i64 {
         let downtime = match self {
             Incident::Election(election) => election.writes_stopped_seconds,
@@ -135,9 +136,9 @@ impl Incident {
 /// Which incidents to explain.
 #[derive(Clone, Copy)]
 enum IncidentScope {
-    /// The last change of the leader, and the pauses after it.
+    /// The last leader change, and the write pauses after it.
     Latest,
-    /// The change of the leader that includes this term.
+    /// The leader change that covers this term.
     Term(u64),
     Since(SystemTime),
 }
@@ -147,7 +148,7 @@ impl IncidentScope {
 }
 
 struct Explanation {
-    /// The oldest first.
+    /// Oldest first.
     incidents: Vec<Incident>,
     /// Sentences that belong to no incident.
     remarks: Vec<String>,
@@ -192,7 +193,7 @@ pub(super) fn run(
     Ok(if incidents.is_empty() { Exit::NegativeResult } else { Exit::Success })
 }
 
-/// The paragraphs about all incidents, the most important first. Each remark follows as one more.
+/// The paragraphs for all incidents, most important first, followed by one paragraph per remark.
 pub(super) fn summary_paragraphs(cluster_events: &ClusterEvents) -> Vec<Vec<String>> {
     let Explanation { incidents, remarks } =
         explain(&Timeline::new(cluster_events), IncidentScope::ALL);
@@ -201,21 +202,21 @@ pub(super) fn summary_paragraphs(cluster_events: &ClusterEvents) -> Vec<Vec<Stri
     paragraphs
 }
 
-/// An incident as the page of `raft-ctl ui` draws it on its time axis.
+/// An incident in the form that `raft-ctl ui` draws on its time axis.
 #[derive(Serialize)]
 pub(super) struct Outage {
     from_ms: i64,
     /// `None` if it is ongoing.
     until_ms: Option<i64>,
     severity: Severity,
-    /// The rank of its group, from 0.
+    /// The zero-based rank of the incident's group.
     group: usize,
     #[serde(flatten)]
     incident: Incident,
 }
 
-/// Returns the latest incidents, the newest first, and the remarks. Minor pauses and other incidents each
-/// have `limit` for themselves, so that many of the former displace none of the latter.
+/// Returns the latest incidents, newest first, and the remarks. `limit` applies separately to minor
+/// pauses and to all other incidents, so that minor pauses can't displace more important incidents.
 pub(super) fn recent_outages(
     cluster_events: &ClusterEvents,
     limit: usize,
@@ -275,7 +276,7 @@ fn explain_term(timeline: &Timeline<'_>, changes: &[LeaderChange<'_>], term: u64
     Explanation { incidents: Vec::from_iter(incident), remarks: remarks::source_caveats(timeline) }
 }
 
-/// Adds the pauses from `start` on to the elections of that time.
+/// Combines `elections` with the write pauses since `start`.
 fn explain_since(timeline: &Timeline<'_>, elections: Vec<Election>, start: i64) -> Explanation {
     let mut leader_pauses = write_pause::find_leader_pauses(timeline, &elections);
     let slow_executions = slow_execution::find_pauses(timeline, start);
@@ -285,7 +286,8 @@ fn explain_since(timeline: &Timeline<'_>, elections: Vec<Election>, start: i64) 
         slow_executions: &slow_executions,
     };
     let stalls = commit_stall::find_pauses(timeline, &known_incidents, start);
-    // The earlier ones were needed until now, since they may explain a stall that ends after `start`.
+    // Earlier pauses were needed up to here, since they may explain a stall that ends after
+    // `start`.
     leader_pauses.retain(|pause| pause.span.start >= start);
     let memory_pauses = memory_limit::find_pauses(timeline, start);
     let connection_pauses = connection_limit::find_pauses(timeline, start);
@@ -315,7 +317,7 @@ fn ranked_paragraphs(incidents: &[Incident]) -> Vec<Vec<String>> {
     group_incidents(incidents).iter().flat_map(|group| group.paragraphs(incidents)).collect()
 }
 
-/// The lines of the text. The first sentence of a paragraph names the cause, and is bold.
+/// Renders the text output. The first sentence of each paragraph states the cause, and is bold.
 pub(super) fn render_lines(paragraphs: &[Vec<String>], remarks: &[String]) -> Vec<String> {
     let mut lines = Vec::new();
     for paragraph in paragraphs {

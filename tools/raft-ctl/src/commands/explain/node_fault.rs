@@ -1,4 +1,5 @@
-//! What was wrong with a node at a certain time, as far as its own events show.
+//! Derives the faults of a node from its own events: process exits, event loop stalls and disk
+//! problems.
 
 use super::cause::{Cause, CauseCode};
 use super::condition::NodeCondition;
@@ -7,25 +8,25 @@ use super::formatting::{format_leader, format_millis, format_time_of_day};
 use super::time_span::{ONGOING, TimeSpan};
 use super::timeline::{TimedEvent, Timeline};
 
-/// An exit code above this one means that a signal has ended the process.
+/// An exit code above this value means that a signal terminated the process.
 const SIGNAL_EXIT_BASE: u64 = 128;
 
-/// The exit code for SIGABRT, with which a node ends after a bug.
+/// The exit code for SIGABRT, with which a node aborts after a bug.
 const ABORT_EXIT_CODE: u64 = 134;
 
 /// What was wrong with a node.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(super) enum NodeFault<'a> {
-    /// The process ended without shutting down.
+    /// The process crashed or was killed.
     Killed {
         restarted_at: Option<i64>,
     },
-    /// The process was told to stop.
+    /// The process shut down on request.
     Stopped {
         at: i64,
         restarted_at: Option<i64>,
     },
-    /// The process ended with an error.
+    /// The process exited with an error.
     Failed {
         at: i64,
         exit_code: u64,
@@ -36,7 +37,7 @@ pub(super) enum NodeFault<'a> {
     SlowDisk(SlowSync),
 }
 
-/// A time in which the process existed, but its event loop answered nobody.
+/// A period in which the process existed, but its event loop was unresponsive.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(super) struct EventLoopStall {
     pub(super) span: TimeSpan,
@@ -45,27 +46,28 @@ pub(super) struct EventLoopStall {
 
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum StallReason {
-    /// For most of the time, the process neither ran nor wanted to.
+    /// For most of the stall, the process was neither running nor runnable.
     Suspended,
-    /// For most of the time, it waited for a processor.
+    /// For most of the stall, the process was waiting for a CPU.
     CpuStarved {
         waited_millis: i64,
     },
-    /// For most of the time, it ran.
+    /// For most of the stall, the process was running.
     Busy,
     Unknown,
 }
 
-/// A sync of the disk that took long.
+/// A slow disk sync.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(super) struct SlowSync {
-    /// If the sync hasn't ended, this ends with the report.
+    /// For an unfinished sync, the span ends at the time of the report.
     pub(super) span: TimeSpan,
     pub(super) is_finished: bool,
 }
 
 impl<'a> Timeline<'a> {
-    /// Why a node did nothing at all in this span, if its events show that: it had ended, or stood still.
+    /// The exit or stall that kept a node completely inactive during `period`, if its events show
+    /// one.
     pub(super) fn inactivity_fault(&self, node: u16, period: TimeSpan) -> Option<NodeFault<'a>> {
         self.process_exit(node, period).or_else(|| {
             let stalls = self.node_events(node).iter().filter_map(TimedEvent::event_loop_stall);
@@ -78,7 +80,7 @@ impl<'a> Timeline<'a> {
         self.inactivity_fault(node, period).is_some_and(|trouble| trouble.is_stall())
     }
 
-    /// How the node's process ended, if it had none at some time of this span.
+    /// How the node's process exited, if the node was down at any time during `period`.
     pub(super) fn process_exit(&self, node: u16, period: TimeSpan) -> Option<NodeFault<'a>> {
         let period = period.with_tolerance();
         // Each `node_started` begins the events of a new process.
@@ -98,7 +100,7 @@ impl<'a> Timeline<'a> {
         None
     }
 
-    /// What was wrong with the disk of a node in this span.
+    /// The node's disk fault during `period`, if any.
     pub(super) fn disk_fault(&self, node: u16, period: TimeSpan) -> Option<NodeFault<'a>> {
         let events = self.node_events(node);
         let widened = period.with_tolerance();
@@ -114,7 +116,7 @@ impl<'a> Timeline<'a> {
     }
 }
 
-/// The event with which a process ended, or its last sign of life.
+/// The exit event of a process, or else its last sign of life.
 fn final_event<'e, 'a>(process_events: &'e [TimedEvent<'a>]) -> Option<&'e TimedEvent<'a>> {
     // After a bug, other threads may still record something after `stop_event`.
     let stop_event = process_events.iter().rfind(|event| event.has_name("stopped"));
@@ -124,7 +126,7 @@ fn final_event<'e, 'a>(process_events: &'e [TimedEvent<'a>]) -> Option<&'e Timed
     stop_event.or_else(|| process_events.iter().rfind(|event| !is_startup_event(event)))
 }
 
-/// How a process ended whose last event is this one.
+/// Classifies the exit of a process by its last event.
 fn classify_exit<'a>(last_event: &TimedEvent<'a>, restarted_at: Option<i64>) -> NodeFault<'a> {
     if !last_event.has_name("stopped") {
         return NodeFault::Killed { restarted_at };
@@ -139,7 +141,7 @@ fn classify_exit<'a>(last_event: &TimedEvent<'a>, restarted_at: Option<i64>) -> 
     }
 }
 
-/// For how long a node's disk was full, if the first of these events reports that it is.
+/// The period in which a node's disk was full, if the first of `events` is `disk_full`.
 pub(super) fn disk_full_span(events: &[TimedEvent<'_>]) -> Option<TimeSpan> {
     let (first, later_events) = events.split_first()?;
     first
@@ -147,8 +149,8 @@ pub(super) fn disk_full_span(events: &[TimedEvent<'_>]) -> Option<TimeSpan> {
         .then(|| TimeSpan { start: first.at, end: shortage_end(later_events, "disk_has_room") })
 }
 
-/// When a shortage of a node ends: with the event named `recovery_event` among its later ones, or with a restart.
-/// A node that still has no room after a start reports a new shortage.
+/// When a disk or memory shortage ends: at the next `recovery_event`, or at a restart. A node that
+/// is still short after a restart reports a new shortage.
 pub(super) fn shortage_end(later_events: &[TimedEvent<'_>], recovery_event: &str) -> i64 {
     let end = later_events
         .iter()
@@ -161,7 +163,8 @@ impl TimedEvent<'_> {
     pub(super) fn slow_sync(&self) -> Option<SlowSync> {
         match self.name() {
             "slow_sync" => {
-                // If the event sums up several syncs, `took_seconds` may be the time of an earlier one.
+                // If the event aggregates several syncs, `took_seconds` may be the duration of an
+                // earlier one.
                 let last_sync = self.reported_span("last_seconds");
                 let span = last_sync.or_else(|| self.reported_span("took_seconds"))?;
                 Some(SlowSync { span, is_finished: true })
@@ -173,13 +176,13 @@ impl TimedEvent<'_> {
         }
     }
 
-    /// The standstill that the event reports.
+    /// The stall that the event reports, if it is a `was_away` event.
     pub(super) fn event_loop_stall(&self) -> Option<EventLoopStall> {
         if !self.has_name("was_away") {
             return None;
         }
         let span = self.reported_span("seconds")?;
-        // The kernel's counters may include some time before the standstill.
+        // The kernel's counters may include some time before the stall.
         let clamped_millis =
             |detail| self.millis_detail(detail).map(|millis| millis.min(span.duration_millis()));
         let (Some(ran_millis), Some(waited_millis)) =
@@ -206,7 +209,7 @@ impl NodeFault<'_> {
         matches!(self, NodeFault::Stalled(_))
     }
 
-    /// The trouble in a few words.
+    /// The short form of the fault, without details.
     pub(super) fn condition(&self) -> NodeCondition {
         match self {
             NodeFault::Killed { .. } => NodeCondition::Killed,
@@ -218,10 +221,11 @@ impl NodeFault<'_> {
         }
     }
 
-    /// The cause of an incident in which the leader had this trouble, and writes stopped at `stopped_at`.
+    /// The cause of an incident in which the leader had this fault, and writes stopped at
+    /// `stopped_at`.
     pub(super) fn to_leader_cause(&self, leader: u16, stopped_at: i64) -> Cause {
         let stopped_at = match self {
-            // A leader refuses writes as soon as its disk is full.
+            // A leader rejects writes as soon as its disk is full.
             NodeFault::FullDisk(full_span) => stopped_at.min(full_span.start),
             _ => stopped_at,
         };
@@ -244,7 +248,7 @@ impl NodeFault<'_> {
         }
     }
 
-    /// The trouble in full, as a clause about the node with this name.
+    /// Describes the fault in full, as a clause about the node named `node`.
     pub(super) fn describe(&self, node: &str) -> String {
         let restart_suffix = |restarted_at: Option<i64>| match restarted_at {
             Some(at) => format!(", and was started again at {}", format_time_of_day(at)),
@@ -291,7 +295,7 @@ impl NodeFault<'_> {
 }
 
 impl EventLoopStall {
-    /// The words that follow the name of the node.
+    /// The text that follows the node's name.
     fn describe(&self) -> String {
         let length = format_millis(self.span.duration_millis());
         match self.reason {

@@ -1,4 +1,4 @@
-//! Puts the incidents that matter first, and sums up those that repeat.
+//! Ranks incidents by importance, and summarizes repeated ones.
 
 use std::cmp::Reverse;
 
@@ -8,21 +8,21 @@ use serde::Serialize;
 use super::Incident;
 use super::formatting::{format_millis, format_timestamp};
 
-/// A stop of writes that lasts this long exceeds the default timeout of our clients.
+/// A write outage of this length exceeds the default client timeout.
 const MAJOR_DOWNTIME_MILLIS: i64 = 5000;
 
-/// From this many similar incidents on, only the worst one is described in full.
+/// In a group of at least this size, only the worst incident is described in full.
 const MIN_INCIDENTS_TO_SUMMARIZE: usize = 3;
 
-/// How much an incident matters. The most important comes first.
+/// The importance of an incident. The most severe variant sorts first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Debug)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Severity {
     /// Writes haven't resumed.
     Ongoing,
-    /// A leader was lost, or writes stopped for long.
+    /// A leader was lost, or writes were unavailable for a long time.
     Major,
-    /// A short pause, or a change of the leader that was asked for.
+    /// A short pause, or a planned leader change.
     Minor,
 }
 
@@ -30,9 +30,9 @@ pub(super) enum Severity {
 #[derive(Serialize, Debug)]
 pub(super) struct IncidentGroup {
     pub(super) severity: Severity,
-    /// Their indexes in the list of all incidents, the longest first.
+    /// Indexes into the list of all incidents, longest incident first.
     pub(super) incidents: Vec<usize>,
-    /// The sum of the known times for which they stopped writes.
+    /// The total known downtime of these incidents.
     writes_stopped_seconds: Seconds,
 }
 
@@ -61,9 +61,9 @@ impl Incident {
     }
 }
 
-/// The groups of these incidents, the most important first.
+/// Groups similar incidents, and returns the most important group first.
 pub(super) fn group_incidents(incidents: &[Incident]) -> Vec<IncidentGroup> {
-    // The most severe first; among those the longest, and then the newest.
+    // Sort by severity, then longest first, then newest first.
     let mut ranked_indexes: Vec<usize> = (0..incidents.len()).collect();
     ranked_indexes.sort_by_key(|&index| {
         let incident = &incidents[index];
@@ -101,8 +101,8 @@ impl IncidentGroup {
         }
     }
 
-    /// A paragraph for each incident of a small group, or a single one for a large group. `all_incidents` is the
-    /// list that the group was made from.
+    /// One paragraph per incident for a small group, or a single paragraph for a large group.
+    /// `all_incidents` is the list that the group was built from.
     pub(super) fn paragraphs(&self, all_incidents: &[Incident]) -> Vec<Vec<String>> {
         let members: Vec<&Incident> =
             self.incidents.iter().map(|&index| &all_incidents[index]).collect();

@@ -1,13 +1,13 @@
-//! Sentences that belong to no single incident.
+//! Warnings and caveats that belong to no single incident.
 
 use super::formatting::{format_millis, format_time_of_day};
 use super::time_span::TimeSpan;
 use super::timeline::Timeline;
 
-/// A clock that differs by less than this isn't mentioned.
+/// Smaller clock offsets aren't mentioned.
 const MIN_NOTABLE_OFFSET_MILLIS: i64 = 100;
 
-/// What has been wrong since `start`, whether or not it has stopped writes.
+/// Describes the problems since `start`, whether or not they stopped writes.
 pub(super) fn collect_warnings(timeline: &Timeline<'_>, start: i64) -> Vec<String> {
     let nodes: Vec<u16> = timeline.nodes().collect();
     let mut warnings = timeline.describe_link_failures(&nodes, TimeSpan::ongoing_since(start));
@@ -20,7 +20,8 @@ pub(super) fn collect_warnings(timeline: &Timeline<'_>, start: i64) -> Vec<Strin
     warnings
 }
 
-/// A warning if the node has reported a sync that hangs, and neither its end nor a restart.
+/// Returns a warning if the node reported a stuck sync, followed by neither its completion nor a
+/// restart.
 fn stuck_disk_warning(timeline: &Timeline<'_>, node: u16, start: i64) -> Option<String> {
     let mut events = timeline.node_events(node).iter();
     let last_report =
@@ -35,7 +36,7 @@ fn stuck_disk_warning(timeline: &Timeline<'_>, node: u16, start: i64) -> Option<
     ))
 }
 
-/// What limits the explanation: events that are missing, and clocks that differ.
+/// Describes what limits the explanation: missing events and clock skew.
 pub(super) fn source_caveats(timeline: &Timeline<'_>) -> Vec<String> {
     let mut remarks = Vec::new();
     for missing in timeline.missing() {

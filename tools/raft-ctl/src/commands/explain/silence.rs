@@ -1,41 +1,42 @@
-//! When the followers last heard the old leader.
+//! Determines when the followers last received a message from the old leader.
 //!
 //! A follower that gives up on its leader records `leader_silent`, with the length of the silence.
-//! The start of that silence is the best estimate of when writes stopped, with two exceptions: the
-//! leader went on with a majority of other followers, or the follower itself had been paused.
+//! The start of that silence is the best estimate of when writes stopped, unless the leader kept a
+//! majority of other followers, or the follower itself had been stalled.
 
 use super::leader_change::LeaderChange;
 use super::time_span::TimeSpan;
 use super::timeline::TimedEvent;
 
-/// How long a node may take to read what has arrived, or to notice a timeout.
+/// How long a node may take to process a received message, or to notice a timeout.
 pub(super) const REACTION_TIME_MILLIS: i64 = 250;
 
-/// A time in which a follower heard nothing from the old leader, until it gave up on it.
+/// A period in which a follower received nothing from the old leader. It ends when the follower
+/// gives up on the leader.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LeaderSilence {
     pub(super) follower: u16,
     pub(super) span: TimeSpan,
     /// Whether the follower still had a connection to the leader at the end.
     pub(super) is_connected: bool,
-    /// `None` if the follower has waited for its election timeout.
+    /// `None` if the follower waited for its full election timeout.
     pub(super) exit_evidence: Option<ExitEvidence>,
-    /// Whether `span.from` is the time at which the whole cluster lost the leader, not only this
-    /// follower.
+    /// Whether `span.start` is the time at which the whole cluster, not just this follower, lost
+    /// the leader.
     pub(super) starts_at_leader_loss: bool,
 }
 
-/// What showed a follower before its timeout that the leader's process had ended.
+/// How a follower detected, before its election timeout, that the leader's process had exited.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum ExitEvidence {
     /// The leader's port has refused a new connection.
     PortClosed,
-    /// A new process of the leader has connected.
+    /// A new process connected with the leader's id.
     Restarted,
 }
 
 impl LeaderChange<'_> {
-    /// The silence after which this follower didn't hear the old leader again.
+    /// The final silence of the old leader, as `follower` observed it.
     pub(super) fn silence_seen_by(&self, follower: u16) -> Option<LeaderSilence> {
         let old = self.old?;
         let report = self.events_since_following(follower).iter().rfind(|event| {
@@ -50,8 +51,8 @@ impl LeaderChange<'_> {
             "the leader was restarted" => Some(ExitEvidence::Restarted),
             _ => None,
         };
-        // If the leader has really ended, it doesn't matter how long others went on following it. Nodes of
-        // an earlier version do that until their timeout.
+        // If the leader really exited, it doesn't matter how long other nodes kept following it.
+        // Nodes of an earlier version do so until their election timeout.
         let has_led_since =
             self.events_while_leading().any(|event| event.at >= span.end + REACTION_TIME_MILLIS);
         let has_leader_exited = exit_evidence.is_some() && !has_led_since;
@@ -92,13 +93,14 @@ impl LeaderChange<'_> {
         Some(loss.at)
     }
 
-    /// Whether the silence begins when a pause of the follower ends. Then the last messages that it heard
-    /// had waited for it, and the leader may have been lost at any time during the pause.
+    /// Whether the silence starts when a stall of the follower ends. In that case the last messages
+    /// that it processed had been queued, and the leader may have been lost at any time during the
+    /// stall.
     fn starts_after_stall(&self, follower: u16, silence: TimeSpan) -> bool {
         let events = self.events_since_old_term(follower);
         events.iter().filter_map(TimedEvent::event_loop_stall).any(|stall| {
             let stall_span = stall.span;
-            // The times of events are rounded, so the silence may seem to begin within the pause.
+            // Event times are rounded, so the silence may seem to start within the stall.
             let earliest =
                 stall_span.end - REACTION_TIME_MILLIS.min(stall_span.duration_millis() / 2);
             let latest = stall_span.end + REACTION_TIME_MILLIS;
@@ -106,7 +108,7 @@ impl LeaderChange<'_> {
         })
     }
 
-    /// Whether enough other voters for a majority still followed the leader after this follower's silence.
+    /// Whether a majority still followed the leader after this follower's silence.
     fn leader_kept_majority(&self, follower: u16, silence: TimeSpan) -> bool {
         // No election timeout is more than twice as long as another. So a node that had lost the leader at
         // the same time would have given up by now.

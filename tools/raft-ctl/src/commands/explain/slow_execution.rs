@@ -1,4 +1,5 @@
-//! Times in which writes waited, because the leader executed slow scripts or commands, or had a slow state machine.
+//! Finds the periods in which slow scripts, commands or state machine calls on the leader delayed
+//! writes.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,10 +17,10 @@ use super::write_pause::WritePause;
 /// executions, a node records only one report in ten seconds.
 const MAX_GAP_MILLIS: i64 = 11_000;
 
-/// The most scripts that a sentence names.
+/// The maximum number of scripts that a sentence lists.
 const MAX_LISTED_SCRIPTS: usize = 3;
 
-/// Events `slow_execution` or `slow_machine` of one leader that follow each other closely.
+/// Closely spaced `slow_execution` or `slow_machine` events of one leader.
 struct SlowExecutionSeries<'a> {
     leader: u16,
     term: u64,
@@ -28,7 +29,7 @@ struct SlowExecutionSeries<'a> {
     busy_millis: i64,
     /// The longest run of each script in milliseconds, by the script's digest.
     longest_runs: BTreeMap<&'a str, i64>,
-    /// The methods that a program's own machine was busy with.
+    /// The slow methods of a custom state machine.
     methods: BTreeSet<&'a str>,
 }
 
@@ -36,7 +37,7 @@ struct SlowExecutionSeries<'a> {
 pub(super) fn find_pauses(timeline: &Timeline<'_>, start: i64) -> Vec<WritePause> {
     let mut all_series: Vec<SlowExecutionSeries<'_>> = Vec::new();
     for report in timeline.all_events().filter_map(SlowExecutionSeries::from_event) {
-        // An execution also takes long if the whole process stands still. That is another incident.
+        // An execution is also slow if the whole process stalls, which is a separate incident.
         if timeline.was_stalled(report.leader, report.span) {
             continue;
         }
@@ -53,10 +54,10 @@ pub(super) fn find_pauses(timeline: &Timeline<'_>, start: i64) -> Vec<WritePause
 }
 
 impl<'a> SlowExecutionSeries<'a> {
-    /// The series that consists only of this event, if it is such a report.
+    /// Creates a single-event series, if the event reports a slow execution.
     fn from_event(event: &TimedEvent<'a>) -> Option<SlowExecutionSeries<'a>> {
         let mut methods = BTreeSet::new();
-        // The machine of a follower holds up no write, nor does the iterator of a snapshot.
+        // Neither a follower's state machine nor a snapshot iterator delays writes.
         if event.has_name("slow_machine")
             && event.role() == "leader"
             && event.str_detail("method") != SNAPSHOT_CHUNKS_METHOD
@@ -88,7 +89,7 @@ impl<'a> SlowExecutionSeries<'a> {
 
     fn append(&mut self, later: SlowExecutionSeries<'a>) {
         self.span.end = later.span.end;
-        // A stalled machine reports the same call again and again.
+        // A stalled state machine reports the same call repeatedly.
         let length = self.span.end.saturating_sub(self.span.start);
         self.busy_millis = self.busy_millis.saturating_add(later.busy_millis).min(length);
         self.methods.extend(later.methods);
@@ -98,7 +99,7 @@ impl<'a> SlowExecutionSeries<'a> {
         }
     }
 
-    /// `the script 9f3c (up to 190 ms a call) and ...`, the slowest first.
+    /// Lists the scripts, slowest first: `the script 9f3c (up to 190 ms a call) and ...`.
     fn describe_scripts(&self) -> String {
         let mut slowest_first: Vec<_> = self.longest_runs.iter().collect();
         slowest_first.sort_by_key(|(_digest, run_millis)| Reverse(**run_millis));

@@ -1,5 +1,6 @@
-//! Explains recorded events. `tests/elections/` has a list for each kind of trouble, as nodes have
-//! recorded it, and what `explain` says of it. With `UPDATE_GOLDEN=1`, this writes the latter anew.
+//! Tests `explain` on recorded events. For each kind of fault, `tests/elections/` has a fixture
+//! with the events that nodes recorded, and a golden file with the expected output.
+//! `UPDATE_GOLDEN=1` regenerates the golden files.
 
 mod evidence;
 mod priority;
@@ -20,12 +21,12 @@ use crate::commands::events::{ClusterEvents, Event, MissingEvents, test_event as
 /// The event with which a node becomes the leader.
 const WON_ELECTION: &str = "\"role\",\"reason\":\"won the vote\"";
 
-/// The reason that the lists give for a node whose port is closed.
+/// The reason that fixtures give for a node whose port is closed.
 const CONNECTION_REFUSED: &str = "connection refused";
 
 impl ClusterEvents {
-    /// Besides events, a file has lines about nodes that didn't answer. There may be events of them
-    /// even so, from their directories.
+    /// Besides events, a fixture has a line for each node that didn't respond. Such a node may
+    /// still have events, read from its directory.
     fn from_fixture(path: &Path) -> ClusterEvents {
         let text = fs::read_to_string(path).expect("the list is there");
         let parse_missing = |line: &str| {
@@ -56,7 +57,7 @@ impl ClusterEvents {
         explain(&Timeline::new(self), scope).incidents
     }
 
-    /// The lines that `explain --all --since` prints for the list.
+    /// The lines that `explain --all --since` prints for these events.
     fn output_lines(&self) -> Vec<String> {
         let Explanation { incidents, remarks } = explain(&Timeline::new(self), IncidentScope::ALL);
         let lines = render_lines(&chronological_paragraphs(&incidents), &remarks);

@@ -1,12 +1,12 @@
-//! Spans of time.
+//! Time intervals, and comparisons between them that tolerate clock skew.
 
 /// The end of a span that is ongoing. It is later than any event, and adding to it can't overflow.
 pub(super) const ONGOING: i64 = i64::MAX / 4;
 
-/// How far the times of two nodes may still be apart after their clocks were corrected.
+/// The residual skew between two nodes after their clocks were corrected.
 const CLOCK_TOLERANCE_MILLIS: i64 = 50;
 
-/// Both ends are in milliseconds since 1970.
+/// A time interval. Both ends are Unix times in milliseconds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct TimeSpan {
     pub(super) start: i64,
@@ -19,7 +19,7 @@ impl TimeSpan {
         TimeSpan { start: at, end: at }
     }
 
-    /// Most events are recorded at the end of what they report, and give its length.
+    /// The span with the given end and duration. Most events are recorded in this form.
     pub(super) fn ending_at(end: i64, duration_millis: i64) -> TimeSpan {
         TimeSpan { start: end - duration_millis, end }
     }
@@ -36,18 +36,18 @@ impl TimeSpan {
         self.end.saturating_sub(self.start).max(0)
     }
 
-    /// Its length, or `None` if it is ongoing.
+    /// The duration, or `None` if the span is ongoing.
     pub(super) fn final_duration_millis(self) -> Option<i64> {
         if self.is_ongoing() { None } else { Some(self.duration_millis()) }
     }
 
-    /// The moment at which a third of the span has passed. A node that has an event after this moment
-    /// didn't end when the span began, even if the clocks differ a little.
+    /// The time at which a third of the span has passed. A node with an event after this time
+    /// didn't exit at the start of the span, even with some clock skew.
     pub(super) fn end_of_first_third(self) -> i64 {
         self.start + self.duration_millis() / 3
     }
 
-    /// The time that both spans have in common, unless that is empty.
+    /// The overlap of both spans, or `None` if it is empty.
     pub(super) fn intersection(self, other: TimeSpan) -> Option<TimeSpan> {
         let overlap = TimeSpan { start: self.start.max(other.start), end: self.end.min(other.end) };
         (overlap.start < overlap.end).then_some(overlap)
@@ -57,7 +57,7 @@ impl TimeSpan {
         self.intersection(other).is_some()
     }
 
-    /// This span with the tolerance of the clocks added at both ends.
+    /// Widens the span by the clock tolerance at both ends.
     pub(super) fn with_tolerance(self) -> TimeSpan {
         TimeSpan {
             start: self.start - CLOCK_TOLERANCE_MILLIS,
@@ -65,8 +65,8 @@ impl TimeSpan {
         }
     }
 
-    /// Whether something that happened during `cause` can explain what happened during this span. It must
-    /// cover at least a third of it: a short hiccup doesn't explain a long silence.
+    /// Whether a fault during `cause` can explain this span. `cause` must cover at least a third of
+    /// the span, since a brief fault doesn't explain a long silence.
     pub(super) fn may_be_due_to(self, cause: TimeSpan) -> bool {
         let overlap = TimeSpan { start: self.start.max(cause.start), end: self.end.min(cause.end) };
         let overlap = overlap.with_tolerance();

@@ -1,4 +1,6 @@
-//! The events of each node in the order in which they happened, with times that can be compared.
+//! The events of each node in the order in which they happened, with timestamps on a common clock.
+//!
+//! A *detail* is an event-specific field, such as `reason` or `peer`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -10,14 +12,14 @@ use super::formatting::format_nodes;
 use super::time_span::{ONGOING, TimeSpan};
 use crate::commands::events::{ClusterEvents, Event, MissingEvents};
 
-/// The longest duration that a detail of an event can give: a hundred years. A clock may have been set
-/// forward from 1970. The limit keeps sums of times from overflowing.
+/// Durations in event details are clamped to a hundred years, so that sums of times can't overflow.
+/// The limit is that high because a clock may have been stepped forward from 1970.
 const MAX_DETAIL_SECONDS: f64 = 3.2e9;
 
 /// An event with its corrected time. docs/output-formats.md lists the details of each event.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct TimedEvent<'a> {
-    /// Milliseconds since 1970, by the clock of the latest leader.
+    /// The Unix time in milliseconds, on the latest leader's clock.
     pub(super) at: i64,
     pub(super) raw: &'a Event,
 }
@@ -27,42 +29,41 @@ impl<'a> TimedEvent<'a> {
         &self.raw.name
     }
 
-    /// Whether the event has this name.
     pub(super) fn has_name(&self, name: &str) -> bool {
         self.name() == name
     }
 
-    /// The node that has recorded the event.
+    /// The id of the node that recorded the event.
     pub(super) fn node_id(&self) -> u16 {
         self.raw.node.number()
     }
 
-    /// The author's term; 0 before it has one.
+    /// The recording node's term, or 0 before it has one.
     pub(super) fn term(&self) -> u64 {
         self.raw.term.unwrap_or(0)
     }
 
-    /// The author's role; empty before it has one.
+    /// The recording node's role, or an empty string before it has one.
     pub(super) fn role(&self) -> &'a str {
         self.raw.role.as_deref().unwrap_or_default()
     }
 
-    /// Whether the event says that its author has just taken this role.
+    /// Whether the event reports that the node has just changed to `role`.
     pub(super) fn is_role_change_to(&self, role: &str) -> bool {
         self.has_name("role") && self.role() == role
     }
 
-    /// Whether the event says that its author has just learned who leads in this term.
+    /// Whether the event reports that the node has just learned the leader of `term`.
     pub(super) fn reports_leader_in_term(&self, term: u64) -> bool {
         self.has_name("leader") && self.term() == term
     }
 
-    /// Whether the event is about the author's connection to this node.
+    /// Whether the event concerns the node's connection to `peer`.
     pub(super) fn has_peer(&self, peer: u16) -> bool {
         self.node_detail("peer") == Some(peer)
     }
 
-    /// A detail that is a text; empty if there is none.
+    /// Returns a string detail, or an empty string if it is absent.
     pub(super) fn str_detail(&self, key: &str) -> &'a str {
         self.raw.detail(key).and_then(Value::as_str).unwrap_or_default()
     }
@@ -71,7 +72,7 @@ impl<'a> TimedEvent<'a> {
         self.raw.detail(key)?.as_u64()
     }
 
-    /// A detail that is the number of a node.
+    /// Returns a detail as a node id.
     pub(super) fn node_detail(&self, key: &str) -> Option<u16> {
         self.u64_detail(key)?.try_into().ok()
     }
@@ -86,23 +87,23 @@ impl<'a> TimedEvent<'a> {
         Some((seconds.clamp(-MAX_DETAIL_SECONDS, MAX_DETAIL_SECONDS) * 1000.0).round() as i64)
     }
 
-    /// The span that ends with the event, and is as long as a detail in seconds says.
+    /// The span that ends at this event, and whose duration in seconds is the detail `key`.
     pub(super) fn reported_span(&self, key: &str) -> Option<TimeSpan> {
         Some(TimeSpan::ending_at(self.at, self.millis_detail(key)?))
     }
 }
 
-/// The events of each node, by its number.
+/// The events of each node, by node id.
 pub(super) type EventsByNode<'a> = BTreeMap<u16, Vec<TimedEvent<'a>>>;
 
-/// What all nodes have recorded, and which of them answer now.
+/// The events of all nodes, and each node's current reachability.
 #[derive(Debug)]
 pub(super) struct Timeline<'a> {
     events: EventsByNode<'a>,
-    /// The changes of the members, as any node has recorded them.
+    /// The membership changes that any node has recorded.
     configurations: Vec<TimedEvent<'a>>,
     cluster_events: &'a ClusterEvents,
-    /// By how many milliseconds the clock of each node is ahead of that of the latest leader.
+    /// How many milliseconds each node's clock is ahead of the latest leader's.
     pub(super) clock_offsets: BTreeMap<u16, i64>,
 }
 
@@ -125,7 +126,7 @@ impl<'a> Timeline<'a> {
         Timeline { events, configurations, cluster_events, clock_offsets }
     }
 
-    /// What this node has recorded; nothing if its events are missing.
+    /// The events that `node` recorded. Empty if they are missing.
     pub(super) fn node_events(&self, node: u16) -> &[TimedEvent<'a>] {
         self.events.get(&node).map_or(&[], Vec::as_slice)
     }
@@ -140,7 +141,7 @@ impl<'a> Timeline<'a> {
         self.all_events().map(|event| event.at).max()
     }
 
-    /// The nodes of which there are events.
+    /// The nodes that have events.
     pub(super) fn nodes(&self) -> impl Iterator<Item = u16> {
         self.events.keys().copied()
     }
@@ -150,24 +151,24 @@ impl<'a> Timeline<'a> {
         &self.cluster_events.missing
     }
 
-    /// Whether the node answers now.
+    /// Whether the node currently responds.
     pub(super) fn is_running(&self, node: u16) -> bool {
         self.cluster_events.running.contains(&node)
     }
 
-    /// When the node was asked, if it then led and had no room for another client.
+    /// The time of the status query, if it showed `node` as a leader at its connection limit.
     pub(super) fn leader_saturated_at(&self, node: u16) -> Option<i64> {
         let saturated =
             self.cluster_events.saturated_leader.filter(|saturated| saturated.node == node)?;
         Some(unix_millis(saturated.observed_at))
     }
 
-    /// Whether the node doesn't answer now, although its process may exist.
+    /// Whether the node currently doesn't respond, although its process may exist.
     pub(super) fn is_unresponsive(&self, node: u16) -> bool {
         self.cluster_events.unresponsive.contains(&node)
     }
 
-    /// Whether the node has no process now, and its events show how that ended.
+    /// Whether the node's process is gone, and its events show how it exited.
     pub(super) fn is_down(&self, node: u16) -> bool {
         if self.is_running(node) {
             return false;
@@ -181,7 +182,8 @@ impl<'a> Timeline<'a> {
         !self.is_unresponsive(node) && !lacks_last_events
     }
 
-    /// `all nodes` or `nodes 2 and 3`. Returns `None` unless these are a majority, and more than one.
+    /// Returns `all nodes` or a list such as `nodes 2 and 3`, or `None` unless `nodes` are a
+    /// majority of at least two.
     pub(super) fn describe_majority(&self, nodes: &[u16]) -> Option<String> {
         let has_no_events = |missing: &&MissingEvents| {
             missing.node.is_none_or(|node| !self.events.contains_key(&node))

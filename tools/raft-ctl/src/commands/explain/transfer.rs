@@ -1,4 +1,4 @@
-//! Leaders that gave up by themselves: they transferred leadership, or stepped down.
+//! Diagnoses voluntary leader changes, in which the leader transferred leadership or stepped down.
 
 use super::cause::{Cause, CauseCode};
 use super::departure::DepartureKind;
@@ -12,10 +12,10 @@ use super::time_span::TimeSpan;
 const REASON_NO_LONGER_VOTER: &str = "this node is no longer a voter";
 const REASON_DISK_STALLED: &str = "the local disk is stalled";
 
-/// The number that a sentence shows if no event names the successor.
+/// The node id to display if no event identifies the successor.
 const UNKNOWN_NODE: u16 = 0;
 
-/// Why a leader gave up.
+/// Why a leader resigned.
 #[derive(Clone, Copy)]
 enum ResignationReason<'a> {
     ClientRequest,
@@ -23,13 +23,13 @@ enum ResignationReason<'a> {
     ShuttingDown,
     Removed,
     DiskStalled,
-    /// It has found an error, such as damage in its data.
+    /// The leader hit an error, such as corrupt data.
     Failure,
     Other(&'a str),
 }
 
 impl ResignationReason<'_> {
-    /// Classifies the reason in an event `transfer`.
+    /// Classifies the reason of a `transfer` event.
     fn parse(text: &str) -> ResignationReason<'_> {
         match text {
             "a client asked for it" => ResignationReason::ClientRequest,
@@ -45,7 +45,7 @@ impl ResignationReason<'_> {
     }
 }
 
-/// A transfer of leadership, or a leader's stepping down.
+/// A leadership transfer or a step-down.
 struct Resignation<'a> {
     leader: u16,
     /// `None` if the leader only stepped down, or if no event names the node that took over.
@@ -56,13 +56,13 @@ struct Resignation<'a> {
 }
 
 impl LeaderChange<'_> {
-    /// The leader has transferred leadership, as its own events or those of its successor show.
+    /// Returns the cause if the events of the leader or its successor show a leadership transfer.
     pub(super) fn diagnose_transfer(&self, old: &Leadership) -> Option<Cause> {
         let leader = old.leader;
         let leader_events = self.events_since_old_term(leader).iter();
         let mut transfer_events =
             leader_events.filter(|event| event.has_name("transfer") && event.term() >= old.term);
-        // The successor's side: a candidacy that the old leader has asked for.
+        // The successor's side: a campaign that the old leader requested.
         let takeover = self.candidacy().filter(|candidacy| candidacy.is_by_transfer());
 
         let Some(last_event) = transfer_events.clone().next_back() else {
@@ -97,7 +97,7 @@ impl LeaderChange<'_> {
         }
     }
 
-    /// The leader has become a follower by itself, and no node took over at once.
+    /// Returns the cause if the leader stepped down voluntarily, without an immediate successor.
     pub(super) fn diagnose_step_down(&self, old: &Leadership) -> Option<Cause> {
         let leader_events = self.events_since_following(old.leader);
         let step_down = leader_events
@@ -153,8 +153,8 @@ impl LeaderChange<'_> {
         Cause::for_node(code, leader, message).with_writes_stopped_at(started_at)
     }
 
-    /// The first error that a node has recorded shortly before it resigned, or later, as the end of a
-    /// sentence.
+    /// Describes the first error that a node recorded from shortly before `resigned_at` onwards.
+    /// The text follows the node's name.
     fn describe_failure(&self, node: u16, resigned_at: i64) -> String {
         let report = self.timeline.node_events(node).iter().find(|event| {
             let reports_error = event.has_name("stopped") || event.has_name("bad_read");

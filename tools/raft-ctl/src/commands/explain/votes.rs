@@ -1,4 +1,4 @@
-//! How the nodes voted during a change of the leader.
+//! Reconstructs how the nodes voted during a leader change.
 
 use serde::Serialize;
 
@@ -8,24 +8,25 @@ use super::leader_change::LeaderChange;
 use super::silence::REACTION_TIME_MILLIS;
 use super::timeline::TimedEvent;
 
-// Reasons in the event `vote_refused`.
+// The reasons in `vote_refused` events.
 const ALREADY_IN_TERM: &str = "this node is in that term already";
 const ALSO_CAMPAIGNING: &str = "this node stands too, and has the lower number";
 const HAS_ACTIVE_LEADER: &str = "this node hears a leader";
 const VOTED_FOR_OTHER: &str = "this node has voted for another one";
 
-/// How a node answered a candidate.
+/// A node's response to a vote request.
 #[derive(Clone, PartialEq, Eq, Serialize, Debug)]
 pub(super) struct Vote {
     node: u16,
     candidate: u16,
     granted: bool,
-    /// Why it refused.
+    /// Why the node rejected the request.
     reason: Option<String>,
 }
 
 impl LeaderChange<'_> {
-    /// The votes for the new leader, and the notable refusals since the old one was lost. Each appears once.
+    /// The votes for the new leader, and the notable rejections since the old leader was lost,
+    /// without duplicates.
     pub(super) fn collect_votes(&self, lost_at: i64) -> Vec<Vote> {
         let mut votes = Vec::new();
         for event in self.timeline.all_events() {
@@ -59,12 +60,12 @@ impl LeaderChange<'_> {
             && !self.is_timing_race(event)
     }
 
-    /// Whether a refusal says nothing about either node, but only about their timing.
+    /// Whether a rejection is only due to timing, and reveals nothing about either node.
     fn is_timing_race(&self, rejection: &TimedEvent<'_>) -> bool {
         match rejection.str_detail("reason") {
             // Both nodes became candidates at the same time.
             ALREADY_IN_TERM | ALSO_CAMPAIGNING => true,
-            // The candidate has missed the leader only a moment before the refusing node did.
+            // The candidate gave up on the leader just before the rejecting node did.
             HAS_ACTIVE_LEADER => {
                 let race_window = rejection.at..rejection.at + REACTION_TIME_MILLIS;
                 self.stopped_following_at(rejection.node_id())
@@ -74,7 +75,7 @@ impl LeaderChange<'_> {
         }
     }
 
-    /// One sentence for all supporters of the new leader, and one for each refusal.
+    /// One sentence for all supporters of the new leader, and one for each rejection.
     pub(super) fn describe_votes(&self, votes: &[Vote]) -> Vec<String> {
         let mut sentences = Vec::new();
         let supporters: Vec<u16> =
@@ -87,7 +88,8 @@ impl LeaderChange<'_> {
         }
         for Vote { node, candidate, reason, .. } in votes.iter().filter(|vote| !vote.granted) {
             let reason = reason.as_deref().unwrap_or_default();
-            // A vote for another node needs no sentence: the first one says for whom nodes voted.
+            // A vote for another node needs no sentence, since the first sentence already lists the
+            // votes.
             if reason != VOTED_FOR_OTHER {
                 sentences
                     .push(format!("Node {node} refused its vote to node {candidate}: {reason}."));

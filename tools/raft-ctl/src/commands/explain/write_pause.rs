@@ -1,5 +1,5 @@
-//! Times in which writes stopped although the leader stayed. This file has their common type, and finds
-//! those that the leader's own trouble has caused.
+//! Write pauses: periods in which writes were unavailable without a leader change. This module
+//! defines their common type, and finds the pauses caused by a fault of the leader itself.
 
 use raft_ctl_core::output::Seconds;
 use serde::Serialize;
@@ -11,28 +11,28 @@ use super::node_fault::{NodeFault, disk_full_span};
 use super::time_span::TimeSpan;
 use super::timeline::{TimedEvent, Timeline};
 
-/// The loss of a leader within this time after its trouble is taken for the consequence of that.
+/// If a leader is lost within this time after a fault, the loss is attributed to the fault.
 const MAX_FAULT_TO_LOSS_MILLIS: i64 = 1000;
 
-/// A time in which writes were refused or waited, although there was a leader.
+/// A period in which writes were rejected or delayed, although there was a leader.
 #[derive(Serialize, Debug)]
 pub(super) struct WritePause {
-    /// When it began, as a timestamp.
+    /// The start of the pause, as a timestamp.
     pub(super) time: String,
     pub(super) term: Option<u64>,
     /// `None` if the leader's events are missing.
     pub(super) leader: Option<u16>,
     pub(super) cause: Cause,
-    /// How long writes waited or were refused. `None` if that is ongoing.
+    /// How long writes were delayed or rejected. `None` if the pause is ongoing.
     pub(super) writes_stopped_seconds: Option<Seconds>,
-    /// The same for people. The first sentence names the cause.
+    /// The human-readable description. The first sentence states the cause.
     pub(super) sentences: Vec<String>,
     #[serde(skip)]
     pub(super) span: TimeSpan,
 }
 
-/// The pauses that the leaders' own events report. Trouble that has led to one of the `elections` is left
-/// out, since it is described there.
+/// Finds the pauses that the leaders' own events report. A fault that caused one of the `elections`
+/// is omitted, since that election describes it.
 pub(super) fn find_leader_pauses(
     timeline: &Timeline<'_>,
     elections: &[Election],
@@ -47,9 +47,10 @@ pub(super) fn find_leader_pauses(
             let Some((mut span, fault)) = write_blocking_fault(&events[index..]) else { continue };
             let mut may_cause_loss_until = span.end;
             if let NodeFault::FullDisk(_) = fault {
-                // A leader with a full disk gives up at once or not at all. A later loss has another cause.
+                // A leader with a full disk resigns immediately or not at all. A later loss has
+                // another cause.
                 may_cause_loss_until = span.start;
-                // The pause then ends with that loss, since the next leader has room.
+                // The pause then ends with that loss, since the next leader has free space.
                 let losses = elections.iter().map(|election| election.lost_at);
                 if let Some(next_loss) = losses.filter(|lost_at| *lost_at > span.start).min() {
                     span.end = span.end.min(next_loss);
@@ -69,7 +70,8 @@ pub(super) fn find_leader_pauses(
     pauses
 }
 
-/// What keeps a leader from accepting writes, and for how long, if the first of these events reports that.
+/// If the first of `events` reports a fault that blocks writes on a leader, returns the fault and
+/// its period.
 fn write_blocking_fault<'a>(events: &[TimedEvent<'a>]) -> Option<(TimeSpan, NodeFault<'a>)> {
     let (report, later_events) = events.split_first()?;
     match report.name() {
@@ -81,8 +83,8 @@ fn write_blocking_fault<'a>(events: &[TimedEvent<'a>]) -> Option<(TimeSpan, Node
             let full_span = disk_full_span(events)?;
             Some((full_span, NodeFault::FullDisk(full_span)))
         }
-        // Writes did wait for this sync: if a majority had stored them without the leader, it would have
-        // given up. The next `slow_sync` says how long the sync took in the end.
+        // Writes did wait for this sync: if a majority had stored them without the leader, the
+        // leader would have resigned. The next `slow_sync` has the sync's final duration.
         "disk_waits" => {
             let sync =
                 later_events.iter().find(|event| event.has_name("slow_sync"))?.slow_sync()?;

@@ -8,7 +8,8 @@ use super::display::count_voters;
 use super::fault_tolerance;
 use super::target::TargetMembership;
 
-/// Asks whether to go on, if members leave for good or fewer failures will be tolerated.
+/// Prompts for confirmation if the change removes members permanently or lowers the fault
+/// tolerance.
 pub(super) fn confirm_if_risky(
     target: &TargetMembership<'_>,
     context: &Context,
@@ -16,7 +17,7 @@ pub(super) fn confirm_if_risky(
     describe_risks(target).map_or(Ok(()), |risks| input::confirm(&risks, context))
 }
 
-/// What the change takes away, if anything.
+/// Describes the removals and the loss of fault tolerance that the change causes, if any.
 fn describe_risks(target: &TargetMembership<'_>) -> Option<String> {
     let before = fault_tolerance(count_voters(target.current_members()));
     let after = fault_tolerance(count_voters(&target.members));

@@ -1,4 +1,4 @@
-//! Prints a change: the members before and after, and how many failures are tolerated.
+//! Prints a membership change: the members and the fault tolerance before and after it.
 
 use raft_ctl_core::commands::member_list::{member_role_name, members_json};
 use raft_ctl_core::error::CliError;
@@ -15,9 +15,9 @@ pub(super) enum ChangeProgress {
     /// A dry run: nothing was changed.
     Planned,
     NothingToDo,
-    /// The cluster is making the change; its first configuration has this index.
+    /// The change is in progress; its first configuration entry has this index.
     Started(Index),
-    /// The change is complete; its last configuration has this index.
+    /// The change is complete; its last configuration entry has this index.
     Done(Index),
 }
 

@@ -1,4 +1,5 @@
-//! Asks a new node for its identity.
+//! Queries the identity of a new node (its node id and the incarnation of its data directory), and
+//! checks that it can join the cluster.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -14,20 +15,20 @@ use raft_ops::config::Address;
 use raft_server::identity::shares_members;
 use raft_wire::{HelloRejection, StatusReply};
 
-/// How long to wait for an answer before asking again.
+/// How long to wait for a response before retrying.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A running node that can be added.
 pub(super) struct NewNode {
     pub(super) member: Member,
-    /// The address that the node gives for itself.
+    /// The address that the node advertises.
     pub(super) address: Address,
-    /// A note for the user about that address.
+    /// A note for the user if the advertised address differs from the dialed one.
     pub(super) note: Option<String>,
 }
 
-/// Asks the node at one of these addresses for its identity. Waits for a node that doesn't answer
-/// yet.
+/// Queries the identity of the node at one of `addresses`. Retries until the timeout while the node
+/// is unreachable.
 pub(super) fn identify_node(
     addresses: &[Address],
     leader: &StatusReply,
@@ -53,7 +54,8 @@ pub(super) fn identify_node(
                 Err(error) => failures.push((endpoint, error)),
             }
         }
-        // A node that was added learns the tokens only as it catches up. The leader knows who it is.
+        // A newly added node learns the auth tokens only as it catches up, but the leader already
+        // knows its identity.
         for (endpoint, _) in failures.iter().filter(|(_, error)| is_unauthenticated(error)) {
             if let Some(member) = connected_member_at(&endpoint.address, leader) {
                 return Ok(NewNode { member, address: endpoint.address.clone(), note: None });
@@ -78,7 +80,8 @@ fn connected_member_at(address: &Address, leader: &StatusReply) -> Option<Member
     at_address.filter_map(|member| member.identity()).find(is_connected)
 }
 
-/// Whether the node may still start. A node that refuses will keep refusing.
+/// Whether the node may just not have started yet. A node that rejects the request will keep
+/// rejecting it.
 fn is_unreachable(error: &ClientError) -> bool {
     error.attempts().last().is_none_or(|attempt| {
         matches!(
@@ -88,13 +91,13 @@ fn is_unreachable(error: &ClientError) -> bool {
     })
 }
 
-/// Whether the node refuses the token or certificate, or this command refuses the node's.
+/// Whether the node rejected our token or certificate, or we rejected the node's certificate.
 fn is_unauthenticated(error: &ClientError) -> bool {
     let ClientError::Refused(rejection) = error else { return false };
     matches!(rejection.reason, RejectionReason::Door { code: HelloRejection::AUTHENTICATION, .. })
 }
 
-/// The error if no address has answered.
+/// Builds the error for when no address returned a status.
 fn no_response_error(
     addresses: &[Address],
     failures: &[(Endpoint, ClientError)],
@@ -127,7 +130,7 @@ fn no_response_error(
     error.hint(start_hint(addresses, leader))
 }
 
-/// What to do about a new node that doesn't answer.
+/// Returns a hint on how to start a new node that doesn't respond.
 fn start_hint(addresses: &[Address], leader: &StatusReply) -> String {
     let was_dialed =
         |member: &MemberInfo| addresses.iter().any(|dialed| dialed.to_string() == member.address);
@@ -142,7 +145,8 @@ fn start_hint(addresses: &[Address], leader: &StatusReply) -> String {
     }
 }
 
-/// The node would be refused by all members, or stop at an entry that it can't read.
+/// Builds the error for a node whose feature level is too low. All members would reject the node,
+/// or it would stop at an entry that it can't decode.
 fn feature_level_error(status: &StatusReply, level: u32, leader: &StatusReply) -> CliError {
     let id = status.node.id;
     let required = leader.feature_level;
@@ -152,7 +156,7 @@ fn feature_level_error(status: &StatusReply, level: u32, leader: &StatusReply) -
         .hint("start the node with the version that the members run; nothing was changed")
 }
 
-/// Checks that the node that has answered at the address `dialed` can join this cluster.
+/// Checks that the node that responded at the address `dialed` can join this cluster.
 fn check_can_join(
     dialed: &Address,
     status: &StatusReply,

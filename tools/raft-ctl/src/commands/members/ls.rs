@@ -28,7 +28,7 @@ struct MemberListJson<'a> {
     change: Option<&'static str>,
     voters: usize,
     voters_up: usize,
-    /// How many more voters may fail while the others still have a majority.
+    /// How many more voters can fail without the loss of quorum.
     tolerated: usize,
     members: Vec<MemberJson<'a>>,
     removed: Vec<RemovedMemberJson>,
@@ -40,15 +40,16 @@ struct MemberJson<'a> {
     label: Option<&'a str>,
     address: &'a str,
     incarnation: Option<String>,
+    /// The member's current role.
     standing: &'static str,
-    /// Its standing when the change in progress is done; `None` if it leaves.
+    /// The member's role once the change in progress is complete, or `None` if it is being removed.
     goal: Option<&'static str>,
     up: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<String>,
     matched: Option<u64>,
     behind: Option<u64>,
-    /// The word in the column STATE, and the style of the row.
+    /// The text of the STATE column, and the style of the row.
     #[serde(skip)]
     state: (&'static str, Option<Style>),
 }
@@ -84,14 +85,14 @@ fn change_stage(status: &StatusReply) -> Option<&'static str> {
 }
 
 fn member_json<'a>(info: &'a MemberInfo, nodes: &'a ClusterStatus) -> MemberJson<'a> {
-    // A node that answers with another incarnation isn't this member.
+    // A node that responds with a different incarnation isn't this member.
     let node = nodes.nodes.iter().find(|node| match node.status() {
         Some(status) => Some(status.node) == info.identity(),
         None => node.id() == Some(info.id),
     });
     let up = node.is_some_and(|node| node.status().is_some());
     let is_leader = nodes.leader().is_some_and(|leader| info.identity() == Some(leader.node));
-    // The last entry that the member holds, and how many it lacks.
+    // The member's match index, and its lag in entries.
     let progress = nodes.leader().and_then(|leader| {
         if is_leader { Some((leader.last.0, 0)) } else { replication_progress(info, leader) }
     });

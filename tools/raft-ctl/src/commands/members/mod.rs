@@ -75,7 +75,7 @@ fn apply_change(
     }
 }
 
-/// How many of this many voters may fail while the others still have a majority.
+/// Returns how many of `voters` can fail without the loss of quorum.
 fn fault_tolerance(voters: usize) -> usize {
     voters.saturating_sub(1) / 2
 }

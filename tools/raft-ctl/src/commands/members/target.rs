@@ -1,4 +1,4 @@
-//! Computes the requested members from the present ones and the command line.
+//! Computes the target of a membership change from the current members and the command line.
 
 use raft_ctl_core::codes::Code;
 use raft_ctl_core::commands::cluster_status::ClusterStatus;
@@ -11,17 +11,18 @@ use raft_wire::StatusReply;
 
 use super::identify::{NewNode, identify_node};
 
-/// The requested members.
+/// The membership that the user has requested.
 pub(super) struct TargetMembership<'a> {
     leader: StatusReply,
     context: &'a Context,
-    /// Ordered by node.
+    /// Sorted by node id.
     pub(super) members: Vec<MemberInfo>,
     pub(super) notes: Vec<String>,
 }
 
 impl<'a> TargetMembership<'a> {
-    /// Begins with the present members, or the future ones if a change is in progress.
+    /// Queries the leader, and starts from the current members, or from the target of the change in
+    /// progress.
     pub(super) fn fetch(context: &'a Context) -> Result<TargetMembership<'a>, CliError> {
         let leader = ClusterStatus::wait_for_leader(context)?;
         Ok(TargetMembership {
@@ -32,12 +33,11 @@ impl<'a> TargetMembership<'a> {
         })
     }
 
-    /// The present members.
     pub(super) fn current_members(&self) -> &[MemberInfo] {
         self.leader.configuration.members()
     }
 
-    /// The present members that aren't among the requested ones.
+    /// Returns the current members that aren't part of the target.
     pub(super) fn removed_members(&self) -> impl Iterator<Item = &MemberInfo> {
         let is_retained = |old: &MemberInfo| {
             self.members.iter().any(|member| member.identity() == old.identity())
@@ -45,17 +45,17 @@ impl<'a> TargetMembership<'a> {
         self.current_members().iter().filter(move |old| !is_retained(old))
     }
 
-    /// The index of the configuration that this one is based on.
+    /// Returns the index of the configuration entry that this target is based on.
     pub(super) fn base_index(&self) -> Index {
         self.leader.configuration_index
     }
 
-    /// Whether the present members are the requested ones.
+    /// Whether the target is already the committed membership.
     pub(super) fn is_reached(&self) -> bool {
         self.current_members() == self.members && self.leader.commit >= self.base_index()
     }
 
-    /// Whether the change in progress leads to the requested members.
+    /// Whether the change in progress leads to this target.
     pub(super) fn is_in_progress(&self) -> bool {
         self.leader.configuration.target_members() == self.members
     }
@@ -73,7 +73,7 @@ impl<'a> TargetMembership<'a> {
         for name in nodes {
             let id = match self.resolve_member(name) {
                 Ok(id) => id,
-                // The command may be repeated after it has taken effect. That is no error.
+                // Repeating the command after it has taken effect isn't an error.
                 Err(not_a_member) => self.resolve_removed_member(name).ok_or(not_a_member)?,
             };
             self.members.retain(|member| member.id != id);
@@ -81,8 +81,9 @@ impl<'a> TargetMembership<'a> {
         Ok(())
     }
 
-    /// Replaces a member with a new node of the same number. That is at the address `new_address`, or else at
-    /// the member's address or the one in raft.ini.
+    /// Replaces a member with a new node that has the same id. The new node is expected at
+    /// `new_address` if that is given, and otherwise at the member's address or the address in
+    /// raft.ini.
     pub(super) fn replace(
         &mut self,
         node: &str,
@@ -113,7 +114,7 @@ impl<'a> TargetMembership<'a> {
             )));
         }
         if old_members.iter().any(|member| member.identity() == Some(new_node.member)) {
-            // This very command may have replaced the old node before.
+            // An earlier run of the same command may already have replaced the old node.
             let address = &new_node.address;
             self.notes.push(format!("node {id} at {address} is the present member, with its data"));
             return Ok(());
@@ -124,7 +125,7 @@ impl<'a> TargetMembership<'a> {
         self.add_node(new_node, role)
     }
 
-    /// Makes exactly these nodes the members. A name is that of a member, or of a new node.
+    /// Replaces the whole membership. Each name refers to an existing member or to a new node.
     pub(super) fn set(&mut self, voters: &[String], learners: &[String]) -> Result<(), CliError> {
         let previous = std::mem::take(&mut self.members);
         for (names, role) in [(voters, MemberRole::Voter), (learners, MemberRole::Learner)] {
@@ -182,7 +183,7 @@ impl<'a> TargetMembership<'a> {
         Ok(())
     }
 
-    /// Adds a member, or overwrites the one with the same number and incarnation.
+    /// Adds a member, or overwrites the one with the same node id and incarnation.
     fn upsert(&mut self, member: MemberInfo) {
         self.members
             .retain(|other| (other.id, other.incarnation) != (member.id, member.incarnation));
@@ -190,7 +191,7 @@ impl<'a> TargetMembership<'a> {
         self.members.sort_by_key(|member| (member.id, member.incarnation));
     }
 
-    /// The node at this address, or at the address that the configuration has for this name.
+    /// Queries the identity of the node `name`, which is a node in raft.ini or an address.
     fn identify_new_node(&self, name: &str) -> Result<NewNode, CliError> {
         let config = self.context.config.as_ref();
         let configured = config.and_then(|config| config.node(name)).map(|node| node.address());
@@ -201,14 +202,15 @@ impl<'a> TargetMembership<'a> {
         identify_node(&[address], &self.leader, self.context)
     }
 
-    /// The number of the node with this name, if there is one.
+    /// Looks `name` up in raft.ini, or parses it as a node id.
     fn resolve_node_id(&self, name: &str) -> Option<NodeId> {
         let config = self.context.config.as_ref();
         let configured = config.and_then(|config| config.node(name)).map(|node| node.id);
         configured.or_else(|| name.parse().ok().and_then(NodeId::new))
     }
 
-    /// The node with this name that leaves with the change in progress, or has left.
+    /// Resolves `name` to a node that the change in progress is removing, or that is already
+    /// removed.
     fn resolve_removed_member(&mut self, name: &str) -> Option<NodeId> {
         let id = self.resolve_node_id(name)?;
         if self.current_members().iter().any(|info| info.id == id) {
@@ -222,7 +224,7 @@ impl<'a> TargetMembership<'a> {
         Some(id)
     }
 
-    /// The member with this name or address.
+    /// Resolves a name or an address to the id of a target member.
     fn resolve_member(&self, name: &str) -> Result<NodeId, CliError> {
         let id = self.resolve_node_id(name);
         let member = self.members.iter().find(|member| Some(member.id) == id);

@@ -1,4 +1,4 @@
-//! Waits until a change of members is complete.
+//! Waits until a membership change is complete.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -19,14 +19,13 @@ use super::target::TargetMembership;
 /// How long to wait for a change without --timeout: a new node may have to receive many GiB.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 
-/// A joining node that runs has connected after this time.
+/// A joining node that is running should have connected within this time.
 const CONNECT_GRACE_PERIOD: Duration = Duration::from_secs(3);
 
-/// How often to ask the nodes.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Waits until the members are as requested. The configuration at `start_index` is the first one of the
-/// change. Returns the index of the last one.
+/// Waits until the target membership is committed, and returns the index of the change's last
+/// configuration entry. `start_index` is the index of its first one.
 pub(super) fn wait_for_completion(
     target: &TargetMembership<'_>,
     start_index: Index,
@@ -65,7 +64,7 @@ pub(super) fn wait_for_completion(
     }
 }
 
-/// A change waits for all joining nodes, also for one that an earlier change has left behind.
+/// A change waits for every joining node, including those left over from an earlier change.
 fn warn_about_disconnected_joiners(leader: &StatusReply) {
     let disconnected = leader.peers.iter().filter(|peer| !peer.connected);
     let disconnected = disconnected.filter_map(|peer| leader.configuration.member(peer.member));
@@ -74,7 +73,8 @@ fn warn_about_disconnected_joiners(leader: &StatusReply) {
     }
 }
 
-/// The nodes to ask. The ones that the options name may all have left when the change is complete.
+/// Adds the target members to the endpoints to poll, since the change may remove all configured
+/// endpoints from the cluster.
 fn with_target_endpoints(target: &TargetMembership<'_>, context: &Context) -> Context {
     let mut extended = context.clone();
     if !context.fixed_endpoints {
@@ -88,13 +88,13 @@ fn with_target_endpoints(target: &TargetMembership<'_>, context: &Context) -> Co
     extended
 }
 
-/// Addresses don't count: a node that comes back at another address is recorded there.
+/// Ignores addresses, because a member's address is updated when the node restarts at a new one.
 fn is_same_membership(left: &[MemberInfo], right: &[MemberInfo]) -> bool {
     let without_address = |member: &MemberInfo| (member.identity(), member.standing);
     left.iter().map(without_address).eq(right.iter().map(without_address))
 }
 
-/// The last entry that the leader knows the member to hold, and how many it lacks.
+/// Returns the member's match index and its lag in entries, if the leader knows them.
 pub(super) fn replication_progress(
     member: &MemberInfo,
     leader: &StatusReply,
@@ -103,7 +103,7 @@ pub(super) fn replication_progress(
     (peer.matched.0 > 0).then(|| (peer.matched.0, leader.last.0.saturating_sub(peer.matched.0)))
 }
 
-/// What the change waits for, in a few words.
+/// Briefly describes what the change is waiting for.
 pub(super) fn describe_progress(leader: &StatusReply) -> String {
     if leader.configuration.is_joint() {
         return "entries need a majority of the old and of the new voters".to_owned();

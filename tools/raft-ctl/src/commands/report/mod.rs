@@ -1,7 +1,7 @@
 //! `report`: everything that a bug report needs, without keys, values or secrets.
 //!
-//! It never asks for keys, users or entries of the log. `redact.rs` removes the texts through which they
-//! could still get in, and all that is printed passes `secrets.rs`.
+//! The command never requests keys, users or log entries. `redact.rs` removes the strings through
+//! which they could still leak, and all output is filtered by `secrets.rs`.
 
 mod redact;
 mod scrape;
@@ -29,7 +29,7 @@ use super::health::{self, HealthIssue};
 use super::metrics;
 use super::status::{self, StatusJson};
 
-/// Wide enough for all columns of the status.
+/// Wide enough for all columns of the status table.
 const STATUS_WIDTH: usize = 200;
 
 const KERNEL_RELEASE_PATH: &str = "/proc/sys/kernel/osrelease";
@@ -42,7 +42,7 @@ struct BugReport {
     /// The version of `raft-ctl`, and the system on which it runs.
     version: &'static str,
     system: String,
-    /// What the report lacks, and why.
+    /// The parts that couldn't be collected, each with the reason.
     missing: Vec<String>,
     status: Option<StatusJson>,
     health: Vec<HealthIssue>,
@@ -52,7 +52,7 @@ struct BugReport {
     explain: Vec<Vec<String>>,
     settings: Vec<String>,
     metrics: Vec<String>,
-    /// The samples of each node's own `/metrics`, by its number.
+    /// The samples scraped from each node's `/metrics` endpoint, by node id.
     node_metrics: BTreeMap<u16, Vec<String>>,
     events: Vec<Event>,
 }
@@ -133,7 +133,7 @@ impl BugReport {
     }
 
     fn add_events(&mut self, mut recorded: ClusterEvents) {
-        // This comes first, since the sentences of `explain` quote events.
+        // Redact first, since the output of `explain` quotes events.
         recorded.events.iter_mut().for_each(redact::redact_event);
         self.explain = explain::summary_paragraphs(&recorded);
         self.events = recorded.events;

@@ -1,7 +1,7 @@
-//! Removes the texts that may quote a key, a value or a secret.
+//! Redacts the strings of a bug report that may quote a key, a value or a secret.
 //!
-//! A text of an event stays only if it is listed here. So the events of other versions, and those of a
-//! program that embeds a node, can't reveal anything either.
+//! A string field of an event is kept only if it is on an allowlist. Events from other versions, or
+//! from a program that embeds a node, therefore can't leak anything either.
 
 use std::path::Path;
 
@@ -12,14 +12,15 @@ use serde_json::Value;
 use super::secrets;
 use crate::commands::events::Event;
 
-/// Takes the place of a text.
+/// The placeholder for a redacted string.
 pub(super) const REDACTED: &str = "(withheld)";
 
-/// Details, and the events in which they quote neither a client nor the content of a file.
+/// The allowlist. Each pair has field names, and the events in which those fields quote neither
+/// client input nor file contents. Both lists are space-separated.
 ///
-/// These are absent on purpose: `user` and `reason` of refusals (a client may send its token as its
-/// name), `change` of permissions (roles name keys), `script` (its digest confirms a guess of its
-/// text), and `detail` of `not_reloaded` (it quotes lines of the file).
+/// Deliberately omitted: `user` and `reason` of rejections (a client may send its token as its
+/// name), `change` of permissions (roles name keys), `script` (the digest can confirm a guess of
+/// the script's source), and `detail` of `not_reloaded` (it quotes lines of the file).
 const SAFE_FIELDS: &[(&str, &str)] = &[
     (
         "detail",
@@ -55,17 +56,17 @@ const SAFE_FIELDS: &[(&str, &str)] = &[
     ),
 ];
 
-/// The exit codes whose reason is harmless. The others may quote the data at which a state machine
-/// has failed.
+/// The exit codes whose reason is safe to print. Other reasons may quote the data on which a state
+/// machine failed.
 const SAFE_EXIT_CODES: [u64; 9] = [0, 6, 70, 71, 74, 75, 76, 130, 143];
 
-/// The settings that name a file of TLS.
+/// The settings whose value is the path of a TLS file.
 const TLS_FILE_SETTINGS: [&str; 5] = ["Ca", "Certificate", "ClientCa", "Key", "Revoked"];
 
-/// The exit code for damaged data.
+/// The exit code for corrupt data.
 const EXIT_CORRUPT: u64 = 65;
 
-/// Withholds the texts of an event that aren't known to be harmless. Numbers and switches stay.
+/// Redacts the fields of an event that aren't known to be safe. Numbers and booleans are kept.
 pub(super) fn redact_event(event: &mut Event) {
     let is_stop = event.name == "stopped";
     let exit_code = event.detail("code").and_then(Value::as_u64).filter(|_| is_stop);
@@ -81,7 +82,7 @@ pub(super) fn redact_event(event: &mut Event) {
             _ => *value = REDACTED.into(),
         }
     }
-    // It has the original texts.
+    // The raw line still contains the unredacted strings.
     event.json_line.clear();
 }
 
@@ -91,19 +92,20 @@ fn is_safe_field(event: &str, field: &str) -> bool {
 }
 
 fn redact_exit_reason(code: u64, reason: &str) -> String {
-    // An error about a segment comes from the log, which doesn't look into its entries.
+    // An error about a segment comes from the log, which treats its entries as opaque.
     let is_segment_error = reason.split_once(": ").is_some_and(|(file, _)| file.ends_with(".seg"));
     if SAFE_EXIT_CODES.contains(&code) || code == EXIT_CORRUPT && is_segment_error {
         return reason.to_owned();
     }
-    // The first line of a panic is its place in the source, and the following ones are its message.
+    // The first line of a panic is its source location, and the remaining lines are its message.
     let location = reason.lines().next().unwrap_or_default();
     let is_panic =
         code == u64::from(BUG) && location.starts_with("thread '") && location.ends_with(':');
     if is_panic { format!("{location} {REDACTED}") } else { REDACTED.to_owned() }
 }
 
-/// A line of the configuration. A setting that names no existing file may have been given its content.
+/// Redacts a configuration line. A TLS setting that names no existing file may hold the file's
+/// contents instead of its path.
 pub(super) fn redact_setting(line: &str) -> String {
     match line.split_once(" = ") {
         Some((name, path)) if TLS_FILE_SETTINGS.contains(&name) && !Path::new(path).exists() => {
@@ -113,8 +115,8 @@ pub(super) fn redact_setting(line: &str) -> String {
     }
 }
 
-/// An error that is printed in place of the report. Its details quote settings and lines of raft.ini, so only
-/// their places stay.
+/// Redacts an error that is printed instead of the report. Its details quote settings and lines of
+/// raft.ini, so only their locations are kept.
 pub(crate) fn redact_error(error: CliError) -> CliError {
     let keep_location = |detail: &str| {
         let (location, _message) = detail.split_once(": error: ")?;

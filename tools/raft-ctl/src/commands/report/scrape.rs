@@ -1,4 +1,4 @@
-//! Fetches a node's page `/metrics`, which has figures that its status lacks.
+//! Scrapes a node's `/metrics` endpoint, which has metrics that its status reply lacks.
 
 use std::io::{self, ErrorKind};
 use std::net::IpAddr;
@@ -8,13 +8,12 @@ use raft_ops::config::Address;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// The most that is read of a page.
 const MAX_RESPONSE_BYTES: u64 = 1 << 20;
 
-/// What the names of a node's metrics begin with.
 const METRIC_PREFIXES: [&str; 2] = ["raft_", "process_"];
 
-/// The samples of the node that is reached at `node_addr`, and binds `http_addr`.
+/// Scrapes the node that is reachable at `node_addr` and whose HTTP listener is bound to
+/// `http_addr`.
 pub(super) fn scrape_samples(
     node_addr: &Address,
     http_addr: &Address,
@@ -26,7 +25,7 @@ pub(super) fn scrape_samples(
     let fetch_with_timeout =
         async { tokio::time::timeout(timeout, fetch_metrics(host, http_addr.port)).await };
     let response = runtime.block_on(fetch_with_timeout);
-    // This doesn't wait for a look-up of the name that hangs.
+    // Don't wait for a DNS lookup that hangs.
     runtime.shutdown_background();
     let response = response.map_err(|_| ErrorKind::TimedOut)??;
     let is_sample = |line: &&str| METRIC_PREFIXES.iter().any(|prefix| line.starts_with(prefix));
@@ -39,14 +38,15 @@ pub(super) fn scrape_samples(
 
 async fn fetch_metrics(host: &str, port: u16) -> io::Result<String> {
     let mut stream = TcpStream::connect((host, port)).await?;
-    // With HTTP/1.0, the answer isn't chunked, and the connection ends after it.
+    // With HTTP/1.0, the response isn't chunked, and the server closes the connection after it.
     stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").await?;
     let mut response = String::new();
     stream.take(MAX_RESPONSE_BYTES).read_to_string(&mut response).await?;
     Ok(response)
 }
 
-/// The host to connect to. `None` for the loopback address of another machine.
+/// Returns the host to connect to, or `None` if the listener is bound to the loopback address of a
+/// remote host.
 fn metrics_host<'a>(node_host: &'a str, bind_host: &'a str) -> Option<&'a str> {
     if bind_host.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified()) {
         return Some(node_host);

@@ -1,27 +1,28 @@
-//! Recognises keys and tokens by their form.
+//! Detects private keys and tokens by their format, and redacts them.
 //!
-//! A secret that was given in place of a path turns up wherever that path is quoted: in settings, errors,
-//! events and health reasons. It may come from another host, so the report can't compare it with anything.
+//! A secret that was passed instead of a path appears wherever that path is quoted: in settings,
+//! errors, events and health reasons. It may come from another host, so there is no known value to
+//! search for.
 
 use serde_json::{Deserializer, Value};
 
 use super::redact::REDACTED;
 
-/// How PEM and the private keys of age begin.
+/// The prefixes of PEM sections and of `age` private keys.
 const SECRET_PREFIXES: [&str; 2] = ["-----BEGIN", "AGE-SECRET-KEY-"];
 
 /// The length of 256 bits in hexadecimal, as in a token, and in Base64.
 const MIN_HEX_DIGITS: usize = 64;
 const MIN_BASE64_DIGITS: usize = 43;
 
-/// In Base64, at least one of so many characters is a capital, and one a small letter. Paths and names
-/// have the same alphabet, but hardly such a mix.
+/// A word counts as Base64 if at least one in this many characters is uppercase, and likewise
+/// lowercase. Paths and names use the same alphabet, but rarely have such a mix.
 const MIXED_CASE_RATIO: usize = 6;
 
-/// What separates a path from the rest of a message.
+/// Separates a path from the rest of a message.
 const SEPARATOR: &str = ": ";
 
-/// Withholds each secret up to the next separator, since its last line may be too short to recognise.
+/// Redacts each secret up to the next separator, since its last line may be too short to detect.
 pub(super) fn redact_text(text: &str) -> String {
     let parts = text.split(SEPARATOR).map(|part| match find_secret(part) {
         Some(start) => format!("{}{REDACTED}", &part[..start]),
@@ -30,7 +31,7 @@ pub(super) fn redact_text(text: &str) -> String {
     parts.collect::<Vec<_>>().join(SEPARATOR)
 }
 
-/// The same for each string of a JSON text. The order of its keys stays.
+/// Redacts the secrets in each string of a JSON document, preserving the key order.
 pub(super) fn redact_json(mut json: &str) -> String {
     let mut redacted = String::new();
     while let Some(quote) = json.find('"') {
@@ -43,6 +44,7 @@ pub(super) fn redact_json(mut json: &str) -> String {
     redacted + json
 }
 
+/// Returns the offset of the first secret in `text`.
 fn find_secret(text: &str) -> Option<usize> {
     let is_base64 = |ch: char| ch.is_ascii_alphanumeric() || "+/-_".contains(ch);
     let base64 = text.split(|ch| !is_base64(ch)).find(|word| looks_random(word));

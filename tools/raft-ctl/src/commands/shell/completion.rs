@@ -1,4 +1,4 @@
-//! What Tab adds at the prompt: commands, options and keys.
+//! Tab completion of commands, options and keys at the prompt.
 
 use std::cell::RefCell;
 use std::time::Duration;
@@ -18,18 +18,19 @@ use rustyline::{Context, Helper};
 
 use super::splitter::is_complete;
 
-/// The commands whose arguments are keys, and those of which only the first one is.
+/// The commands whose arguments are all keys.
 const MULTI_KEY_COMMANDS: &[&str] = &["get", "del", "delete"];
+/// The commands whose first argument is a key.
 const SINGLE_KEY_COMMANDS: &[&str] =
     &["put", "set", "cas", "incr", "increment", "ttl", "scan", "export", "du", "history"];
 
-/// How long the keys may take.
+/// The timeout of the scan that completes a key.
 const SCAN_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The most keys that are offered.
 const MAX_KEY_CANDIDATES: u32 = 100;
 
-/// Completes words, and lets commands with an open quotation mark go on in the next line.
+/// The rustyline helper. It completes words, and continues a command with an unclosed quote on the
+/// next line.
 pub(super) struct PromptHelper {
     command: Command,
     /// Reads keys. `None` if the options name no nodes.
@@ -52,7 +53,7 @@ impl PromptHelper {
         PromptHelper { command, client }
     }
 
-    /// What a word may become after the words before it.
+    /// Returns the completions of `word`, given the words that precede it.
     fn candidates(&self, preceding: &[&str], word: &str) -> Vec<String> {
         let mut command = &self.command;
         let mut positional_count = 0;
@@ -77,7 +78,7 @@ impl PromptHelper {
         names.into_iter().filter(|name| name.starts_with(word)).collect()
     }
 
-    /// The first keys with this prefix that need no quotation marks.
+    /// Returns the first keys with this prefix, except those that would need quoting.
     fn scan_keys(&self, prefix: &str) -> Vec<String> {
         let Some(client) = &self.client else { return Vec::new() };
         let prefix = prefix.as_bytes();

@@ -1,7 +1,7 @@
 //! `shell`: run commands one after the other, from a prompt, a file or a pipe.
 //!
-//! Requests run in this process, over a connection that is kept. All other commands run as processes
-//! of their own: some handle signals, or end the process when they are done.
+//! Client requests run in this process and share a cached connection. All other commands run as
+//! child processes, because some of them handle signals, or exit the process when they are done.
 
 mod completion;
 mod prompt;
@@ -28,17 +28,18 @@ use raft_ctl_core::output::{self, Output};
 use raft_ctl_core::signals;
 use signal_hook::consts::SIGINT;
 
-/// The exit code of a command that Ctrl-C has ended.
+/// The exit code of a command that was interrupted by Ctrl-C.
 const EXIT_INTERRUPTED: Exit = Exit::Custom(130);
 
-/// What the commands of a shell share.
+/// The state shared by the commands of a shell.
 struct Shell {
     client_cache: ClientCache,
-    /// Whether a request was left alone after Ctrl-C. Its client tries again until this process ends.
+    /// Whether a request was abandoned after Ctrl-C. Its client keeps retrying until this process
+    /// exits.
     has_abandoned_request: bool,
-    /// Set by Ctrl-C. No further command begins then until the prompt is back.
+    /// Set by Ctrl-C. No further command starts until the prompt is shown again.
     interrupted: Arc<AtomicBool>,
-    /// Whether standard input has the commands, so that none of them may read it.
+    /// Whether the commands come from standard input, in which case no command may read from it.
     is_script_on_stdin: bool,
 }
 
@@ -49,7 +50,7 @@ pub(super) fn run(args: &ShellArgs, global: &GlobalArgs) -> Result<Exit, CliErro
     }
     reexec_with_options_in_env(args)?;
     let interrupted = Arc::new(AtomicBool::new(false));
-    // The prompt comes back after Ctrl-C. Other processes get the signal themselves.
+    // Ctrl-C returns to the prompt. Child processes receive the signal themselves.
     if !signals::ignored_signals().contains(&SIGINT) {
         signal_hook::flag::register(SIGINT, Arc::clone(&interrupted)).map_err(spawn_error)?;
     }
@@ -61,8 +62,8 @@ pub(super) fn run(args: &ShellArgs, global: &GlobalArgs) -> Result<Exit, CliErro
     if is_interactive { prompt::run(&mut shell, global) } else { script::run(args, &mut shell) }
 }
 
-/// The options of the shell hold for all of its commands, like variables of the environment. So if
-/// there are any, the program begins anew with these variables.
+/// The shell's options apply to all of its commands, like environment variables. If any options are
+/// given, this re-executes the program with the equivalent variables.
 fn reexec_with_options_in_env(args: &ShellArgs) -> Result<(), CliError> {
     let variables = crate::arguments::to_env_vars(&env::args_os().collect::<Vec<_>>());
     if variables.is_empty() {
@@ -80,7 +81,8 @@ fn reexec_with_options_in_env(args: &ShellArgs) -> Result<(), CliError> {
     Err(spawn_error(command.exec()))
 }
 
-/// A shell in place of this process, with the same environment. Its threads end.
+/// Returns the command to `exec` in order to replace this process, and all of its threads, with a
+/// new shell in the same environment.
 fn reexec_command() -> process::Command {
     let mut command = process::Command::new(CURRENT_EXE);
     command.arg0("raft-ctl").arg("shell");
@@ -88,10 +90,10 @@ fn reexec_command() -> process::Command {
 }
 
 impl Shell {
-    /// Runs a command line without the name of the program, and returns its exit code.
+    /// Runs a command line, given without the program name, and returns its exit code.
     fn run_command(&mut self, args: Vec<OsString>) -> Exit {
         let mut argv: Vec<OsString> = vec!["raft-ctl".into()];
-        // Examples may be pasted as they are.
+        // Skip a leading `raft-ctl`, so that examples can be pasted verbatim.
         argv.extend(args.into_iter().skip_while(|word| word == "raft-ctl"));
         let cli = match crate::arguments::parse(argv.clone()) {
             Ok(cli) => cli,
@@ -109,7 +111,7 @@ impl Shell {
         })
     }
 
-    /// Runs a command in a thread, which isn't waited for after Ctrl-C.
+    /// Runs a command in a thread, which is abandoned on Ctrl-C.
     fn run_in_thread(&mut self, cli: Cli) -> Result<Exit, CliError> {
         let format = cli.global.format();
         logger::set_level_for(format);
@@ -118,7 +120,7 @@ impl Shell {
         thread::spawn(move || {
             let mut out = Output::stdout(format);
             let result = super::run(cli, &client_cache, &mut out);
-            // After Ctrl-C, nobody waits for this.
+            // The receiver is gone after Ctrl-C.
             let _ = sender.send(out.flush().and(result));
         });
         loop {
@@ -131,7 +133,7 @@ impl Shell {
                 }
                 Err(RecvTimeoutError::Timeout) if self.interrupted.load(Ordering::Relaxed) => {
                     self.has_abandoned_request = true;
-                    // The terminal has shown ^C on this line.
+                    // Start a new line, since the terminal has echoed ^C on this one.
                     let text = "\ninterrupted; if it was a change, it may have been carried out";
                     output::print_note(text);
                     return Ok(EXIT_INTERRUPTED);
@@ -142,7 +144,6 @@ impl Shell {
         }
     }
 
-    /// Runs a command as a process of its own.
     fn run_in_subprocess(&self, arguments: &[OsString]) -> Result<Exit, CliError> {
         let mut command = process::Command::new(CURRENT_EXE);
         command.arg0("raft-ctl").args(arguments);
@@ -151,14 +152,13 @@ impl Shell {
         }
         let status = child::spawn(&mut command)?.wait().map_err(spawn_error)?;
         if self.interrupted.load(Ordering::Relaxed) {
-            // The terminal has shown ^C on this line.
+            // Start a new line, since the terminal has echoed ^C on this one.
             output::print_note("");
         }
         Ok(child::exit_from_status(status))
     }
 }
 
-/// Whether these words end the shell.
 fn is_exit_command(args: &[OsString]) -> bool {
     args.first().is_some_and(|name| name == "exit" || name == "quit")
 }

@@ -24,7 +24,7 @@ const PROMPT: &str = "raft> ";
 
 const MAX_HISTORY_LINES: usize = 1000;
 
-/// The commands whose arguments may be secrets. Their lines aren't written to the file.
+/// The commands whose arguments may be secrets. They are never written to the history file.
 const SENSITIVE_COMMANDS: &[&str] = &["put", "set", "cas", "txn"];
 
 /// Reads and runs commands until `exit` or Ctrl-D.
@@ -47,7 +47,7 @@ pub(super) fn run(shell: &mut Shell, global: &GlobalArgs) -> Result<Exit, CliErr
     loop {
         let text = match editor.readline(PROMPT) {
             Ok(text) => text,
-            // Ctrl-C drops the line.
+            // Ctrl-C discards the line.
             Err(ReadlineError::Interrupted) => continue,
             Err(ReadlineError::Eof) => return Ok(Exit::Success),
             Err(error) => return Err(terminal_error(error)),
@@ -92,15 +92,15 @@ pub(super) fn run(shell: &mut Shell, global: &GlobalArgs) -> Result<Exit, CliErr
     }
 }
 
-/// The lines that are kept for the next shell.
+/// The command history that is saved for later shells.
 struct PersistentHistory {
-    /// `None` if the user has no directory for it.
+    /// `None` if the user has no state directory, or after an error with the file.
     file: Option<PathBuf>,
     lines: FileHistory,
 }
 
 impl PersistentHistory {
-    /// Reads the lines of earlier shells.
+    /// Loads the history of earlier shells.
     fn load(&mut self) -> impl Iterator<Item = &String> {
         if let Some(file) = self.file.as_ref().filter(|file| file.exists())
             && let Err(error) = self.lines.load(file)
@@ -135,7 +135,7 @@ impl PersistentHistory {
     }
 }
 
-/// Where XDG puts the state of programs, such as their history.
+/// Returns the path of the history file in the XDG state directory.
 fn history_path() -> Option<PathBuf> {
     let xdg_state_home =
         env::var_os("XDG_STATE_HOME").map(PathBuf::from).filter(|path| path.is_absolute());

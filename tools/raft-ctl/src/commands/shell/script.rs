@@ -1,4 +1,4 @@
-//! Commands from a file or from standard input.
+//! Reads shell commands from a file or from standard input, and runs them.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -21,8 +21,8 @@ use signal_hook::consts::SIGINT;
 use super::splitter::WordSplitter;
 use super::{EXIT_INTERRUPTED, Shell, is_exit_command, spawn_error};
 
-/// Runs the commands up to the first one that fails, or all of them with --keep-going. Returns the
-/// exit code of the first one that has failed. Ctrl-C ends them all.
+/// Runs commands until one fails, or all of them with --keep-going, and returns the exit code of
+/// the first failure. Ctrl-C aborts the script.
 pub(super) fn run(args: &ShellArgs, shell: &mut Shell) -> Result<Exit, CliError> {
     let (source_name, source): (_, Box<dyn BufRead>) = match &args.file {
         Some(path) => {
@@ -34,7 +34,7 @@ pub(super) fn run(args: &ShellArgs, shell: &mut Shell) -> Result<Exit, CliError>
             (Path::new("standard input"), Box::new(BufReader::new(io::stdin())))
         }
     };
-    // While the shell waits for a command, Ctrl-C ends it.
+    // Ctrl-C exits immediately while the shell is waiting for a command.
     let is_waiting = Arc::new(AtomicBool::new(false));
     if !signals::ignored_signals().contains(&SIGINT) {
         let code = i32::from(EXIT_INTERRUPTED.code());
@@ -77,9 +77,9 @@ pub(super) fn run(args: &ShellArgs, shell: &mut Shell) -> Result<Exit, CliError>
     }
 }
 
+/// Splits an input stream into commands, each of which may span several lines.
 pub(super) struct CommandReader<R> {
     source: Utf8Reader<R>,
-    /// How many lines were read.
     lines_read: u64,
 }
 
@@ -88,8 +88,8 @@ impl<R: BufRead> CommandReader<R> {
         CommandReader { source: Utf8Reader::new(source), lines_read: 0 }
     }
 
-    /// The next command, with the number of its first line, and at least one word. `source_name` is that of
-    /// the text.
+    /// Returns the next non-empty command: the number of its first line, and its arguments.
+    /// `source_name` identifies the input in error messages.
     pub(super) fn next_command(
         &mut self,
         source_name: &Path,

@@ -1,32 +1,31 @@
-//! Splits commands into words with the quotation marks and comments of a POSIX shell. There are no
-//! variables, patterns or pipes.
+//! Splits commands into words, following the quoting and comment rules of a POSIX shell. Variables,
+//! globs and pipes aren't supported.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 
-/// The words of a command, whose lines come one by one.
+/// Splits one command into words. The input is fed line by line.
 #[derive(Debug, Default)]
 pub(super) struct WordSplitter {
     words: Vec<OsString>,
-    /// The word that isn't finished yet.
     current_word: Option<Vec<u8>>,
     state: LexState,
 }
 
-/// Where the next byte stands.
+/// The context in which the next byte is interpreted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum LexState {
     #[default]
     Unquoted,
-    /// Between ' and ', where every byte stands for itself.
+    /// Inside single quotes, where every byte is literal.
     SingleQuoted,
-    /// Between " and ".
+    /// Inside double quotes.
     DoubleQuoted,
     Comment,
 }
 
 impl WordSplitter {
-    /// Takes a line with its line break. Returns whether the command ends there.
+    /// Consumes a line, including its line break. Returns whether the line completes the command.
     pub(super) fn feed_line(&mut self, line: &[u8]) -> bool {
         let mut bytes = line.iter().copied();
         while let Some(byte) = bytes.next() {
@@ -67,7 +66,7 @@ impl WordSplitter {
         false
     }
 
-    /// The words, after the last line. `None` if a quotation mark has no end.
+    /// Returns the words after the last line was fed, or `None` if a quote isn't closed.
     pub(super) fn finish(mut self) -> Option<Vec<OsString>> {
         self.finish_word();
         matches!(self.state, LexState::Unquoted | LexState::Comment).then_some(self.words)
@@ -82,7 +81,7 @@ impl WordSplitter {
     }
 }
 
-/// Whether a text ends with a whole command. Otherwise further lines belong to it.
+/// Whether `text` ends with a complete command, and so needs no continuation line.
 pub(super) fn is_complete(text: &str) -> bool {
     let text = format!("{text}\n");
     let mut splitter = WordSplitter::default();

@@ -1,4 +1,4 @@
-//! The table of `status`: a line for each node, with as many columns as fit the width.
+//! The `status` table: one row per node, with as many columns as fit the width.
 
 use std::time::Duration;
 
@@ -23,18 +23,18 @@ const COLUMNS: &[&str] = &[
     "VERSION",
 ];
 
-/// The columns that are left out, in this order, until the table fits the width.
+/// The columns that are dropped, in this order, until the table fits the width.
 const OPTIONAL_COLUMNS: &[&str] = &["SNAPSHOT", "LABEL", "LOG", "RTT"];
 
-/// The version of all nodes that answer, if it is the same.
+/// Returns the version of the responding nodes, if they all run the same one.
 fn common_version(nodes: &ClusterStatus) -> Option<&str> {
     let mut versions = nodes.live_statuses().map(|status| status.version.as_str());
     let first = versions.next()?;
     versions.all(|version| version == first).then_some(first)
 }
 
-/// The table and, if the column of versions doesn't fit, the version that all nodes run. Versions
-/// that differ always have their column, since they matter during an upgrade.
+/// Returns the table and, if the VERSION column doesn't fit, the version that all nodes run. The
+/// column is always kept if versions differ, since they matter during an upgrade.
 pub(super) fn build_table(nodes: &ClusterStatus, width: usize) -> (Table, Option<&str>) {
     let mut table = Table::new(COLUMNS);
     for node in &nodes.nodes {
@@ -70,8 +70,8 @@ pub(super) fn build_table(nodes: &ClusterStatus, width: usize) -> (Table, Option
     (table, version)
 }
 
-/// The last entry up to which the leader knows the node's log to be identical. A new leader doesn't
-/// know that of a node that is down.
+/// Returns the index up to which the leader knows that the node's log matches its own. A new leader
+/// doesn't know it for a node that is down.
 pub(super) fn match_index(nodes: &ClusterStatus, node: &QueriedNode) -> Option<Index> {
     let matched = nodes.peer_report(node.id())?.matched;
     (node.status().is_some() || matched > Index::ZERO).then_some(matched)
@@ -93,7 +93,7 @@ fn behind_cell(nodes: &ClusterStatus, node: &QueriedNode) -> String {
     }
 }
 
-/// The leader's last measurement, while the node is up.
+/// Returns the leader's latest RTT measurement, if the node is up.
 pub(super) fn round_trip_time(nodes: &ClusterStatus, node: &QueriedNode) -> Option<Duration> {
     node.status()?;
     nodes.peer_report(node.id())?.round_trip

@@ -1,9 +1,8 @@
-//! Finds what is wrong with certificates, by loading them with the code of nodes, clients and gates.
+//! Validates certificates by loading them with the same code as nodes, clients and gates.
 //!
-//! A *holder* is a node, a user or a gate with a certificate and a key of its own. All holders use
-//! the *shared* files: ca.pem with the certificate authorities (CAs), and revoked.pem. The result
-//! has a row for each CA and each holder. An error of a shared file is reported once, in the row of
-//! that file.
+//! Each node, user and gate has a *leaf* certificate with its own key. All of them use the *shared*
+//! files: ca.pem with the certificate authorities (CAs), and revoked.pem. The result has a row for
+//! each CA and each leaf. An error in a shared file is reported once, in that file's row.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -20,7 +19,7 @@ use super::ClusterPki;
 use super::display::CertificateJson;
 use crate::tls::{CA_STEM, Certificate, REVOKED_STEM, Subject};
 
-/// A certificate, and what is wrong with it.
+/// A certificate and the problems found with it.
 #[derive(Serialize)]
 pub(super) struct CertificateStatusJson {
     #[serde(flatten)]
@@ -31,7 +30,7 @@ pub(super) struct CertificateStatusJson {
 /// Checks all certificates. The result is empty if there are none.
 pub(super) fn check_certificates(pki: &ClusterPki) -> Result<Vec<CertificateStatusJson>, CliError> {
     let mut checker = CertificateChecker::new(pki);
-    // The holders come first: loading them also finds errors of the shared files.
+    // Check the leaves first, since loading them also finds errors in the shared files.
     let leaves: Vec<CertificateStatusJson> =
         find_leaves(pki)?.iter().map(|leaf| checker.check_leaf(leaf)).collect();
     if leaves.is_empty() && !checker.shared.ca.exists() {
@@ -43,22 +42,22 @@ pub(super) fn check_certificates(pki: &ClusterPki) -> Result<Vec<CertificateStat
     Ok(rows)
 }
 
-/// A certificate with its key.
+/// The paths of a leaf certificate and its key.
 struct LeafFiles {
-    /// The name of the certificate's file, without its ending.
+    /// The stem of the certificate's file name.
     name: String,
     certificate: PathBuf,
     key: PathBuf,
     kind: LeafKind,
 }
 
-/// The program that loads a certificate.
+/// The kind of program that loads a leaf certificate.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum LeafKind {
-    /// The node that the name of the file gives, as in node-2.pem.
+    /// The node whose id is in the file name, as in node-2.pem.
     Node(NodeId),
-    /// The node of this host, whose certificate raft.ini names. The certificate says which node it
-    /// is.
+    /// The local node, whose certificate is configured in raft.ini. The node id comes from the
+    /// certificate.
     ConfiguredNode,
     Client,
     Gate,
@@ -74,7 +73,7 @@ impl LeafKind {
     }
 }
 
-/// The certificates to check: those in the directory, except for the CAs', and those that raft.ini names.
+/// Lists the leaf certificates in the directory, and those configured in raft.ini.
 fn find_leaves(pki: &ClusterPki) -> Result<Vec<LeafFiles>, CliError> {
     let mut leaves = Vec::new();
     for name in pki.directory.list_stems()? {
@@ -88,11 +87,12 @@ fn find_leaves(pki: &ClusterPki) -> Result<Vec<LeafFiles>, CliError> {
     ];
     for (paths, kind) in configured {
         let Some((certificate, key)) = paths else { continue };
-        // The same raft.ini may be used on all hosts, so the file may be on another one.
+        // The same raft.ini may be used on all hosts, so the file may exist only on another host.
         if !certificate.exists() {
             continue;
         }
-        // If it lies in the directory, it is checked only once, as raft.ini uses it.
+        // A configured certificate that is also in the directory is checked only once, the way
+        // raft.ini uses it.
         let real_path = |path: &Path| fs::canonicalize(path).ok();
         leaves.retain(|leaf| real_path(&leaf.certificate) != real_path(&certificate));
         let name = certificate.file_stem().unwrap_or_default().to_string_lossy().into_owned();
@@ -114,7 +114,7 @@ fn leaf_in_directory(name: String, pki: &ClusterPki) -> LeafFiles {
     LeafFiles { name, certificate, key, kind }
 }
 
-/// The paths of the certificate and the key that `[Tls]` names for the node of this host.
+/// Returns the paths of the certificate and the key that `[Tls]` configures for the local node.
 fn configured_node_files(pki: &ClusterPki) -> Option<(PathBuf, PathBuf)> {
     let settings = &pki.settings;
     let certificate = settings.certificate.clone()?;
@@ -132,7 +132,7 @@ fn configured_node_key(id: NodeId, pki: &ClusterPki) -> PathBuf {
     key
 }
 
-/// Empty if the file can't be read. Loading it reports why.
+/// Returns an empty list if the file can't be read. The error is reported when the file is loaded.
 fn read_certificates(path: &Path) -> Vec<Certificate> {
     let text = fs::read(path).unwrap_or_default();
     Certificate::parse_pem(&text).unwrap_or_default()
@@ -142,16 +142,16 @@ fn first_certificate(path: &Path) -> Option<Certificate> {
     read_certificates(path).into_iter().next()
 }
 
-/// Something that is wrong with a holder's certificate or key.
+/// A problem with a leaf certificate or its key.
 struct LeafProblem {
     cause: ProblemCause,
     message: String,
 }
 
-/// The cause of a problem, as far as it decides whether renewing the certificate helps.
+/// The cause of a problem, which determines whether renewing the certificate helps.
 #[derive(Clone, Copy)]
 enum ProblemCause {
-    /// The certificate or its CA has expired, or does so soon.
+    /// The certificate or its CA has expired, or expires soon.
     Expiry,
     Revocation,
     Other,
@@ -167,12 +167,12 @@ impl LeafProblem {
     }
 }
 
-/// Loads certificates, and collects what is wrong with the files that they share.
+/// Loads certificates, and collects the errors in their shared files.
 struct CertificateChecker<'a> {
     pki: &'a ClusterPki,
     /// ca.pem and revoked.pem.
     shared: tls::TlsFiles,
-    /// Each error of a shared file once. Loading a holder's certificate may add one.
+    /// The distinct errors in the shared files. Loading a leaf certificate may add one.
     shared_errors: Vec<LoadError>,
 }
 
@@ -196,7 +196,7 @@ impl<'a> CertificateChecker<'a> {
         };
         // A longer chain is from another CA, so this tool can neither revoke nor renew it.
         if let [certificate] = &chain[..] {
-            // A gate loads no revocation list, so `load` hasn't checked that.
+            // A gate loads no revocation list, so `load_leaf` hasn't checked for revocation.
             if leaf.kind == LeafKind::Gate && self.is_revoked(certificate) {
                 let message = "its certificate was revoked: issue another one".to_owned();
                 problems.push(LeafProblem { cause: ProblemCause::Revocation, message });
@@ -216,7 +216,8 @@ impl<'a> CertificateChecker<'a> {
         }
     }
 
-    /// Loads a pair as its program would. `first` is the first certificate in its file.
+    /// Loads a certificate and its key as their program would. `first` is the first certificate in
+    /// the file.
     fn load_leaf(
         &self,
         leaf: &LeafFiles,
@@ -236,9 +237,8 @@ impl<'a> CertificateChecker<'a> {
         };
         let files = tls::TlsFiles { own: Some((certificate, key)), ..self.shared.clone() };
         let Some(subject) = subject else {
-            // The certificate names no suitable holder. It is loaded all the same: an error of the
-            // files takes precedence, and the message quotes the names that the certificate does
-            // have.
+            // The certificate has no suitable subject. Load it anyway: a file error takes
+            // precedence, and the message quotes the names that the certificate does have.
             let credentials = Credentials::load_with(&files, names)?;
             let actual_names =
                 credentials.certificate().map(ToString::to_string).unwrap_or_default();
@@ -255,7 +255,8 @@ impl<'a> CertificateChecker<'a> {
         Ok(Credentials::load_as(&files, names, &name)?.validity().clone())
     }
 
-    /// The problem, if the error is in the pair's own files. Any other is added to `shared_errors`.
+    /// Returns a problem if the error is in the leaf's own files. Any other error is added to
+    /// `shared_errors`.
     fn classify_error(&mut self, error: LoadError, leaf: &LeafFiles) -> Option<LeafProblem> {
         if error.file() == leaf.certificate {
             let cause =
@@ -273,7 +274,7 @@ impl<'a> CertificateChecker<'a> {
         None
     }
 
-    /// Adds the command that renews a certificate to each problem that this would solve.
+    /// Appends the `tls renew` command to each problem that a renewal would fix.
     fn add_renew_hint(
         &self,
         problems: &mut [LeafProblem],
@@ -286,7 +287,7 @@ impl<'a> CertificateChecker<'a> {
         if !is_named_by_this_tool || !certificate.is_signed_by(&authority) {
             return;
         }
-        // A certificate can't last longer than its CA, so that may have to be renewed instead.
+        // A certificate can't outlive its CA, so the CA may have to be renewed instead.
         let is_limited_by_ca = authority.not_after <= certificate.not_after;
         for problem in problems {
             let name = match problem.cause {
@@ -298,8 +299,8 @@ impl<'a> CertificateChecker<'a> {
         }
     }
 
-    /// A row for each CA in ca.pem. All problems go into the first, that of the current CA: an earlier
-    /// one is trusted until it is removed, also without its key.
+    /// Returns a row for each CA in ca.pem. All problems go into the first row, which is the
+    /// current CA's: a previous CA is trusted until it is removed, even without its key.
     fn check_authorities(&self) -> Vec<CertificateStatusJson> {
         let row = |certificate, problems| CertificateStatusJson {
             certificate: CertificateJson::new(CA_STEM, certificate, &self.pki.directory),
@@ -320,13 +321,14 @@ impl<'a> CertificateChecker<'a> {
         let only_ca = tls::TlsFiles { revoked: None, ..self.shared.clone() };
         let Ok(credentials) = Credentials::load(&only_ca) else { return problems };
         if let Some(mut expiry) = credentials.validity().problem(SystemTime::now()) {
-            // With names in raft.ini, the CA is another tool's.
+            // If raft.ini lists certificate names, the CA is managed by another tool.
             if !self.pki.settings.names.has_rules() {
                 expiry += &format!(" (`raft-ctl tls renew {CA_STEM}`)");
             }
             problems.push(expiry);
         }
-        // The key belongs in a safer place, so it may be missing. If it is here, it must fit.
+        // The CA key belongs in a safer place, so it may be missing. If present, it must match the
+        // certificate.
         let key = directory.key_path(CA_STEM);
         if key.exists()
             && let Err(error) = ServerCertificate::load(self.shared.ca.clone(), key)
@@ -336,7 +338,7 @@ impl<'a> CertificateChecker<'a> {
         problems
     }
 
-    /// A row for the revocation lists, if something is wrong with them.
+    /// Returns a row for the revocation lists if they have a problem.
     fn check_revocation_lists(&self) -> Option<CertificateStatusJson> {
         let mut problems = self.shared_problems(self.shared.revoked.as_ref()?);
         // `tls revoke` must be able to read them, too.
@@ -358,7 +360,7 @@ impl<'a> CertificateChecker<'a> {
 /// Why a certificate can't be used.
 enum LeafError {
     File(LoadError),
-    /// It names no node or user of the cluster.
+    /// The certificate names no node or user of the cluster.
     Name(String),
 }
 

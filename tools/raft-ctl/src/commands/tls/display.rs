@@ -1,4 +1,4 @@
-//! Certificates in the output.
+//! Formats certificates for the output of the `tls` commands, as JSON or as a table.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -15,12 +15,13 @@ pub(super) struct CertificateJson {
     node: Option<u16>,
     user: Option<String>,
     host: Option<String>,
+    /// The expiry time.
     ends: Option<String>,
     #[serde(skip)]
     is_ca: bool,
 }
 
-/// What a command has written.
+/// The `--json` output of a command that writes files.
 #[derive(Serialize)]
 struct OutcomeJson<'a> {
     v: u32,
@@ -31,7 +32,7 @@ struct OutcomeJson<'a> {
     written: WrittenFilesJson<'a>,
 }
 
-/// `revoked` is how many certificates the list has now.
+/// The command-specific part of the output. `revoked` is the total number of revoked certificates.
 #[derive(Serialize)]
 #[serde(untagged)]
 pub(super) enum WrittenFilesJson<'a> {
@@ -40,7 +41,7 @@ pub(super) enum WrittenFilesJson<'a> {
 }
 
 impl CertificateJson {
-    /// The certificate in `NAME.pem`, if it could be read.
+    /// Describes `NAME.pem`. `certificate` is `None` if the file couldn't be read.
     pub(super) fn new(
         name: &str,
         certificate: Option<&Certificate>,
@@ -67,13 +68,13 @@ impl CertificateJson {
         }
     }
 
-    /// A row of the table: the file, the holder, and the day on which it ends.
+    /// Returns a table row: the file, the subject and the expiry date.
     pub(super) fn cells(&self) -> Vec<String> {
         let subject = match (self.node, &self.user, &self.host) {
             (Some(id), ..) => format!("node {id}"),
             (_, Some(user), _) => format!("user {user}"),
             _ if self.is_ca => "CA".to_owned(),
-            // A name that isn't of the cluster's form is the host of a gate.
+            // A name that doesn't follow the cluster's naming scheme is a gate's host.
             (.., Some(host)) if host.parse::<CertificateName>().is_err() => format!("gate {host}"),
             _ => "-".to_owned(),
         };
@@ -100,8 +101,8 @@ impl WrittenFilesJson<'_> {
     }
 }
 
-/// Prints the certificates that were written. Returns whether that was for people, so that a text can
-/// follow.
+/// Prints the certificates that were written. Returns whether the output is human-readable, so that
+/// more text may follow.
 pub(super) fn print_certificates(
     certificates: &[CertificateJson],
     directory: &TlsDirectory,

@@ -1,4 +1,5 @@
-//! `tls init`: makes the certificates of a new cluster, and those that an existing one lacks.
+//! `tls init`: creates the certificates of a new cluster, or the missing ones of an existing
+//! cluster.
 
 use std::collections::BTreeMap;
 use std::slice;
@@ -23,7 +24,7 @@ pub(super) fn run(
     out: &mut Output,
 ) -> Result<(), CliError> {
     let directory = &pki.directory;
-    // This fails if the cluster's name doesn't fit, before anything is written.
+    // This fails before anything is written if the cluster name can't be used in a certificate.
     let nodes =
         pki.config.nodes.iter().map(|node| pki.member_subject(CertificateSubject::Node(node.id)));
     let nodes: Vec<Subject> = nodes.collect::<Result<_, _>>()?;
@@ -36,9 +37,10 @@ pub(super) fn run(
         }
     }
     let mut issued = Vec::new();
-    // Without the CA's key, which belongs elsewhere, this can still find nothing to do.
+    // The CA key, which should be kept elsewhere, is needed only if a certificate is missing.
     if !missing.is_empty() {
-        // With another CA than the one that has signed them, certificates would be useless.
+        // Create a CA only if there are no certificates: existing ones would be useless with a CA
+        // that didn't sign them.
         let authority = if directory.list_stems()?.is_empty() {
             let key = directory.create_key(CA_STEM, IfExists::Fail)?;
             let authority =
@@ -62,7 +64,7 @@ pub(super) fn run(
     }
 }
 
-/// Says which host needs which files, and how to go on.
+/// Prints which files each host needs, and what to do next.
 fn print_next_steps(pki: &ClusterPki, out: &mut Output) -> Result<(), CliError> {
     let ca_file = pki.directory.display_path(&pki.directory.pem_path(CA_STEM));
     let mut files_by_host: BTreeMap<&str, Vec<String>> = BTreeMap::new();

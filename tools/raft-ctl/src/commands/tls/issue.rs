@@ -1,4 +1,4 @@
-//! `tls issue`: makes certificates for further nodes and users, and for gates.
+//! `tls issue`: issues certificates for additional nodes and users, and for gates.
 
 use std::time::Duration;
 
@@ -38,7 +38,7 @@ pub(super) fn run(
     )
 }
 
-/// Reads `node-4`, `user-alice` or `gate-redis.example.com`.
+/// Parses `node-4`, `user-alice` or `gate-redis.example.com`.
 fn parse_subject(text: &str, pki: &ClusterPki) -> Result<Subject, CliError> {
     if let Some(host) = Subject::parse_gate_host(text) {
         return Ok(Subject::Gate(host.to_owned()));

@@ -1,4 +1,4 @@
-//! `tls`: the certificates with which nodes and clients identify themselves.
+//! `tls`: manages the certificates with which nodes and clients authenticate.
 
 mod check;
 mod display;
@@ -59,12 +59,13 @@ pub(crate) fn run(
     Ok(Exit::Success)
 }
 
-/// The certificates of the cluster of a raft.ini.
+/// A cluster's public key infrastructure (PKI): its certificate directory and the related settings
+/// of raft.ini.
 struct ClusterPki {
     directory: TlsDirectory,
     config: Config,
     settings: TlsConfig,
-    /// The certificate and the key in `[Gate]`.
+    /// The paths of the certificate and the key in `[Gate]`.
     gate_files: Option<(PathBuf, PathBuf)>,
 }
 
@@ -92,7 +93,7 @@ impl ClusterPki {
         Ok(Subject::Member(name))
     }
 
-    /// Makes the key and the first certificate of each subject, in files of these names.
+    /// Generates a key and a first certificate for each pair of file stem and subject.
     fn issue_certificates(
         &self,
         subjects: &[(String, Subject)],
@@ -114,7 +115,7 @@ impl ClusterPki {
         Ok(issued)
     }
 
-    /// The certificates in `NAME.pem`, which must exist: at least one.
+    /// Reads the certificates in `NAME.pem`, which must exist. The result is never empty.
     fn require_certificates(&self, name: &str) -> Result<Vec<Certificate>, CliError> {
         self.directory.read_certificates(name)?.ok_or_else(|| {
             let names = self.directory.list_stems().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! `tls renew`: replaces certificates before they end, and begins the change to another CA.
+//! `tls renew`: replaces certificates before they expire, or starts a CA rotation.
 
 use std::slice;
 use std::time::Duration;
@@ -54,7 +54,8 @@ pub(super) fn run(
     let revocations = directory.require_revocations(&authority)?;
     let mut issued = Vec::new();
     for (stem, certificate, subject) in renewals {
-        // After a revocation, the holder begins anew: somebody else may have the key.
+        // A revoked certificate gets a new key and an unrelated serial number, since its key may be
+        // compromised.
         let is_revoked = revocations.contains(&certificate);
         let serial = if is_revoked {
             CertificateSerial::generate()
@@ -75,17 +76,17 @@ pub(super) fn run(
     out.print_wrapped("Copy them to their hosts. Running nodes notice new files by themselves.", 0)
 }
 
-/// Makes another CA, which signs from now on. The earlier ones stay in ca.pem,
-/// so that nodes accept certificates of both.
+/// Creates a new CA, which signs from now on. The previous CAs stay in ca.pem, so that nodes accept
+/// both old and new certificates.
 fn renew_authority(validity: Duration, pki: &ClusterPki, out: &mut Output) -> Result<(), CliError> {
     let directory = &pki.directory;
     let previous = pki.require_certificates(CA_STEM)?;
-    // It must be there, or its certificates can't be revoked any more.
+    // The current CA must be available, or its certificates can't be revoked any more.
     directory.load_authority()?;
     let authority =
         CertificateAuthority::create(&pki.config.cluster.name, generate_key()?, validity)?;
     let bundle: Vec<Certificate> = [vec![authority.certificate.clone()], previous].concat();
-    // While only the first of the two files is written, the earlier key still belongs to ca.pem.
+    // Write ca.pem first, so that the previous key still matches it until the key is replaced too.
     directory.write_certificates(CA_STEM, &bundle, IfExists::Replace)?;
     directory.replace_key(CA_STEM, authority.key())?;
     let issued = [CertificateJson::new(CA_STEM, Some(&authority.certificate), directory)];

@@ -1,4 +1,4 @@
-//! `tls revoke`: withdraws certificates, and earlier CAs.
+//! `tls revoke`: revokes certificates, or removes the previous CAs after a rotation.
 
 use std::slice;
 
@@ -19,7 +19,7 @@ pub(super) fn run(names: &[String], pki: &ClusterPki, out: &mut Output) -> Resul
     }
     let authority = directory.load_authority()?;
     if directory.read_certificates(CA_STEM)?.is_some_and(|bundle| bundle.len() > 1) {
-        // The key of the earlier CA is gone, and only that could revoke what it has signed.
+        // Only the previous CA could revoke the certificates that it signed, and its key is gone.
         return Err(CliError::usage("the change to another CA isn't finished")
             .hint(
                 "run `raft-ctl tls renew --new-key`, copy the new files to their hosts, then run \
@@ -47,7 +47,7 @@ pub(super) fn run(names: &[String], pki: &ClusterPki, out: &mut Output) -> Resul
     out.print_wrapped(&text, 0)
 }
 
-/// Leaves only the CA in ca.pem that signs now.
+/// Removes every CA except the current one from ca.pem.
 fn revoke_previous_authorities(pki: &ClusterPki, out: &mut Output) -> Result<(), CliError> {
     let directory = &pki.directory;
     let authority = directory.load_authority()?.certificate;

@@ -1,4 +1,4 @@
-//! `tls show`: for whom each certificate is, until when, and what is wrong with it.
+//! `tls show`: lists the subject, expiry date and problems of each certificate.
 
 use raft_ctl_core::codes::Code;
 use raft_ctl_core::error::CliError;

@@ -1,4 +1,4 @@
-//! `top`: show what the nodes and their largest clients do at the moment.
+//! `top`: show the current load of the nodes and of their busiest clients.
 
 pub(super) mod sample;
 mod screen;
@@ -17,7 +17,7 @@ use raft_ctl_core::signals;
 use self::sample::{ClusterLoad, ClusterSample};
 use self::terminal::TerminalGuard;
 
-/// The time from one picture to the next, over which the rates are measured.
+/// The time between screen updates, over which the rates are measured.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) fn run(args: &TopArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {

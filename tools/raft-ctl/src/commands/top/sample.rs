@@ -1,4 +1,4 @@
-//! What the nodes and their clients have done between two moments.
+//! Samples the counters of the nodes and their clients, and computes the rates between two samples.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -13,32 +13,31 @@ use raft_model::NodeId;
 use raft_wire::AdminRequest;
 use serde::Serialize;
 
-/// How long a node may take to answer without --timeout.
+/// How long a node may take to respond without --timeout.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What is known at one moment.
+/// The status and the counters of all nodes at one point in time.
 pub(crate) struct ClusterSample {
-    /// When the nodes were asked for their status.
     status_requested_at: Instant,
-    /// When they were asked for their load. That is later if a node doesn't answer.
+    /// Later than `status_requested_at` if a node doesn't respond to the status request.
     load_requested_at: Instant,
     pub(in crate::commands) nodes: ClusterStatus,
-    /// What each node reports, in the order of the nodes. `None` if it is down.
+    /// Each node's report, in the order of `nodes`. `None` if the node is down.
     reports: Vec<Option<Result<LoadReport, ClientError>>>,
 }
 
-/// Names and values.
+/// The `name=value` pairs of one section of a report.
 type Fields = BTreeMap<String, String>;
 
-/// A node's counters: its own, and those of each of its clients.
+/// The counters of a node and of each of its clients.
 struct LoadReport {
     node: Fields,
     clients: Vec<Fields>,
 }
 
 impl LoadReport {
-    /// Parses the answer to [`AdminRequest::Clients`]: lines of the form `name=value`, with an empty line
-    /// before each client. Later versions may add names.
+    /// Parses the response to [`AdminRequest::Clients`]: lines of the form `name=value`, with an
+    /// empty line before each client. Later versions may add names.
     fn parse(response: &[u8]) -> LoadReport {
         let text = String::from_utf8_lossy(response);
         let mut groups = text.split("\n\n").map(|group| -> Fields {
@@ -61,7 +60,7 @@ impl ClusterSample {
         ClusterSample { status_requested_at, load_requested_at, nodes, reports }
     }
 
-    /// Asks only for the status, which needs no permission.
+    /// Requests only the status, which needs no permission.
     pub(crate) fn collect_status_only(context: &Context) -> ClusterSample {
         let status_requested_at = Instant::now();
         let nodes = ClusterStatus::query_with_timeout(context, context.timeout_or(DEFAULT_TIMEOUT));
@@ -69,7 +68,7 @@ impl ClusterSample {
         ClusterSample { status_requested_at, load_requested_at: Instant::now(), nodes, reports }
     }
 
-    /// Why nodes that are up haven't reported their load.
+    /// Returns the errors of the nodes that are up but failed to report their load.
     pub(crate) fn errors(&self) -> impl Iterator<Item = &ClientError> {
         self.reports.iter().flatten().filter_map(|result| result.as_ref().err())
     }
@@ -85,23 +84,23 @@ impl ClusterSample {
     }
 }
 
-/// What `--json` prints, and the screen shows.
+/// The load of the cluster, as printed by `--json` and displayed on the screen.
 #[derive(Serialize)]
 pub(crate) struct ClusterLoad<'a> {
     v: u32,
     pub(super) leader: Option<u16>,
-    /// Log entries, by all clients and the cluster itself.
+    /// Committed log entries, from all clients and from the cluster itself.
     pub(crate) commits_per_second: Option<f64>,
     pub(crate) nodes: Vec<NodeLoad>,
-    /// The clients with the most requests first.
+    /// Sorted by request rate, highest first.
     pub(super) clients: Vec<ClientLoad>,
     #[serde(skip)]
     pub(super) sample: &'a ClusterSample,
-    /// Why a node that is up doesn't tell its load.
+    /// The reason why a node that is up didn't report its load.
     pub(super) error: Option<String>,
 }
 
-/// The load of a node. What isn't known is null.
+/// The load of a node. Unknown values are null.
 #[derive(Serialize)]
 pub(crate) struct NodeLoad {
     pub(crate) id: Option<u16>,
@@ -112,13 +111,13 @@ pub(crate) struct NodeLoad {
     pub(crate) sync_p99_seconds: Option<Seconds>,
     pub(crate) reads_per_second: Option<f64>,
     pub(crate) writes_per_second: Option<f64>,
-    /// How long the node took to answer them, on average.
+    /// The mean latencies of reads and writes.
     pub(crate) read_seconds: Option<f64>,
     pub(crate) write_seconds: Option<f64>,
-    /// The heartbeats that it has answered, as the leader counts them.
+    /// The heartbeats that the node has acknowledged, as counted by the leader.
     heartbeats_per_second: Option<f64>,
     pub(super) memory_bytes: Option<u64>,
-    /// How much of one processor the node uses.
+    /// CPU usage, as a fraction of one CPU.
     pub(super) cpu_share: Option<f64>,
     pub(super) clients: Option<u32>,
 }
@@ -132,12 +131,12 @@ pub(super) struct ClientLoad {
     pub(super) requests_per_second: Option<f64>,
     pub(super) bytes_in_per_second: Option<f64>,
     pub(super) bytes_out_per_second: Option<f64>,
-    /// Since it connected.
+    /// The total since the client connected.
     pub(super) requests: Option<u64>,
 }
 
 impl ClusterLoad<'_> {
-    /// The rates between two samples. Without an earlier one, they are all `None`.
+    /// Computes the rates between two samples. Without a previous sample, all rates are `None`.
     pub(crate) fn between<'a>(
         previous: Option<&ClusterSample>,
         current: &'a ClusterSample,
@@ -148,7 +147,7 @@ impl ClusterLoad<'_> {
         let mut nodes = Vec::new();
         let mut clients = Vec::new();
         let leader = current.nodes.leader().map(|leader| leader.node.id);
-        // The leader has a counter of heartbeats for each other node.
+        // The leader keeps a heartbeat counter for each peer.
         let heartbeat_rate = |node: &QueriedNode| {
             let baseline =
                 Baseline { previous: Some(&previous?.report_for(leader)?.node), elapsed_seconds };
@@ -170,7 +169,7 @@ impl ClusterLoad<'_> {
                 clients.push(client_load(node, fields, Baseline { previous, elapsed_seconds }));
             }
         }
-        // The busiest first; among equals, the one with the most requests since it connected.
+        // Sort the busiest client first, and break ties by the total number of requests.
         clients.sort_by(|a: &ClientLoad, b| {
             let load = |client: &ClientLoad| client.requests_per_second.unwrap_or(0.0);
             load(b).total_cmp(&load(a)).then(b.requests.cmp(&a.requests))
@@ -195,7 +194,7 @@ impl ClusterLoad<'_> {
     }
 }
 
-/// The earlier counts, and the seconds since then.
+/// The previous counter values, and the time since they were sampled.
 #[derive(Clone, Copy)]
 struct Baseline<'a> {
     previous: Option<&'a Fields>,
@@ -203,7 +202,8 @@ struct Baseline<'a> {
 }
 
 impl Baseline<'_> {
-    /// How much a count has grown each second. `None` if it began anew, as at the restart of a node.
+    /// Returns a counter's increase per second, or `None` if it was reset, for example by a node
+    /// restart.
     fn rate(self, current: &Fields, name: &str) -> Option<f64> {
         let old = parse_field::<f64>(self.previous?, name)?;
         let new = parse_field::<f64>(current, name)?;
@@ -223,7 +223,7 @@ fn node_load(
 ) -> NodeLoad {
     let status = node.status();
     let rate = |name| baseline.rate(counters?, name);
-    // The mean latency is the growth of the total time, divided by that of the number of requests.
+    // mean latency = increase in total time / increase in request count
     let mean = |total_time, requests| {
         let requests_per_second = rate(requests).filter(|rate| *rate > 0.0)?;
         Some(rate(total_time)? / requests_per_second)
@@ -310,7 +310,7 @@ mod tests {
                 reports: vec![Some(Ok(LoadReport { node: counters, clients: Vec::new() }))],
             }
         };
-        // The second time, it took a second until all nodes had answered or timed out.
+        // For the second sample, it took one second until all nodes had responded or timed out.
         let previous = sample(0, 0, "10");
         let current = sample(1, 2, "40");
         let load = ClusterLoad::between(Some(&previous), &current);

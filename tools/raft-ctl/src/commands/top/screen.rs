@@ -1,4 +1,4 @@
-//! The screen of `top`, as lines that fit the terminal.
+//! Renders the `top` screen as lines that fit the terminal.
 
 use raft_ctl_core::output::{self, BAD, DIM, GOOD, Table, WARN, node_cell, or_dash, styled};
 
@@ -21,11 +21,11 @@ const NODE_COLUMNS: &[&str] = &[
 const CLIENT_COLUMNS: &[&str] =
     &["CLIENT", "USER", "NODE", ">REQUESTS/S", ">IN/S", ">OUT/S", ">REQUESTS"];
 
-/// The columns that are left out, in this order, until the tables fit the width.
+/// The columns that are dropped, in this order, until the tables fit the width.
 const OPTIONAL_COLUMNS: &[&str] =
     &["LABEL", "CPU", "SYNC", "CLIENTS", "BEHIND", "MEMORY", "REQUESTS", "USER", "OUT/S", "IN/S"];
 
-/// At most `max_rows` lines.
+/// Renders at most `max_rows` lines.
 pub(super) fn render(load: &ClusterLoad<'_>, width: usize, max_rows: usize) -> Vec<String> {
     let nodes = &load.sample.nodes;
     let issues = health::cluster_issues(nodes);
@@ -61,7 +61,7 @@ pub(super) fn render(load: &ClusterLoad<'_>, width: usize, max_rows: usize) -> V
         table.fit_to_width(width, OPTIONAL_COLUMNS);
         lines.extend(table.lines());
     }
-    // A wrapped reason is more than one line.
+    // A wrapped message spans several lines.
     lines.iter().flat_map(|line| line.split('\n')).take(max_rows).map(str::to_owned).collect()
 }
 

@@ -1,4 +1,5 @@
-//! The terminal while `top` uses it: one key ends the command, and the earlier screen comes back.
+//! Terminal handling for `top`: switches to the alternate screen, waits for the quit key, and
+//! restores the terminal on exit.
 
 use std::io::{self, Write};
 use std::panic;
@@ -16,11 +17,12 @@ use rustix::termios::{
     LocalModes, OptionalActions, SpecialCodeIndex, Termios, tcgetattr, tcsetattr,
 };
 
-/// Shows another screen, without a cursor. Longer lines are cut.
+/// Switches to the alternate screen, hides the cursor and disables line wrapping.
 const ENTER_ALT_SCREEN: &[u8] = b"\x1b[?1049h\x1b[?25l\x1b[?7l";
 const LEAVE_ALT_SCREEN: &[u8] = b"\x1b[?7h\x1b[?25h\x1b[?1049l";
 
-/// The terminal of standard input and output. It is restored however the command ends.
+/// Controls the terminal of standard input and output, and restores it no matter how the command
+/// exits.
 pub(super) struct TerminalGuard {
     original: Termios,
 }
@@ -42,7 +44,7 @@ impl TerminalGuard {
         }));
         let mut termios = original.clone();
         termios.local_modes.remove(LocalModes::ICANON | LocalModes::ECHO);
-        // A shell would continue with the wrong screen after Ctrl-Z.
+        // Disable Ctrl-Z, after which the user's shell would be left on the alternate screen.
         termios.special_codes[SpecialCodeIndex::VSUSP] = 0;
         let terminal = TerminalGuard { original };
         tcsetattr(io::stdin(), OptionalActions::Now, &termios).map_err(terminal_error)?;
@@ -55,7 +57,7 @@ impl TerminalGuard {
         Ok(terminal)
     }
 
-    /// Waits for a key that ends the command, but no longer than this.
+    /// Waits up to `timeout` for the quit key. Returns whether the command should exit.
     pub(super) fn wait_for_quit(&mut self, timeout: Duration) -> Result<bool, CliError> {
         let start = std::time::Instant::now();
         loop {
@@ -84,8 +86,8 @@ impl Drop for TerminalGuard {
     }
 }
 
-/// Restores the terminal as far as it still exists. Until the result is dropped, no other thread
-/// can write to it.
+/// Restores the terminal, if it still exists. No other thread can write to it until the returned
+/// lock is dropped.
 fn restore(original: &Termios) -> io::StdoutLock<'static> {
     let mut out = io::stdout().lock();
     if output::supports_cursor_movement() {

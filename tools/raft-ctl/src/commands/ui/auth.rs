@@ -1,4 +1,4 @@
-//! Keeps other web pages and other users of this machine from reading through the page.
+//! Prevents other websites and other local users from reading the cluster through the web UI.
 //!
 //! There are two secrets:
 //!
@@ -24,9 +24,9 @@ const ROOT_UID: u32 = 0;
 
 pub(super) struct UiAuthenticator {
     token: String,
-    /// The one ticket that is valid now.
+    /// The only ticket that is currently valid.
     ticket: Mutex<String>,
-    /// Gets each ticket when it becomes valid, to print it.
+    /// Each new ticket is sent here to be printed.
     ticket_sender: Sender<String>,
     /// The users who may exchange a ticket.
     allowed_uids: Vec<u32>,
@@ -35,7 +35,7 @@ pub(super) struct UiAuthenticator {
 /// The result of [`UiAuthenticator::exchange_ticket`].
 #[derive(PartialEq, Debug)]
 pub(super) enum TicketExchange<'a> {
-    /// The ticket is used up, and a new one was issued.
+    /// The ticket was consumed, and a new one was issued.
     Token(&'a str),
     /// The request has the ticket, but comes from another user. The ticket stays valid.
     OtherUser,
@@ -47,7 +47,7 @@ impl UiAuthenticator {
         let ticket = Mutex::new(issue_ticket(&ticket_sender));
         // Root can read the token anyway, and forwards the ports of containers.
         let mut allowed_uids = vec![geteuid().as_raw(), ROOT_UID];
-        // With sudo, the browser belongs to the user who has called that.
+        // Under sudo, the browser belongs to the invoking user.
         let sudo_uid = std::env::var("SUDO_UID").ok().and_then(|uid| uid.parse::<u32>().ok());
         allowed_uids.extend(sudo_uid);
         UiAuthenticator { token: random_secret(), ticket, ticket_sender, allowed_uids }
@@ -82,7 +82,7 @@ fn random_secret() -> String {
 
 fn issue_ticket(sender: &Sender<String>) -> String {
     let ticket = random_secret();
-    // The receiver is gone while the command ends.
+    // The receiver is gone while the command is exiting.
     let _ = sender.send(ticket.clone());
     ticket
 }
@@ -95,11 +95,11 @@ fn has_bearer_secret(headers: &HeaderMap, secret: &str) -> bool {
     presented.ct_eq(secret.as_bytes()).into()
 }
 
-/// Whether a request is addressed to this machine, and comes from no other site.
+/// Whether a request is addressed to a loopback host and isn't cross-origin.
 pub(super) fn is_local_request(headers: &HeaderMap) -> bool {
     let Some(host) = headers.get(HOST).and_then(|host| host.to_str().ok()) else { return false };
-    // With DNS rebinding, `Host` has the name of the other site. Any port will do, since a tunnel may
-    // change it.
+    // With DNS rebinding, `Host` has the name of the other site. Any port is accepted, since a
+    // tunnel may change it.
     let is_loopback = host.parse::<Authority>().is_ok_and(|authority| {
         let name = authority.host().trim_matches(['[', ']']);
         name == "localhost" || name.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())

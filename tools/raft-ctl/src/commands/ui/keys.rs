@@ -1,7 +1,7 @@
-//! Reads keys for the page, as `du`, `scan`, `get` and `ttl` do.
+//! Reads keys for the web UI, as `du`, `scan`, `get` and `ttl` do.
 //!
-//! "The page" is the web page of `raft-ctl ui`. It gets and sends keys as text, with the escapes of
-//! the commands: `\xff`, `\u{202e}`. Each [`KeyHandler`] returns the JSON for one of its requests.
+//! The browser sends and receives keys as text, with the same escapes as the CLI: `\xff`,
+//! `\u{202e}`. Each [`KeyHandler`] returns the JSON for one API endpoint.
 
 use std::collections::BTreeMap;
 
@@ -26,38 +26,39 @@ use crate::commands::ttl;
 const KEYS_PER_PAGE: u64 = 50;
 const MAX_PREFIXES: u32 = 100;
 
-/// How many keys are summed up by their prefixes.
+/// The maximum number of keys that are scanned for the per-prefix totals.
 const MAX_COUNTED_KEYS: u64 = 10_000_000;
 
-/// Prefixes end at these characters, and the page shows one level of them at a time.
+/// Prefixes end at these characters, and the UI shows one level of prefixes at a time.
 const SEPARATORS: &[u8] = b"/:";
 const PREFIX_DEPTH: u32 = 1;
 
 /// How many bytes of a value the list of keys shows as its preview.
 const PREVIEW_BYTES: usize = 120;
 
-/// A longer value gets no preview, since all of it would have to be fetched for that.
+/// A longer value gets no preview, since it would have to be fetched in full.
 const MAX_PREVIEWABLE_BYTES: u64 = 16 << 10;
 
-/// How much is shown of a single key's value, and of each *word* of a collection's element: a
+/// The display limits for a single key's value, and for each *part* of a collection element: a
 /// field, a value, a member or a score.
 const MAX_DISPLAYED_VALUE_BYTES: usize = 64 << 10;
 const MAX_DISPLAYED_PART_BYTES: usize = 1 << 10;
 
-/// The parameters of a URL.
+/// The query parameters of a URL.
 pub(super) type QueryParams = BTreeMap<String, String>;
 
 pub(super) struct KeyRequest<'a> {
     pub(super) query: QueryParams,
-    /// Whether the browser no longer waits for the answer.
+    /// Whether the browser has stopped waiting for the response.
     pub(super) is_abandoned: &'a dyn Fn() -> bool,
 }
 
-/// A function that answers a request: [`prefixes`], [`list_keys`] or [`get_key`].
+/// A request handler: [`list_prefixes`], [`list_keys`] or [`get_key`].
 pub(super) type KeyHandler = fn(&KeyRequest<'_>, &Context) -> Result<Value, CliError>;
 
 impl KeyRequest<'_> {
-    /// The key or prefix in a parameter; empty if there is none.
+    /// Returns the unescaped key or prefix in a parameter, which is empty if the parameter is
+    /// missing.
     fn key_parameter(&self, name: &str) -> Result<Vec<u8>, CliError> {
         let text = self.query.get(name).map_or("", String::as_str);
         let Some(key) = unescape_bytes(text) else {
@@ -71,8 +72,8 @@ impl KeyRequest<'_> {
     }
 }
 
-/// Reads with the consistency of the options. If the cluster can't serve that, it reads what a single
-/// node has, so that the page is still useful during an outage.
+/// Reads with the configured consistency. If the cluster can't serve that, falls back to a stale
+/// read from a single node, so that the UI stays useful during an outage.
 pub(super) fn read_with_stale_fallback(
     handler: KeyHandler,
     request: &KeyRequest<'_>,
@@ -90,7 +91,7 @@ pub(super) fn read_with_stale_fallback(
     handler(request, &context)
 }
 
-/// The prefixes one level below the parameter `prefix` that hold the most data.
+/// Lists the largest prefixes one level below the `prefix` parameter.
 pub(super) fn list_prefixes(
     request: &KeyRequest<'_>,
     context: &Context,
@@ -106,7 +107,7 @@ pub(super) fn list_prefixes(
             usage.add(&record.key, du::value_bytes(&record.content));
         }
         if (request.is_abandoned)() {
-            // This only ends the scan. Nobody sees the error.
+            // This error only aborts the scan, and is never displayed.
             return Err(CliError::usage("the browser has left"));
         }
         Ok(())
@@ -125,7 +126,8 @@ pub(super) fn list_prefixes(
     }))
 }
 
-/// Up to [`KEYS_PER_PAGE`] keys with the parameter `prefix`, beginning at the parameter `from`.
+/// Lists up to [`KEYS_PER_PAGE`] keys that match the `prefix` parameter, starting at the `from`
+/// parameter.
 pub(super) fn list_keys(request: &KeyRequest<'_>, context: &Context) -> Result<Value, CliError> {
     let prefix = request.key_parameter("prefix")?;
     let from = request.key_parameter("from")?;
@@ -166,7 +168,7 @@ pub(super) fn list_keys(request: &KeyRequest<'_>, context: &Context) -> Result<V
     }))
 }
 
-/// A key with its value; null if there is none.
+/// Returns a key's value and metadata, or null if the key doesn't exist.
 pub(super) fn get_key(request: &KeyRequest<'_>, context: &Context) -> Result<Value, CliError> {
     let key = request.key_parameter("key")?;
     // Unlike a prefix, a key must not be empty.
@@ -178,7 +180,7 @@ pub(super) fn get_key(request: &KeyRequest<'_>, context: &Context) -> Result<Val
     let collection = collection.as_ref();
     let (time_to_live, ..) = ttl::describe_expiry(expiry, response.log_time);
 
-    // Plain text is shown as it is, and anything else with escapes.
+    // Plain text is displayed verbatim, and anything else is escaped.
     let bytes = &value.value;
     let plain_text = str::from_utf8(bytes).ok().filter(|_| output::is_terminal_safe(bytes));
     let display_value = match plain_text {
@@ -200,8 +202,8 @@ pub(super) fn get_key(request: &KeyRequest<'_>, context: &Context) -> Result<Val
     }))
 }
 
-/// Reads in one request how long these keys live, and those of their values that get a preview. The
-/// answer has a range for each record, in the same order, which holds only that key.
+/// Fetches the expiry of each key, and the values that get a preview, in one request. The response
+/// has one single-key range per record, in the same order.
 fn inspect_records(
     records: &[TypedRecord],
     context: &Context,
@@ -222,9 +224,9 @@ fn type_name(collection: Option<&CollectionChunk>) -> &'static str {
     collection.map_or("string", |collection| collection.kind.name())
 }
 
-/// The words of each element.
+/// Formats the parts of each element of a collection.
 fn format_elements(collection: &CollectionChunk) -> Vec<Vec<String>> {
-    // The first word of a stream's entry only says that it is one.
+    // The first part of a stream entry is only a tag that marks it as an entry.
     let skipped_parts = if collection.kind == MapKind::Stream { 1 } else { 0 };
     let mut rows = Vec::new();
     for element in &collection.elements {
@@ -234,16 +236,16 @@ fn format_elements(collection: &CollectionChunk) -> Vec<Vec<String>> {
     rows
 }
 
-/// About the first `limit` bytes with escapes, and "..." if there are more.
+/// Escapes roughly the first `limit` bytes, and appends "..." if there are more.
 fn format_preview(bytes: &[u8], limit: usize) -> String {
     let end = ceil_char_boundary(bytes, limit);
     let ellipsis = if end < bytes.len() { "..." } else { "" };
     escape_for_ui(&bytes[..end]) + ellipsis
 }
 
-/// The first place from `offset` on at which the bytes can be cut without splitting a character of UTF-8.
+/// Returns the first position at or after `offset` that doesn't split a UTF-8 character.
 fn ceil_char_boundary(bytes: &[u8], offset: usize) -> usize {
-    /// A character has at most so many bytes after its first one. They have the form 10xxxxxx.
+    /// The bytes that follow a character's first byte have the form 10xxxxxx.
     const MAX_CONTINUATION_BYTES: usize = 3;
     let is_continuation = |byte: &&u8| **byte >> 6 == 0b10;
 
@@ -251,7 +253,7 @@ fn ceil_char_boundary(bytes: &[u8], offset: usize) -> usize {
     offset + rest.iter().take(MAX_CONTINUATION_BYTES).take_while(is_continuation).count()
 }
 
-/// The page puts no quotation marks around a text, so those within it need no escape.
+/// Escapes bytes for display. The UI doesn't quote strings, so quotes within them need no escaping.
 fn escape_for_ui(bytes: &[u8]) -> String {
     output::escape_bytes(bytes).replace("\\\"", "\"")
 }
@@ -284,7 +286,7 @@ mod tests {
             let key = [(); 5].map(|()| parts[rng.random_range(0..parts.len())]).concat();
             assert!(output::is_terminal_safe(escape_for_ui(&key).as_bytes()));
             assert_eq!(unescape_bytes(&escape_for_ui(&key)).as_ref(), Some(&key));
-            // Whatever is typed, it is no reason to panic.
+            // Arbitrary input must not cause a panic.
             unescape_bytes(&String::from_utf8_lossy(&key));
         }
         assert_eq!(escape_for_ui(b"{\"a\\\xff\xe2\x80\xae"), "{\"a\\\\\\xff\\u{202e}");

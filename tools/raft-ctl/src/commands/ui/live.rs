@@ -1,8 +1,9 @@
-//! Watches the nodes as `status`, `health`, `top`, `events` and `explain` do, once for all browsers.
+//! Monitors the nodes as `status`, `health`, `top`, `events` and `explain` do, once for all
+//! browsers.
 //!
-//! A thread publishes a numbered report twice a second. A page asks for the report after the last
-//! one that it has. With it come only those points of the plots that the page lacks, and the
-//! [`EventTimeline`] of incidents and elections only if that has changed.
+//! A thread publishes a numbered report twice a second. A browser long-polls for a report newer
+//! than its last one. The response includes only the plot points that the browser lacks, and the
+//! [`EventTimeline`] of outages and elections only if it has changed.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::thread;
@@ -26,16 +27,16 @@ use crate::commands::top::sample::{ClusterLoad, ClusterSample, NodeLoad};
 
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How many points of the plots, incidents and steps of elections are kept.
+/// The number of plot points, outages and election steps to keep.
 const MAX_POINTS: usize = 1200;
 const MAX_OUTAGES: usize = 200;
 const MAX_ELECTION_STEPS: usize = 40;
 
-/// If the user lacks the permission for load and events, they aren't requested for this long. The nodes
-/// record each denial, and these would flood their logs.
+/// How long to stop requesting load and events if the user lacks the permission. The nodes record
+/// each denial, so repeated requests would flood their logs.
 const DENIAL_BACKOFF: Duration = Duration::from_secs(300);
 
-/// What is known of the cluster.
+/// The latest known state of the cluster.
 #[derive(Default)]
 pub(super) struct LiveState {
     /// The number of the last report; 0 before the first.
@@ -44,14 +45,14 @@ pub(super) struct LiveState {
     report: Value,
     /// Whether the cluster had a quorum at the last report.
     pub(super) has_quorum: bool,
-    /// One for each of the last reports, the oldest first.
+    /// One point per recent report, oldest first.
     points: VecDeque<PlotPoint>,
     timeline: EventTimeline,
-    /// The number of the report with which the history last changed.
+    /// The number of the report in which the timeline last changed.
     timeline_report_number: u64,
 }
 
-/// What the events show, the newest first.
+/// The outages and elections derived from the nodes' events, newest first.
 #[derive(Default, Serialize)]
 struct EventTimeline {
     outages: Vec<Outage>,
@@ -59,7 +60,7 @@ struct EventTimeline {
     steps: Vec<NarrativeStep>,
 }
 
-/// A point of the plots: the load of all nodes together, since the previous point.
+/// The total load of all nodes since the previous point.
 #[derive(Serialize)]
 struct PlotPoint {
     time_ms: u64,
@@ -69,17 +70,18 @@ struct PlotPoint {
     /// The mean latencies.
     read_seconds: Option<f64>,
     write_seconds: Option<f64>,
-    /// By node.
+    /// Keyed by node id.
     sync_p99_seconds: BTreeMap<u16, Seconds>,
 }
 
 impl LiveState {
-    /// Whether there is another report than the one with the number `last_seen`.
+    /// Whether there is a report other than number `last_seen`.
     pub(super) const fn has_update(&self, last_seen: u64) -> bool {
         self.report_number > 0 && self.report_number != last_seen
     }
 
-    /// The last report, with the points and the history that are newer than the report `last_seen`.
+    /// Returns the latest report, with the points and the timeline that are newer than report
+    /// number `last_seen`.
     pub(super) fn update_since(&self, last_seen: u64) -> Value {
         let missed_reports = self.report_number.saturating_sub(last_seen);
         let missed_points = usize::try_from(missed_reports).unwrap_or(usize::MAX);
@@ -113,7 +115,7 @@ impl LiveState {
     }
 }
 
-/// Publishes a report after each interval, until the process ends.
+/// Publishes a report at each interval until the process exits.
 pub(super) fn monitor_cluster(context: &Context, publisher: &Sender<LiveState>) {
     let mut monitor =
         ClusterMonitor { context, feed: EventFeed::default(), previous_sample: None, denial: None };
@@ -133,7 +135,7 @@ struct ClusterMonitor<'a> {
     denial: Option<PermissionDenial>,
 }
 
-/// A node has refused to show its load or its events to this user.
+/// Records that a node denied this user access to its load or its events.
 struct PermissionDenial {
     denied_at: Instant,
     reason: String,
@@ -167,7 +169,7 @@ impl ClusterMonitor<'_> {
         sample
     }
 
-    /// Returns `None` if the page should keep the history that it has.
+    /// Returns `None` if the current timeline should be kept.
     fn update_timeline(&mut self, nodes: &ClusterStatus) -> Option<EventTimeline> {
         let is_any_node_up = nodes.live_statuses().next().is_some();
         if self.denial.is_some() || !is_any_node_up {
@@ -215,7 +217,7 @@ impl ClusterMonitor<'_> {
 
 impl EventTimeline {
     fn from_events(mut recorded: ClusterEvents) -> EventTimeline {
-        // `outages` needs each node's events in their recorded order, so it comes before the sorting.
+        // Outage detection needs each node's events in recorded order, so it runs before the sort.
         let (outages, remarks) = explain::recent_outages(&recorded, MAX_OUTAGES);
         recorded.events.sort_by_key(|event| event.time);
         let steps = events::latest_steps(&recorded.events, MAX_ELECTION_STEPS);
@@ -225,7 +227,7 @@ impl EventTimeline {
 
 impl PlotPoint {
     fn from_load(load: &ClusterLoad<'_>) -> PlotPoint {
-        // `None` if no node has the figure.
+        // `None` if no node reports the metric.
         let sum_over_nodes = |metric: fn(&NodeLoad) -> Option<f64>| {
             load.nodes.iter().filter_map(metric).reduce(|sum, value| sum + value)
         };

@@ -1,7 +1,7 @@
 //! `ui`: show the cluster and its keys in a browser.
 //!
-//! `live` watches the nodes, `keys` reads keys on request, `server` serves both and the files of `page/`,
-//! and `guard` decides who gets them, with the help of `peer`.
+//! `live` monitors the nodes, `keys` reads keys on request, and `server` serves both, along with
+//! the static files in `page/`. `auth` decides who has access, with the help of `peer`.
 
 mod auth;
 mod keys;
@@ -41,14 +41,16 @@ pub(super) fn run(args: &UiArgs, context: Context, out: &mut Output) -> Result<E
     server.start(listener).map_err(listen_error)?;
     thread::spawn(move || live::monitor_cluster(&context, &publisher));
 
-    // The guard issues a ticket at the start, and another whenever one is used. Only a signal ends this.
+    // The authenticator issues a ticket at startup, and another whenever one is used. Only a signal
+    // ends this loop.
     let links = tickets.iter().map(|ticket| format!("http://{address}/#{ticket}"));
     for (index, link) in links.enumerate() {
         if index == 0 {
             let hint = "Open this link in a browser. It works once. Ctrl-C ends the page.";
             print_link(&link, hint, out)?;
         } else {
-            // A script may have closed the output after the first link. The page must stay up.
+            // A script may have closed the output after the first link. The server must keep
+            // running.
             let _ = print_link(&link, "A browser has used the link. For another one:", out);
         }
     }

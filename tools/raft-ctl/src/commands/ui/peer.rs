@@ -1,4 +1,4 @@
-//! Finds out which user of this machine is at the other end of a loopback connection.
+//! Determines which local user is at the other end of a loopback connection.
 //!
 //! Linux lists all TCP sockets with their owners in /proc/net/tcp and /proc/net/tcp6:
 //!
@@ -11,14 +11,14 @@ use std::fs::File;
 use std::io::{BufRead, BufReader};
 use std::net::{IpAddr, SocketAddr};
 
-/// The two ends of a connection.
+/// The client of a loopback connection, identified by the addresses of both ends.
 #[derive(Clone, Copy)]
 pub(super) struct LoopbackPeer {
     pub(super) client: SocketAddr,
     pub(super) server: SocketAddr,
 }
 
-/// One of the two lists of sockets.
+/// One of the kernel's two TCP socket tables.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum SocketTable {
     Ipv4,
@@ -26,7 +26,7 @@ enum SocketTable {
 }
 
 impl LoopbackPeer {
-    /// The user who has opened the client's socket, if a process still has it.
+    /// Returns the user who opened the client's socket, if the socket is still open.
     pub(super) fn uid(self) -> Option<u32> {
         // An IPv6 socket can also connect to an IPv4 address.
         self.lookup_uid(SocketTable::Ipv4).or_else(|| self.lookup_uid(SocketTable::Ipv6))
@@ -55,7 +55,7 @@ impl SocketTable {
         }
     }
 
-    /// The tables show an address as hexadecimal words of 32 bits, each in the byte order of the machine.
+    /// Formats an address as the tables do: as hexadecimal 32-bit words, each in native byte order.
     fn format_address(self, address: SocketAddr) -> String {
         let octets = match address.ip() {
             IpAddr::V4(ip) if self == SocketTable::Ipv6 => ip.to_ipv6_mapped().octets().to_vec(),

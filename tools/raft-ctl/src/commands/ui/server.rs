@@ -1,5 +1,6 @@
-//! The HTTP server of `raft-ctl ui`. Any local client gets the files of the page, but data needs a
-//! secret token. A browser gets that at `/api/enter`, for the one-time ticket in the printed link.
+//! The HTTP server of `raft-ctl ui`. Any local client can fetch the static files, but data requires
+//! a secret token. A browser gets the token from `/api/enter`, in exchange for the one-time ticket
+//! in the printed link.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -32,14 +33,13 @@ use super::peer::LoopbackPeer;
 /// Beyond this many connections, the oldest is closed. Each carries one request.
 const MAX_CONNECTIONS: usize = 128;
 
-/// The size of a request, which has room for two escaped keys, and the time to send it.
+/// The limits on a request's size, which allows for two escaped keys, and on the time to send it.
 const MAX_REQUEST_BYTES: usize = 128 << 10;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How many requests may read keys at once.
 const MAX_CONCURRENT_READS: usize = 8;
 
-/// The pause after a failure to accept a connection.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 const OTHER_USER_MESSAGE: &str = "/proc/net/tcp doesn't show that this connection is of the user \
@@ -65,8 +65,8 @@ const STATIC_FILES: &[(&str, &str, &str)] = &[
     ("/timeline.js", MIME_JAVASCRIPT, include_str!("page/timeline.js")),
 ];
 
-/// The headers of every response. The browser then runs only these files, turns no text into markup,
-/// stores nothing, and lets no other site frame or embed the page.
+/// Sent with every response. They make the browser run only the static files, never turn strings
+/// into markup, cache nothing, and let no other site frame or embed the page.
 const SECURITY_HEADERS: &[(&str, &str)] = &[
     (
         "content-security-policy",
@@ -88,7 +88,7 @@ pub(super) struct UiServer {
     /// The latest report about the cluster, which another thread publishes.
     live: watch::Receiver<LiveState>,
     context: Context,
-    /// A permit for each request that may read keys at the same time.
+    /// Limits the number of requests that read keys concurrently.
     read_permits: Arc<Semaphore>,
 }
 
@@ -106,7 +106,7 @@ impl UiServer {
         }
     }
 
-    /// Serves in a thread of its own.
+    /// Starts serving on a dedicated thread.
     pub(super) fn start(self, listener: net::TcpListener) -> io::Result<()> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         listener.set_nonblocking(true)?;
@@ -144,7 +144,7 @@ impl UiServer {
         let mut http = http1::Builder::new();
         http.timer(TokioTimer::new()).header_read_timeout(REQUEST_TIMEOUT);
         http.keep_alive(false).max_buf_size(MAX_REQUEST_BYTES);
-        // A client that leaves or sends no HTTP is no failure of this command.
+        // A client that disconnects or sends invalid HTTP doesn't make this command fail.
         let _ = http.serve_connection(TokioIo::new(stream), service).await;
     }
 
@@ -178,7 +178,7 @@ impl UiServer {
                         OTHER_USER_MESSAGE,
                     );
                 }
-                // This is refused below, like any other request without the token.
+                // Rejected below, like any other request without the token.
                 TicketExchange::InvalidTicket => {}
             }
         }
@@ -197,7 +197,8 @@ impl UiServer {
         }
     }
 
-    /// Waits for a report that the page doesn't have yet. The parameter `after` is the number of its last.
+    /// Waits for a report that the browser doesn't have yet. The `after` parameter is the number of
+    /// its last report.
     async fn next_report(&self, query: &QueryParams) -> Response {
         let last_seen = query.get("after").and_then(|number| number.parse().ok()).unwrap_or(0);
         let mut receiver = self.live.clone();
@@ -208,7 +209,7 @@ impl UiServer {
         json_response(report)
     }
 
-    /// Runs the handler in another thread, since the client of the cluster blocks.
+    /// Runs the handler on another thread, since the cluster client is blocking.
     async fn read_keys(&self, handler: keys::KeyHandler, query: QueryParams) -> Response {
         let Ok(permit) = Arc::clone(&self.read_permits).try_acquire_owned() else {
             let message = "too many requests read keys at once; try again";
@@ -218,7 +219,8 @@ impl UiServer {
         let has_quorum = self.live.borrow().has_quorum;
         let (sender, receiver) = oneshot::channel();
         task::spawn_blocking(move || {
-            // If the browser leaves, hyper drops this method's future, and with it the receiver.
+            // If the browser disconnects, hyper drops this method's future, and with it the
+            // receiver.
             let is_abandoned = || sender.is_closed();
             let request = keys::KeyRequest { query, is_abandoned: &is_abandoned };
             let result = keys::read_with_stale_fallback(handler, &request, context, has_quorum);

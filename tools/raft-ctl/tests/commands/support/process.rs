@@ -1,4 +1,4 @@
-//! Runs the program, also on a terminal.
+//! Helpers that run `raft-ctl`, with pipes or on a pseudoterminal.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -9,10 +9,10 @@ use std::thread;
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use rustix::termios::{Winsize, tcsetwinsize};
 
-/// The result of running the program.
+/// The exit code and output of a `raft-ctl` run.
 #[derive(Debug)]
 pub(crate) struct ProcessOutput {
-    /// The command line, for the message of a failed check.
+    /// Appears in the messages of failed assertions.
     _command_line: String,
     pub(crate) code: i32,
     pub(crate) stdout: String,
@@ -27,14 +27,14 @@ impl ProcessOutput {
         self
     }
 
-    /// Checks that standard output contains this.
+    /// Asserts that standard output contains `expected`.
     #[track_caller]
     pub(crate) fn expect_stdout(self, expected: &str) -> ProcessOutput {
         assert!(self.stdout.contains(expected), "{expected:?} isn't printed: {self:?}");
         self
     }
 
-    /// Checks that standard error contains this.
+    /// Asserts that standard error contains `expected`.
     #[track_caller]
     pub(crate) fn expect_stderr(self, expected: &str) -> ProcessOutput {
         assert!(self.stderr.contains(expected), "{expected:?} isn't said: {self:?}");
@@ -48,29 +48,29 @@ pub(crate) fn split_args(line: &str) -> Vec<&str> {
     line.split(' ').collect()
 }
 
-/// The program with these arguments, and without an environment.
+/// Builds a `raft-ctl` command with an empty environment.
 pub(crate) fn raft_ctl_command(args: &[&str]) -> Process {
     let mut command = Process::new(RAFT_CTL_BIN);
     command.args(args).env_clear().current_dir("/");
     command
 }
 
-/// A program that a test will send signals to. It would otherwise ignore those that the test
-/// ignores, as under `nohup` or in the background of a script.
+/// Builds a command that a test will send signals to. It would otherwise inherit the test's ignored
+/// signals, for example under `nohup` or in a script's background job.
 pub(crate) fn command_with_default_signals(program: &str) -> Process {
     let mut command = Process::new("/usr/bin/env");
-    // `env` would take a path with `=` for a variable.
+    // Go through `sh`, since `env` would mistake a path that contains `=` for a variable.
     command.args(["--default-signal", "/bin/sh", "-c", "exec \"$0\" \"$@\"", program]);
     command
 }
 
-/// Runs the program with this path as its last argument.
+/// Runs `raft-ctl` with `path` as its last argument.
 pub(crate) fn run_with_path(args: &[&str], path: &Path) -> ProcessOutput {
     let path = path.display().to_string();
     raft_ctl(&[args, &[&path]].concat(), b"")
 }
 
-/// Runs the program.
+/// Runs `raft-ctl` with `input` on standard input.
 pub(crate) fn raft_ctl(args: &[&str], input: &[u8]) -> ProcessOutput {
     raft_test_support::deadline::start();
     let mut process = raft_ctl_command(args);
@@ -93,13 +93,13 @@ pub(crate) fn raft_ctl(args: &[&str], input: &[u8]) -> ProcessOutput {
     }
 }
 
-/// What the program shows on a terminal with this many columns, without styles.
+/// Returns what `raft-ctl` prints on a terminal with this many columns, without styles.
 pub(crate) fn terminal_output(columns: u16, args: &[&str]) -> String {
     let (_, screen) = run_on_terminal(columns, None, &mut raft_ctl_command(args));
     strip_styles(&screen).replace("\r\n", "\n")
 }
 
-/// A new terminal: the side of its user, and the side of a program.
+/// Opens a pseudoterminal, and returns its master and slave sides.
 pub(crate) fn open_pty() -> (File, File) {
     let master = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).unwrap();
     grantpt(&master).unwrap();
@@ -108,8 +108,8 @@ pub(crate) fn open_pty() -> (File, File) {
     (master.into(), File::options().read(true).write(true).open(name.to_str().unwrap()).unwrap())
 }
 
-/// Runs a program on a terminal, with what is typed there if it reads from it. Returns its exit code
-/// and everything that the terminal got.
+/// Runs a command on a terminal, which is also its standard input if there are `keystrokes` to
+/// type. Returns the exit code and everything written to the terminal.
 pub(crate) fn run_on_terminal(
     columns: u16,
     keystrokes: Option<&str>,
@@ -134,10 +134,10 @@ pub(crate) fn run_on_terminal(
         .stderr(slave)
         .spawn()
         .unwrap();
-    // The command keeps the ends that it has given to the process.
+    // Drop the slave handles that `command` still holds.
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     let mut screen = Vec::new();
-    // Reading fails once the other end is closed everywhere.
+    // Reading fails once all slave handles are closed.
     let _ = master.read_to_end(&mut screen);
     (child.wait().unwrap().code().unwrap(), String::from_utf8(screen).unwrap())
 }

@@ -1,7 +1,8 @@
-//! Finds the node that a gate *stands for*, the one on its host, and checks its health.
+//! Finds the *local node*, the node on the gate's host, and checks its health.
 //!
-//! etcd's clients take the gates for the members of the cluster. An operator who waits for one of them to be
-//! healthy before restarting the next host must really be waiting for the node on that host.
+//! etcd clients treat the gates as the members of the cluster. An operator who waits for a member
+//! to become healthy before restarting the next host really needs to wait for the node on that
+//! host.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::{Mutex, PoisonError};
@@ -19,14 +20,14 @@ use tokio::time::timeout;
 use super::{CallContext, GateMember, host};
 use crate::etcd::upstream::Upstream;
 
-/// A node whose name isn't resolved in this time counts as one on another machine.
+/// A node whose name doesn't resolve within this time is assumed to be on another host.
 const LOOKUP_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The node that was last found to be the only one on this machine.
+/// The node that was last found to be the only one on this host.
 #[derive(Default)]
 pub(super) struct LastLocalNode(Mutex<Option<NodeId>>);
 
-/// A client that talks only to the node that the gate stands for. All checks share its connection.
+/// A client that is pinned to the local node. All health checks share its connection.
 #[derive(Default)]
 pub(super) struct LocalNodeClient(Mutex<Option<AsyncClient>>);
 
@@ -44,13 +45,14 @@ impl LocalNodeClient {
 }
 
 impl CallContext {
-    /// Succeeds if the gate stands for no node, or if its node works.
+    /// Succeeds if there is no local node, or if the local node is healthy.
     ///
-    /// It asks anew each time, since an answer from before a restart would release the next host too early.
+    /// The result is never cached, since a result from before a restart would let the operator
+    /// restart the next host too early.
     pub(super) async fn check_local_node(&self, leader: &StatusReply) -> Result<(), EtcdError> {
         let node = self.find_local_node(leader.configuration.members()).await;
-        // If the node is the leader, it has just answered. Asking it again could even fail, since the gate
-        // may reach it only at another address than its peers use.
+        // If the node is the leader, it has just responded. Querying it again could even fail,
+        // since the gate may only be able to reach it at a different address than its peers use.
         let Some(node) = node.filter(|node| node.id != leader.node.id) else { return Ok(()) };
         let Ok(endpoint) = Endpoint::parse(&node.address) else { return Ok(()) };
         let endpoint = Endpoint { node: Some(node.id), ..endpoint };
@@ -63,8 +65,8 @@ impl CallContext {
         })
     }
 
-    /// The node that this gate stands for, if that is unambiguous: the one with the host of the gate's listed
-    /// URL, or else the only one whose address belongs to this machine.
+    /// Returns the local node, if it is unambiguous: the node with the same host as the gate's
+    /// configured URL, or else the only node whose address belongs to this host.
     async fn find_local_node<'a>(&self, nodes: &'a [MemberInfo]) -> Option<&'a MemberInfo> {
         let members = &self.api.members;
         let local_id = members.local_id(&self.gate_addrs);
@@ -90,34 +92,34 @@ impl CallContext {
     }
 }
 
-/// Succeeds if a follower has caught up and stores entries, so that the cluster can do without another
-/// node. The error is a predicate for a sentence about the node.
+/// Succeeds if a follower has caught up and can store entries, so that the cluster can tolerate the
+/// loss of another node. The error completes a sentence whose subject is the node.
 async fn check_node(client: &AsyncClient, leader: &StatusReply) -> Result<(), String> {
     let down_reason = |error| format!("is down or hasn't caught up: {error}");
-    // A node answers this only when it has a leader and has applied all that is committed.
+    // A node serves this read only if it has a leader and has applied all committed entries.
     let read =
         ClientRequest::known_users(&UserQuery { tokens: Vec::new() }, Consistency::Linearizable);
     client.execute(read).await.map_err(down_reason)?;
-    // That says nothing about its disk: a node applies entries even if it can't store them.
+    // The read proves nothing about the disk: a node applies entries even if it can't store them.
     let ReplyBody::Status(status) =
         client.execute(ClientRequest::status()).await.map_err(down_reason)?
     else {
         return Err("hasn't told its status".to_owned());
     };
-    // If the leader's disk is full, too, the alarm NOSPACE tells that.
+    // If the leader's disk is full too, the NOSPACE alarm reports it.
     match (disk_problem(&status), disk_problem(leader)) {
         (Some(reason), None) => Err(format!("can't store entries: {}", reason.message)),
         _ => Ok(()),
     }
 }
 
-/// The health problem that says that a node's disk is full or stuck, if it has one.
+/// Returns the health reason that reports a full or stalled disk, if any.
 fn disk_problem(status: &StatusReply) -> Option<&HealthReason> {
     status.reasons.iter().find(|reason| matches!(&*reason.code, "disk_full" | "disk_still"))
 }
 
-/// The node that has the same host as a listed gate. Several nodes on one host pair up in order with as
-/// many gates.
+/// Returns the node on the same host as a configured gate. Several nodes on one host are paired, in
+/// order, with an equal number of gates.
 pub(super) fn node_for_gate<'a>(
     gate: &GateMember,
     configured: &[GateMember],
@@ -134,7 +136,7 @@ pub(super) fn node_for_gate<'a>(
     }
 }
 
-/// Whether `host:port` is on this machine.
+/// Whether `host:port` is an address of this host.
 async fn is_local(address: &str) -> bool {
     let Ok(Ok(mut resolved)) = timeout(LOOKUP_TIMEOUT, lookup_host(address)).await else {
         return false;
@@ -142,8 +144,8 @@ async fn is_local(address: &str) -> bool {
     resolved.any(|target| target.ip().is_loopback() || source_ip(target) == Some(target.ip()))
 }
 
-/// The address from which the system would send to `target`. Nothing is sent. Binding to `target` would
-/// prove nothing, since hosts with floating addresses may bind to any.
+/// Returns the source address that the kernel would use to reach `target`. Nothing is sent. Binding
+/// to `target` would prove nothing, since hosts with floating addresses may bind to any address.
 fn source_ip(target: SocketAddr) -> Option<IpAddr> {
     let unspecified: IpAddr = match target {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
@@ -160,7 +162,7 @@ mod tests {
 
     use super::*;
 
-    /// The number of the node that each gate stands for.
+    /// The id of each gate's local node.
     fn paired_node_ids(gates: &[&str], nodes: &[&str]) -> Vec<Option<u16>> {
         let gates: Vec<_> = gates.iter().map(|url| GateMember::new(url)).collect();
         let member = |(node_id, address): (u16, &&str)| MemberInfo {

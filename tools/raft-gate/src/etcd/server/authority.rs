@@ -1,18 +1,20 @@
-//! Admits Go clients whose `:authority` is malformed, as etcd does. Version 3.4 sends `http://HOST:PORT`
-//! for `endpoint status`, and 3.5.0 sends `#initially=[...]` for every call. The HTTP/2 library refuses
-//! both, and has no setting for that. So the header is renamed to `host` before the library reads it.
+//! Accepts Go clients whose `:authority` header is malformed, as etcd does. Version 3.4 sends
+//! `http://HOST:PORT` for `endpoint status`, and 3.5.0 sends `#initially=[...]` for every call. The
+//! HTTP/2 library rejects both, and has no setting to allow them. So the header is renamed to
+//! `host` before the library reads it.
 //!
-//! The socket passes all input through [`FrameScanner`], which finds the frames of HTTP/2 in it, and overwrites
-//! one byte of HPACK: the index of the header's name. Both sides also enter this header into their dynamic
-//! tables, whose size is limited. The new name is shorter, so the gate evicts no entry that the client
-//! still refers to.
+//! The socket passes all input through [`FrameScanner`], which finds the HTTP/2 frames and
+//! overwrites one HPACK byte: the index of the header name. Both sides also add this header to
+//! their dynamic tables, whose size is limited. The new name is shorter, so the gate evicts no
+//! entry that the client still refers to.
 
 // In HPACK (RFC 7541), the high bits of a header's first byte give its form, and the low bits an index
 // into the table of known headers.
 
-/// The table has both name and value.
+/// Both the name and the value are in the table.
 const INDEXED: u8 = 0x80;
-/// The table has the name. The value follows with its length, and the header is added to the table.
+/// Only the name is in the table. The length-prefixed value follows, and the header is added to the
+/// table.
 const LITERAL: u8 = 0x40;
 
 /// The first byte of some headers, with their indexes in HPACK's static table.
@@ -25,38 +27,38 @@ const SCHEME_HTTP: u8 = INDEXED | 6;
 const SCHEME_HTTPS: u8 = INDEXED | 7;
 const HOST: u8 = LITERAL | 38;
 
-/// The bits of a byte that have an index or a value's length. If all are set, the number goes on in the
-/// next byte. Of a length, the highest bit says whether the value is in Huffman code.
+/// The bits of a byte that hold an index or a value length. If all are set, the integer continues
+/// in the next byte. In a length, the highest bit indicates that the value is Huffman-coded.
 const INTEGER_MASK: u8 = 0x7f;
 
-/// How a malformed value begins: `htt` or `#`, as text and in Huffman code.
+/// The prefixes of a malformed value: `htt` and `#`, both plain and Huffman-coded.
 const MALFORMED_PREFIXES: [&[u8]; 4] = [b"htt", b"#", &[0x9d, 0x29], &[0xff]];
 
-/// What a client of HTTP/2 sends before its first frame: `PRI * HTTP/2.0...`.
+/// The length of the HTTP/2 connection preface, `PRI * HTTP/2.0...`.
 const PREFACE_BYTES: usize = 24;
 
 /// A frame begins with its length (3 bytes), its type (1), its flags (1) and its stream (4).
 const FRAME_HEADER_BYTES: usize = 9;
 const LENGTH_BYTES: usize = 3;
 
-/// Types of frames.
+/// Frame types.
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
 
-/// Flags of frames.
+/// Frame flags.
 const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
 
 /// Enough for a frame's header, the longest path of a call, and the beginning of the authority.
 const HEAD_BYTES: usize = 96;
 
-/// Follows the frames that a client sends, however they are cut into reads. The preface counts as one frame,
-/// and so does a whole connection of HTTP/1.
+/// Tracks the frame boundaries in a client's input, however it is split into reads. The preface
+/// counts as one frame, and so does a whole HTTP/1 connection.
 #[derive(Default)]
 pub(super) struct FrameScanner {
     /// A copy of the first [`HEAD_BYTES`] of the current frame, as far as they have arrived.
     head: Vec<u8>,
-    /// How much of that frame has arrived.
+    /// How many bytes of the current frame have arrived.
     read_bytes: usize,
     /// How many DATA frames have arrived that don't end their stream. This has nothing to do with
     /// authorities: the socket yields after many of them, and then resets the count.
@@ -64,7 +66,7 @@ pub(super) struct FrameScanner {
 }
 
 impl FrameScanner {
-    /// Takes the next bytes of the connection, and renames each malformed authority in them.
+    /// Processes the next bytes of the connection, and renames each malformed authority in them.
     pub(super) fn scan_and_patch(&mut self, mut input: &mut [u8]) {
         while !input.is_empty() {
             // `part` is as much of the input as belongs to the current frame.
@@ -72,8 +74,8 @@ impl FrameScanner {
             let (part, rest) = input.split_at_mut(remaining.min(input.len()));
             let copy_len = part.len().min(HEAD_BYTES - self.head.len());
             self.head.extend_from_slice(&part[..copy_len]);
-            // The byte of the name can be changed only if it is in this part: the library has read the
-            // earlier ones. `frame_offset` and `part_offset` are its offsets.
+            // The name byte can be changed only if it is in this part, because the library has
+            // already read the earlier parts.
             if let Some(frame_offset) = find_malformed_authority(&self.head)
                 && let Some(part_offset) = frame_offset.checked_sub(self.read_bytes)
                 && let Some(name) = part.get_mut(part_offset)
@@ -96,7 +98,7 @@ impl FrameScanner {
             [b'P', b'R', b'I', ..] => PREFACE_BYTES,
             // The length has three bytes, but the gate allows no frame that needs the first.
             [0, high, low, ..] => FRAME_HEADER_BYTES + usize::from(u16::from_be_bytes([high, low])),
-            // So this is HTTP/1, and nothing further is a frame.
+            // Otherwise this is HTTP/1, which has no frames.
             [_, _, _, ..] => usize::MAX,
             _ => LENGTH_BYTES,
         }
@@ -112,8 +114,9 @@ fn is_streamed_data(head: &[u8]) -> bool {
 /// Only a request as Go sends it is recognised: a HEADERS frame without padding or priority, with the
 /// method `POST`, the scheme, the path and the authority in this order.
 ///
-/// If too little of the value has arrived to tell, it counts as malformed, since the name can't be changed
-/// later. Renaming a good authority does no harm: no pseudo-header follows it, so the order stays valid.
+/// If too little of the value has arrived to decide, it counts as malformed, since the name can't
+/// be changed later. Renaming a valid authority does no harm: no pseudo-header follows it, so the
+/// order stays valid.
 fn find_malformed_authority(head: &[u8]) -> Option<usize> {
     let ([0, _, _, HEADERS, flags, ..], headers) =
         head.split_first_chunk::<FRAME_HEADER_BYTES>()?
@@ -129,7 +132,7 @@ fn find_malformed_authority(head: &[u8]) -> Option<usize> {
     // Each `from_X` is the rest of the head, from X on.
     let from_authority = match from_path {
         [PATH | PATH_ALT, length, rest @ ..] => rest.get(usize::from(length & INTEGER_MASK)..)?,
-        // The path is in the table, since an earlier call has had it.
+        // The path is in the table because an earlier call used it.
         [INDEXED..=u8::MAX, ..] => skip_integer(from_path),
         _ => return None,
     };
@@ -139,7 +142,7 @@ fn find_malformed_authority(head: &[u8]) -> Option<usize> {
     MALFORMED_PREFIXES.iter().any(may_start_with).then(|| head.len() - from_authority.len())
 }
 
-/// The bytes after an index or a length of one or two bytes.
+/// Skips an HPACK integer (an index or a length) of one or two bytes.
 fn skip_integer(bytes: &[u8]) -> &[u8] {
     match bytes {
         [first, _, rest @ ..] if first & INTEGER_MASK == INTEGER_MASK => rest,

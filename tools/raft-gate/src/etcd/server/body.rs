@@ -1,12 +1,13 @@
-//! The bytes that a client sends in a call.
+//! The request body of an etcd call, with read-ahead for streaming calls.
 //!
-//! Go clients send each request of a stream in a frame of its own, of as few as 7 bytes. The HTTP/2 library
-//! counts an unread frame as 256 bytes, and ends a connection that has 8 MiB of those, long before flow
-//! control slows the client down. So a task *reads ahead*: it takes the frames of a stream as they come,
-//! packs them into *pieces* of a few KiB, and queues those for the call.
+//! Go clients send each request of a stream in a separate frame of as few as 7 bytes. The HTTP/2
+//! library counts an unread frame as 256 bytes, and closes a connection that has 8 MiB of them,
+//! long before flow control slows the client down. So a task *reads ahead*: it takes the frames of
+//! a stream as they arrive, coalesces them into chunks of a few KiB, and queues the chunks for the
+//! call.
 //!
-//! Queued pieces count against a limit of the stream and one of the gate. Beyond either limit, the task
-//! queues one more piece, and reads on only when the call has taken that.
+//! Queued chunks count against a per-stream limit and a gate-wide limit. Beyond either limit, the
+//! task queues one more chunk, and continues only when the call has consumed it.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -21,20 +22,20 @@ use tokio::sync::{mpsc, oneshot};
 use super::request_reader::malformed_request;
 use crate::etcd::quota::{Permit, Quota};
 
-/// How far a stream is read ahead. That is room for the requests of as many watches as a gate can have.
+/// The read-ahead limit per stream. It fits the requests for the gate's maximum number of watches.
 const MAX_STREAM_BYTES: usize = 16 << 20;
 
-/// A piece of this length takes no further frame.
+/// No further frame is appended to a chunk of this size.
 const CHUNK_BYTES: usize = 4 << 10;
 
-/// A source of frames: hyper's body of a request, or that of a test.
+/// A source of frames: hyper's request body, or a test double.
 trait FrameSource: hyper::body::Body<Data = Bytes, Error: Display> + Unpin {}
 
 impl<B: hyper::body::Body<Data = Bytes, Error: Display> + Unpin> FrameSource for B {}
 
 /// The body of a request.
 pub(super) enum IncomingBody {
-    /// The call reads the frames itself. Every body begins so.
+    /// The call reads the frames itself. Every body starts in this state.
     Direct(Incoming),
     /// A task reads the frames, and the call gets them from its queue.
     ReadAhead(mpsc::UnboundedReceiver<Result<BodyChunk, EtcdError>>),
@@ -46,16 +47,16 @@ pub(super) struct BodyChunk {
     _reservation: Reservation,
 }
 
-/// What a piece holds until the call takes it.
+/// What a chunk holds until the call consumes it.
 enum Reservation {
-    /// Its share of the memory of its stream, and of that of the gate.
+    /// The chunk's share of the per-stream and gate-wide memory budgets.
     Granted { _stream_permit: Permit, _gate_permit: Permit },
     /// One of the limits was reached. The task waits until this sender is dropped.
     OverLimit { _consumed_tx: oneshot::Sender<()> },
 }
 
 impl IncomingBody {
-    /// Its length, if the client has told it and nothing was read ahead.
+    /// The body's length, if the client has declared it and nothing was read ahead.
     pub(super) fn content_length(&self) -> Option<u64> {
         match self {
             IncomingBody::Direct(body) => body.size_hint().exact(),
@@ -63,7 +64,8 @@ impl IncomingBody {
         }
     }
 
-    /// Begins to read ahead, within the memory that all streams of the gate have for that.
+    /// Starts reading ahead. `gate_quota` is the read-ahead memory that all streams of the gate
+    /// share.
     pub(super) fn read_ahead(self, gate_quota: &Arc<Quota>) -> IncomingBody {
         let IncomingBody::Direct(body) = self else { return self };
         let (sender, receiver) = mpsc::unbounded_channel();
@@ -100,7 +102,7 @@ async fn next_frame(body: &mut impl FrameSource) -> Result<Option<Bytes>, EtcdEr
     Ok(frame.map(|frame| frame.into_data().unwrap_or_default()))
 }
 
-/// The task that reads ahead: it queues the body as pieces, until the body ends.
+/// The read-ahead task: queues the body as chunks until it ends.
 async fn queue_chunks(
     mut body: impl FrameSource,
     gate_quota: &Arc<Quota>,
@@ -121,14 +123,14 @@ async fn queue_chunks(
         } else {
             let (consumed_tx, consumed_rx) = oneshot::channel();
             send(Reservation::OverLimit { _consumed_tx: consumed_tx });
-            // Nothing is sent on this channel: the wait ends when the piece is dropped.
+            // Nothing is sent on this channel: the wait ends when the chunk is dropped.
             let _ = consumed_rx.await;
         }
     }
     Ok(())
 }
 
-/// Joins a frame with those that have arrived after it.
+/// Concatenates `first` with the frames that have already arrived after it.
 fn coalesce_frames(first: &[u8], body: &mut impl FrameSource) -> Result<Bytes, EtcdError> {
     let mut bytes = first.to_vec();
     while bytes.len() < CHUNK_BYTES {

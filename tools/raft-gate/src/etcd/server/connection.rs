@@ -1,10 +1,11 @@
 //! Serves one connection of an etcd client, with HTTP/1 or HTTP/2: opens the socket, runs hyper on it, and
 //! disconnects a client that is too slow.
 //!
-//! A client must not hold the gate's memory by sending half a request, or by not reading an answer. So
-//! such a message has a [`TimeLimitGuard`]. A timer for each would be expensive. Instead, time is cut into
-//! *periods* of the gate's `client_timeout`, and messages are counted by the period in which they began. If a
-//! message is still unfinished at the end of the following period, the connection is closed.
+//! A client must not be able to hold the gate's memory by sending half a request or by not reading
+//! a response. So each such message has a [`TimeLimitGuard`]. A timer per message would be
+//! expensive. Instead, time is divided into *periods* of the gate's `client_timeout`, and messages
+//! are counted by the period in which they started. If a message is still unfinished at the end of
+//! the following period, the connection is closed.
 
 use std::convert::Infallible;
 use std::error::Error;
@@ -34,13 +35,13 @@ use crate::audit;
 use crate::etcd::api::UserIdentity;
 use crate::etcd::quota::{Permit, Quota};
 
-/// How long a connection may be idle before its first request, and with HTTP/1 between two.
+/// How long a connection may be idle before its first request and, with HTTP/1, between requests.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// How long a connection beyond the limit stays open for its refusal.
+/// How long a connection beyond the limit stays open to receive its error.
 const REJECTION_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The most calls at a time on one connection. gRPC clients hold further ones back.
+/// The maximum number of concurrent calls per connection. gRPC clients queue further calls.
 const MAX_STREAMS: u32 = 16 << 10;
 
 /// The flow-control windows of HTTP/2. Half of the connection's window is also the library's limit for
@@ -48,11 +49,11 @@ const MAX_STREAMS: u32 = 16 << 10;
 const STREAM_WINDOW_BYTES: u32 = 256 << 10;
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 
-/// How much of an answer hyper buffers before the socket takes it. With HTTP/1 this also bounds the
-/// headers of a request.
+/// How much of a response hyper buffers before the socket accepts it. With HTTP/1 this also limits
+/// the size of the request headers.
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// The client at the other end of a connection, with what all its calls share.
+/// The state that all calls on one client connection share.
 pub(super) struct ClientConnection {
     pub(super) shared: Arc<ServerState>,
     /// The user of calls without a token.
@@ -60,20 +61,22 @@ pub(super) struct ClientConnection {
     pub(super) client_addr: SocketAddr,
     /// The gate's address on this connection.
     pub(super) local_addr: Arc<str>,
-    /// Whether the gate had too many connections. Then this one stays only to tell its client so.
+    /// Whether the connection limit was exceeded. The connection then stays open only to report
+    /// that to the client.
     pub(super) is_rejected: bool,
     /// The messages with a time limit that the client hasn't fully sent or read.
     strict_messages: PendingMessages,
     /// The unread messages of gRPC streams. Their time limit is lenient, because closing the connection
     /// would also end the other calls on it.
     lenient_messages: PendingMessages,
-    /// The number of the current period. Only `too_slow` advances it.
+    /// The number of the current period. Only `time_limit_exceeded` advances it.
     period: AtomicUsize,
     close_signal: Notify,
 }
 
-/// Counts messages by the period in which they began. Only two periods can matter, so there is one counter
-/// for the even ones and one for the odd ones. The quotas have no limit, and only count.
+/// Counts messages by the period in which they started. Only two periods matter at a time, so there
+/// is one counter for even periods and one for odd periods. The quotas are unlimited and only
+/// count.
 struct PendingMessages([Arc<Quota>; 2]);
 
 impl PendingMessages {
@@ -92,19 +95,21 @@ pub(super) struct TimeLimitGuard {
 }
 
 impl ClientConnection {
-    /// The connection is closed unless the result is dropped by the end of the next period.
+    /// Starts a time limit: the connection is closed unless the guard is dropped by the end of the
+    /// next period.
     pub(super) fn start_time_limit(&self) -> TimeLimitGuard {
         let period = self.period.load(Ordering::Relaxed);
         TimeLimitGuard { _permit: self.strict_messages.counter(period).try_acquire() }
     }
 
-    /// Like [`ClientConnection::start_time_limit`], but it is enforced only while the gate is short of memory.
+    /// Like [`ClientConnection::start_time_limit`], but enforced only while the gate is low on
+    /// memory.
     pub(super) fn start_lenient_time_limit(&self) -> TimeLimitGuard {
         let period = self.period.load(Ordering::Relaxed);
         TimeLimitGuard { _permit: self.lenient_messages.counter(period).try_acquire() }
     }
 
-    /// Closes the connection with all its calls, because a message that has begun can't be finished.
+    /// Closes the connection with all its calls, because a partly sent message can't be completed.
     pub(super) fn abort(&self, cause: &io::Error) {
         if self.shared.connection_log_limit.try_acquire() {
             let reason = format!("a node hasn't finished a long range: {cause}");
@@ -117,8 +122,8 @@ impl ClientConnection {
     async fn time_limit_exceeded(&self) {
         for next_period in 1.. {
             sleep(self.shared.client_timeout).await;
-            // Period `next_period` is about to begin, and reuses the counter of period `next_period - 2`. A message that
-            // is still counted there has had at least a whole period.
+            // `next_period` is about to start, and reuses the counter of `next_period - 2`. A
+            // message that is still counted there has had at least one full period.
             let has_overdue =
                 |messages: &PendingMessages| messages.counter(next_period).in_use() > 0;
             let hoards_memory = has_overdue(&self.lenient_messages) && self.shared.is_memory_low();
@@ -130,7 +135,7 @@ impl ClientConnection {
     }
 }
 
-/// Serves a connection until it ends, and logs why if that is unusual.
+/// Serves a connection until it closes, and logs the reason if it is unusual.
 pub(super) async fn serve(
     shared: Arc<ServerState>,
     stream: TcpStream,
@@ -138,7 +143,8 @@ pub(super) async fn serve(
     is_rejected: bool,
 ) {
     let Ok(local_addr) = stream.local_addr() else { return };
-    // A socket for both IP versions reports an IPv4 address as an IPv6 one. Clients know the former.
+    // A dual-stack socket reports an IPv4 address in its IPv6-mapped form, but clients know the
+    // plain form.
     let local_addr =
         SocketAddr::new(local_addr.ip().to_canonical(), local_addr.port()).to_string().into();
     let open_timeout = if is_rejected { REJECTION_TIMEOUT } else { IDLE_TIMEOUT };
@@ -151,7 +157,7 @@ pub(super) async fn serve(
         Ok(Err(AcceptError::Tls(tls_error))) => {
             return log_failed_handshake(&shared, client, &tls_error);
         }
-        // The client has left, or has sent nothing in time.
+        // The client has disconnected, or has sent nothing in time.
         Ok(Err(AcceptError::Disconnected)) | Err(_) => return,
     };
     let conn = Arc::new(ClientConnection {
@@ -205,8 +211,9 @@ async fn serve_requests(
             response =
                 deadline::enforce(deadline, response, Arc::clone(&conn.shared.metrics)).boxed();
         }
-        // hyper drops a request when the client closes its half of the connection. But a health probe such
-        // as `nc` does that, and still waits for its page. So the socket hides that until the page is ready.
+        // hyper drops a request when the client half-closes the connection. But a health probe such
+        // as `nc` does that and still waits for its response. So the socket hides the EOF until the
+        // response is ready.
         if is_probe {
             hides_eof.store(true, Ordering::Relaxed);
             response = reveal_eof_after(response, Arc::clone(&hides_eof)).boxed();
@@ -220,16 +227,16 @@ async fn serve_requests(
         result = &mut connection => return result,
         () = conn.shared.shutdown_signal() => connection.as_mut().graceful_shutdown(),
     }
-    // The calls that have begun are still answered.
+    // Calls that have already started are still completed.
     connection.await
 }
 
-/// Waits for an answer, and then lets the socket report the end of its input again.
+/// Waits for a response, and then lets the socket report EOF again.
 async fn reveal_eof_after<T>(response: impl Future<Output = T>, hides_eof: Arc<AtomicBool>) -> T {
     let response = response.await;
     hides_eof.store(false, Ordering::Relaxed);
-    // To hide the end, the socket has returned `Pending` without registering a waker. So this task wakes
-    // itself, which makes hyper read again.
+    // To hide the EOF, the socket returned `Pending` without registering a waker. So this task
+    // wakes itself, which makes hyper read again.
     let waker = std::future::poll_fn(|context| Poll::Ready(context.waker().clone())).await;
     waker.wake();
     response
@@ -257,7 +264,7 @@ fn connection_builder(is_rejected: bool) -> Builder<TokioExecutor> {
     builder
 }
 
-/// The reason of a failure, unless the client has just left or was idle.
+/// Describes a connection error, unless the client has merely disconnected or was idle.
 fn reason_to_log(error: &(dyn Error + 'static)) -> Option<String> {
     let error = error.downcast_ref::<hyper::Error>()?;
     if error.is_incomplete_message() || error.is_timeout() {

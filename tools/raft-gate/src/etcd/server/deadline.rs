@@ -1,7 +1,7 @@
-//! The deadline that a gRPC client sets with the header `grpc-timeout`.
+//! Enforces the deadline that a gRPC client sets with the `grpc-timeout` header.
 //!
-//! A call that passes it is dropped, as if its client had canceled it. In gRPC, the status
-//! `DEADLINE_EXCEEDED` leaves open whether a change has taken effect.
+//! A call that exceeds its deadline is dropped, as if the client had canceled it. In gRPC, the
+//! status `DEADLINE_EXCEEDED` leaves open whether a write has taken effect.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -22,7 +22,7 @@ use super::grpc;
 use super::responder::{self, HttpResponse, grpc_error};
 use crate::etcd::metrics::EtcdMetrics;
 
-/// gRPC allows no more digits in a timeout.
+/// The maximum number of digits that gRPC allows in a timeout.
 const MAX_DIGITS: usize = 8;
 
 /// The deadline of a call that has just arrived. A malformed timeout counts as none.
@@ -35,7 +35,7 @@ pub(super) fn from_headers(headers: &HeaderMap) -> Option<Instant> {
     Instant::now().checked_add(parse_timeout(timeout.as_bytes())?)
 }
 
-/// Reads a number with its unit, such as `500m` for half a second.
+/// Parses a number followed by a unit, such as `500m` for half a second.
 fn parse_timeout(timeout: &[u8]) -> Option<Duration> {
     let (unit, digits) = timeout.split_last()?;
     if digits.len() > MAX_DIGITS || !digits.iter().all(u8::is_ascii_digit) {
@@ -54,7 +54,8 @@ fn parse_timeout(timeout: &[u8]) -> Option<Duration> {
     Some(unit * count)
 }
 
-/// Ends the call at the deadline: in place of its answer, or after the last message of its stream.
+/// Ends the call at the deadline. The error replaces the response, or follows the last message of a
+/// stream.
 pub(super) async fn enforce(
     deadline: Instant,
     handler: impl Future<Output = HttpResponse>,
@@ -71,7 +72,8 @@ pub(super) async fn enforce(
 struct DeadlineBody {
     body: responder::ResponseBody,
     deadline: Instant,
-    /// Created when the body first has to wait. That of a whole answer never does, and so saves the timer.
+    /// Created when the body first has to wait. A fully buffered response never waits, and so needs
+    /// no timer.
     timer: Option<Pin<Box<Sleep>>>,
     metrics: Arc<EtcdMetrics>,
 }
@@ -96,8 +98,8 @@ impl Body for DeadlineBody {
         Poll::Ready(Some(Ok(Frame::trailers(grpc::status_trailers(Some(&DEADLINE_EXCEEDED))))))
     }
 
-    /// A gRPC error without messages has its status in the headers, and those must end the stream. hyper
-    /// marks them so only if the body says here that it is empty.
+    /// A gRPC error without messages has its status in the headers, which must end the stream.
+    /// hyper sets that flag only if the body reports here that it is empty.
     fn is_end_stream(&self) -> bool {
         self.body.is_end_stream()
     }

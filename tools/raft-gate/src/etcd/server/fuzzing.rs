@@ -1,4 +1,4 @@
-//! What the fuzz targets call: the readers of gRPC and JSON, without HTTP.
+//! Entry points for the fuzz targets: the gRPC and JSON decoders, without HTTP.
 
 use bytes::{Bytes, BytesMut};
 use prost::Message;
@@ -9,27 +9,27 @@ use super::{grpc, json};
 use crate::etcd::json_codec::JsonCodec;
 use crate::etcd::messages;
 
-/// How a client of etcd writes its messages.
+/// The encoding of an etcd client's messages.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum EtcdProtocol {
-    /// Protobuf, each message with the prefix of gRPC.
+    /// Protobuf messages, each with the gRPC length prefix.
     Grpc,
-    /// Objects of JSON, one after the other.
+    /// Concatenated JSON objects.
     Json,
 }
 
-/// A message that was read, as the gate writes it in each protocol.
+/// A decoded message, re-encoded by the gate in each protocol.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct EtcdMessage {
-    /// With its prefix.
+    /// The protobuf encoding, with the gRPC length prefix.
     pub grpc: Vec<u8>,
-    /// One object.
+    /// The encoding as one JSON object.
     pub json: Vec<u8>,
 }
 
 type StreamParser = fn(EtcdProtocol, &[u8], usize) -> Result<Vec<EtcdMessage>, EtcdError>;
 
-/// The first byte of each input in the corpora is a place in this list, so add to its end.
+/// The first byte of each corpus input is an index into this list, so add new entries at the end.
 const REQUEST_PARSERS: &[StreamParser] = &[
     parse_stream::<messages::PutRequest>,
     parse_stream::<messages::RangeRequest>,
@@ -49,8 +49,8 @@ const REQUEST_PARSERS: &[StreamParser] = &[
     parse_stream::<messages::HealthCheckRequest>,
 ];
 
-/// Reads the whole messages of a stream, which arrives in pieces of this length. Any number chooses
-/// a type of request.
+/// Parses the complete messages in a stream that arrives in chunks of `chunk_len` bytes. Every
+/// value of `request_type` selects some request type.
 pub fn parse_etcd_stream(
     request_type: u8,
     protocol: EtcdProtocol,

@@ -1,4 +1,5 @@
-//! gRPC on top of HTTP/2: each message has a prefix of five bytes, and trailers have the status.
+//! gRPC framing on top of HTTP/2: each message has a five-byte prefix, and the trailers carry the
+//! status.
 
 use std::any::TypeId;
 use std::fmt::Write;
@@ -15,7 +16,7 @@ use super::request_reader::malformed_request;
 
 pub(super) const CONTENT_TYPE: &str = "application/grpc";
 
-/// One byte says whether the message is compressed, and four have its length, big-endian.
+/// The prefix is a one-byte compression flag followed by the message length as a big-endian `u32`.
 const PREFIX_BYTES: usize = 5;
 const UNCOMPRESSED: u8 = 0;
 
@@ -38,7 +39,7 @@ pub(super) fn first_message_len(bytes: &[u8]) -> Result<Option<usize>, EtcdError
     Ok((total_bytes <= bytes.len()).then_some(total_bytes))
 }
 
-/// Decodes one whole message with its prefix, as [`first_message_len`] has measured it.
+/// Decodes one complete message including its prefix, as delimited by [`first_message_len`].
 pub(super) fn decode<Q: Message + Default + 'static>(
     mut bytes: Bytes,
     limit: TxnLimit,
@@ -62,13 +63,13 @@ pub(super) fn encode_head(message: &impl Message, rest_bytes: usize) -> Vec<u8> 
     let length = message.encoded_len();
     let mut bytes = Vec::with_capacity(PREFIX_BYTES + length);
     bytes.push(UNCOMPRESSED);
-    // A message beyond 4 GiB is never sent: a node answers with at most 2 GiB.
+    // A message never exceeds 4 GiB, because a node's response has at most 2 GiB.
     bytes.extend(u32::try_from(length + rest_bytes).unwrap_or(u32::MAX).to_be_bytes());
     message.encode_raw(&mut bytes);
     bytes
 }
 
-/// The trailers of a call that ends with this problem, or without one.
+/// Builds the trailers of a call that ends with `error`, or successfully if that is `None`.
 pub(super) fn status_trailers(error: Option<&EtcdError>) -> HeaderMap {
     let mut trailers = HeaderMap::with_capacity(1);
     let ok = HeaderValue::from_static("0");

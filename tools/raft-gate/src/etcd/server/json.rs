@@ -1,4 +1,5 @@
-//! The JSON API on top of HTTP: objects follow each other in a body, and errors have a status.
+//! Framing for etcd's JSON API over HTTP: a body is a sequence of objects, and errors map to HTTP
+//! status codes.
 
 use hyper::StatusCode;
 use raft_commands::etcd::TxnLimit;
@@ -10,22 +11,23 @@ use crate::etcd::json_codec::{JsonCodec, Nullable};
 
 pub(super) const CONTENT_TYPE: &str = "application/json";
 
-/// The longest request: 1.5 MiB, the limit of etcd, in base64.
+/// The maximum request size: etcd's limit of 1.5 MiB, after base64 encoding.
 pub(super) const MAX_REQUEST_BYTES: usize = 2 << 20;
 
 /// [`JsonCodec::write`] takes the name of a field's enumeration. A whole message has none.
 const NO_ENUMERATION: &str = "";
 
-/// Finds the end of an object that arrives in pieces, by matching the braces outside of strings. It keeps its
-/// place between calls, so it looks at each byte once. It validates nothing: [`decode`] does that.
+/// Finds the end of a JSON object that arrives in chunks, by matching the braces outside of
+/// strings. It keeps its position between calls, so each byte is scanned once. Validation is left
+/// to [`decode`].
 #[derive(Default)]
 pub(super) struct ObjectScanner {
-    /// How many bytes of the buffer it has looked at.
+    /// How many bytes of the buffer have been scanned.
     scanned_len: usize,
-    /// How many objects are open there.
+    /// The object nesting depth at that position.
     depth: usize,
     is_in_string: bool,
-    /// Whether the last byte was a backslash in a string, so the next one has no meaning of its own.
+    /// Whether the last byte was a backslash in a string, which escapes the next byte.
     is_escaped: bool,
 }
 
@@ -52,7 +54,7 @@ impl ObjectScanner {
     }
 }
 
-/// Reads the first object, if there is one.
+/// Decodes the first object, if there is one.
 pub(super) fn decode<Q: JsonCodec>(bytes: &[u8], limit: TxnLimit) -> Result<Option<Q>, EtcdError> {
     // An empty object takes two bytes here, and hundreds in memory. Keys and values don't count, since
     // base64 has no braces.
@@ -75,7 +77,7 @@ pub(super) fn encode(message: &impl JsonCodec) -> Vec<u8> {
     bytes
 }
 
-/// A message of a stream.
+/// Encodes one message of a response stream.
 pub(super) fn encode_streamed(message: &impl JsonCodec) -> Vec<u8> {
     let mut bytes = br#"{"result":"#.to_vec();
     message.write(NO_ENUMERATION, &mut bytes);
@@ -83,14 +85,14 @@ pub(super) fn encode_streamed(message: &impl JsonCodec) -> Vec<u8> {
     bytes
 }
 
-/// The gRPC code that a JSON client gets for a problem. Every temporary problem is `Unavailable`, also where
-/// etcd has another code. Patroni then tries again or asks another gate; after other errors, its primary
-/// gives up.
+/// The gRPC code that a JSON client gets for an error. Every transient error is `Unavailable`, even
+/// where etcd uses another code. Patroni then retries or fails over to another gate; after other
+/// errors, its primary gives up.
 fn grpc_code(error: &EtcdError) -> Code {
     if [NO_SPACE, BUSY].contains(error) { Code::Unavailable } else { error.code }
 }
 
-/// The status that etcd's gateway gives an answer with this code.
+/// The HTTP status that etcd's gateway uses for this error's code.
 pub(super) fn http_status(error: &EtcdError) -> StatusCode {
     match grpc_code(error) {
         Code::InvalidArgument | Code::OutOfRange => StatusCode::BAD_REQUEST,
@@ -106,15 +108,16 @@ pub(super) fn http_status(error: &EtcdError) -> StatusCode {
     }
 }
 
-/// The body of a response that is an error.
+/// Encodes the body of an error response.
 pub(super) fn encode_error(error: &EtcdError) -> Vec<u8> {
-    // As a value of JSON, the text is written with its quotes and escapes.
+    // As a JSON value, the text is formatted with quotes and escapes.
     let text = Value::from(&*error.message);
     let code = grpc_code(error) as i32;
     format!(r#"{{"error":{text},"message":{text},"code":{code}}}"#).into()
 }
 
-/// The last message of a stream that fails. etcd gives it other fields than an [`encode_error`].
+/// Encodes the last message of a failed stream. etcd uses different fields here than in
+/// [`encode_error`].
 pub(super) fn encode_streamed_error(error: &EtcdError) -> Vec<u8> {
     let text = Value::from(&*error.message);
     let code = grpc_code(error) as i32;

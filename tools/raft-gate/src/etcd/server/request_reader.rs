@@ -1,8 +1,8 @@
 //! Reads the messages that a client sends in a call, in gRPC or JSON.
 //!
-//! The body arrives in pieces of any length. They are gathered in a buffer, which counts against the gate's
-//! memory, until it has a whole message. Once the client has begun a message, it has a time limit to finish
-//! it, or its connection is closed.
+//! The body arrives in chunks of any length. They are collected in a buffer, which counts against
+//! the gate's memory budget, until it holds a complete message. Once the client has started a
+//! message, it must finish it within a time limit, or its connection is closed.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -20,23 +20,23 @@ use crate::etcd::api::MessageStream;
 use crate::etcd::json_codec::JsonCodec;
 use crate::etcd::quota::Permit;
 
-/// How much of a refused body is read and dropped, so that the client sees the refusal. Most clients of
-/// the JSON API send everything before they read.
+/// How much of a rejected body is read and discarded, so that the client sees the error. Most JSON
+/// clients send the whole request before they read.
 const MAX_DISCARDED_BYTES: usize = 64 << 20;
 
 pub(super) fn malformed_request(error: impl Display) -> EtcdError {
     EtcdError::new(Code::InvalidArgument, format!("the request can't be read: {error}"))
 }
 
-/// The direction of a call from the client to the gate.
+/// The receiving half of a call.
 pub(super) struct RequestReader {
     conn: Arc<ClientConnection>,
     protocol: Protocol,
     body: IncomingBody,
-    /// Whether the client waits for `100 Continue` before it sends the body. hyper sends that at the first
-    /// read of the body, so that read clears this.
+    /// Whether the client waits for `100 Continue` before it sends the body. hyper sends that on
+    /// the first read of the body, which therefore clears this flag.
     expects_continue: bool,
-    /// What has arrived of the next messages.
+    /// The received bytes that haven't been decoded yet.
     buffer: BytesMut,
     /// How far the buffer was searched for the end of a JSON object. It must be reset whenever the buffer is
     /// discarded.
@@ -64,7 +64,7 @@ impl RequestReader {
         }
     }
 
-    /// The length of the body, if the client has told it.
+    /// The length of the body, if the client has declared it.
     pub(super) fn content_length(&self) -> Option<u64> {
         self.body.content_length()
     }
@@ -84,9 +84,10 @@ impl RequestReader {
                 json::decode(&self.read_to_end().await?, txn_limit)?.unwrap_or_default()
             }
         };
-        // After a gate was paused, its sockets hold calls that their clients have given up, and repeated at
-        // another gate. Executing those late does harm: one of Patroni's could delete the key of a primary
-        // that is still running. Yielding lets hyper read on, see that the client has left, and drop the call.
+        // After a gate was paused, its sockets hold calls that the clients have abandoned and
+        // retried at another gate. Executing them late is harmful: a Patroni call could delete the
+        // key of a primary that is still running. Yielding lets hyper continue reading, notice that
+        // the client has disconnected, and drop the call.
         tokio::task::yield_now().await;
         Ok(request)
     }
@@ -106,7 +107,8 @@ impl RequestReader {
         stream::unfold(Some(self), next).fuse().boxed()
     }
 
-    /// The next message of a stream. The client may take any time to begin one.
+    /// Reads the next message of a stream. No time limit applies until the client starts the
+    /// message.
     pub(super) async fn next_message<Q: Message + JsonCodec + 'static>(
         &mut self,
     ) -> Result<Option<Q>, EtcdError> {
@@ -133,7 +135,8 @@ impl RequestReader {
             }
             let has_more = self.read_more().await?;
             if !has_more {
-                // The body has ended. In JSON, white space may be left over; the decoder refuses half an object.
+                // The body has ended. In JSON, whitespace may be left over; the decoder rejects an
+                // incomplete object.
                 self.scanner = json::ObjectScanner::default();
                 let rest = std::mem::take(&mut self.buffer);
                 return match self.protocol {
@@ -171,7 +174,8 @@ impl RequestReader {
         }
     }
 
-    /// Reads a JSON body to its end. One that is announced as too large is refused without being read.
+    /// Reads a JSON body to its end. A body whose declared length is too large is rejected without
+    /// being read.
     async fn read_to_end(&mut self) -> Result<Bytes, EtcdError> {
         let declared_len =
             usize::try_from(self.content_length().unwrap_or(0)).unwrap_or(usize::MAX);
@@ -184,19 +188,20 @@ impl RequestReader {
         Err(TOO_LARGE)
     }
 
-    /// Adds the next piece of the body to the buffer. Returns whether there was one.
+    /// Appends the next chunk of the body to the buffer. Returns `false` at the end of the body.
     async fn read_more(&mut self) -> Result<bool, EtcdError> {
         self.expects_continue = false;
         let Some(chunk) = self.body.next_chunk().await? else { return Ok(false) };
-        // The piece is copied. As a slice, a key that is kept would keep the connection's buffer alive.
+        // The chunk is copied. Otherwise a long-lived key would keep the connection's whole buffer
+        // alive.
         self.buffer.extend_from_slice(&chunk);
-        // The old reservation ends first, or the buffer would count twice.
+        // Release the old reservation first, or the buffer would be counted twice.
         self.memory_permit = None;
         self.memory_permit = Some(self.conn.shared.reserve_memory(self.buffer.len()).ok_or(BUSY)?);
         Ok(true)
     }
 
-    /// Drops the rest of a request that is refused.
+    /// Discards the rest of a rejected request.
     pub(super) async fn discard(mut self) {
         self.free_buffer();
         // A gRPC client reads while it sends, and one that awaits `100 Continue` sends nothing.

@@ -1,8 +1,8 @@
-//! Turns the result of a call into an HTTP response, in gRPC or JSON.
+//! Converts the result of an etcd call into an HTTP response, in gRPC or JSON.
 //!
-//! Each call has one [`Responder`], and consumes it with a method such as `single`, `page`, `stream` or `error`.
-//! The encoded bytes count against the gate's memory until hyper has sent them, and the client has a time
-//! limit for reading them.
+//! Each call has one [`Responder`], and consumes it with a method such as `unary`, `plain`,
+//! `stream` or `error`. The encoded bytes count against the gate's memory budget until hyper has
+//! sent them, and the client must read them within a time limit.
 
 use std::convert::Infallible;
 use std::future::pending;
@@ -28,7 +28,7 @@ use crate::etcd::messages::RangeResponse;
 use crate::etcd::quota::Permit;
 use crate::etcd::range::{EncodedRange, RangeRemainder};
 
-/// How a call that waits ends when the gate stops. Clients then try another gate.
+/// The error that ends a waiting call when the gate shuts down. Clients then try another gate.
 pub(super) const STOPPED: EtcdError = EtcdError {
     code: Code::Unavailable,
     message: std::borrow::Cow::Borrowed("etcdserver: server stopped"),
@@ -40,13 +40,13 @@ type StartTimeLimit = fn(&ClientConnection) -> TimeLimitGuard;
 pub(super) type ResponseBody = UnsyncBoxBody<Bytes, Infallible>;
 pub(super) type HttpResponse = hyper::Response<ResponseBody>;
 
-/// The direction of a call from the gate to the client.
+/// The sending half of a call.
 pub(super) struct Responder {
     pub(super) conn: Arc<ClientConnection>,
     pub(super) user: UserIdentity,
     pub(super) protocol: Protocol,
-    /// The memory that the open call counts as. `None` if the gate has none left, or refuses the whole
-    /// connection; the call is then refused.
+    /// The memory reserved for the open call. `None` if the budget is exhausted or the whole
+    /// connection is rejected; the call is then rejected.
     pub(super) permit: Option<Permit>,
 }
 
@@ -54,13 +54,13 @@ pub(super) struct Responder {
 /// memory and stops their time limit.
 struct TrackedBytes<B, H> {
     bytes: B,
-    /// A [`SendGuard`], or a share in one.
+    /// A [`SendGuard`], or an `Arc` of one.
     _guard: H,
 }
 
-/// What a message holds until all of it is sent.
+/// The resources that a message holds until it has been sent completely.
 struct SendGuard {
-    /// For its memory, or for one of the ranges that are passed on in parts.
+    /// A permit for the message's memory, or for one streamed range.
     _permit: Permit,
     _time_limit: TimeLimitGuard,
 }
@@ -72,7 +72,7 @@ impl<B: AsRef<[u8]>, H> AsRef<[u8]> for TrackedBytes<B, H> {
 }
 
 impl Responder {
-    /// Answers a unary call.
+    /// Responds to a unary call.
     pub(super) fn unary<A: Message + JsonCodec>(
         self,
         result: Result<A, EtcdError>,
@@ -86,24 +86,25 @@ impl Responder {
         self.grpc_message(message.map(|bytes| [bytes]))
     }
 
-    /// Answers a Range call whose response has arrived only in part.
+    /// Responds to a `EncodedRange` call whose result has only partly arrived from the node.
     pub(super) async fn long_range(self, mut range: EncodedRange) -> HttpResponse {
         if self.protocol == Protocol::Grpc
             && let Some(permit) = self.conn.shared.streamed_ranges.try_acquire()
         {
             return self.stream_range(range, permit);
         }
-        // JSON needs the whole response. So does gRPC while slow clients have all permits.
+        // JSON needs the complete response. So does gRPC while slow clients hold all streaming
+        // permits.
         match self.buffer_range(&mut range).await {
             Ok(()) => self.buffered_range(range),
             Err(error) => self.error(&error),
         }
     }
 
-    /// Reads the rest of a range into memory, if there is enough.
+    /// Reads the rest of a range into memory, if the budget allows it.
     async fn buffer_range(&self, range: &mut EncodedRange) -> Result<(), EtcdError> {
         if range.payload_len() > MAX_BUFFERED_RANGE_BYTES {
-            // At its next attempt, the client may get it in parts.
+            // When the client retries, a streaming permit may be available.
             if self.protocol == Protocol::Grpc {
                 return Err(TIMED_OUT);
             }
@@ -115,7 +116,8 @@ impl Responder {
         range.read_to_end().await.map_err(|_| TIMED_OUT)
     }
 
-    /// Sends one gRPC message while it arrives. hyper asks for a part only when it has sent most of the last one.
+    /// Forwards one gRPC message as it arrives. hyper polls for the next part only when it has sent
+    /// most of the previous one.
     fn stream_range(self, range: EncodedRange, permit: Permit) -> HttpResponse {
         let prefix = grpc::encode_head(&range.head, range.payload_len());
         let received = stream::iter([prefix.into(), range.received]);
@@ -134,21 +136,23 @@ impl Responder {
         streaming_response(grpc::CONTENT_TYPE, data.chain(trailers))
     }
 
-    /// The next part of a message that has begun. If the node fails, this closes the connection and never returns.
+    /// Returns the next part of a partly sent message. If the node fails, this closes the
+    /// connection and never returns.
     async fn next_part(&self, remainder: &mut RangeRemainder) -> Option<Bytes> {
         let cause = match remainder.next_part().await {
             Ok(part) => return part,
             Err(cause) => cause,
         };
-        // If a stream ends within a message, Go's gRPC ignores the status, and reports an error that nobody retries.
-        // A lost connection is `Unavailable` to every client, as when a member of etcd dies.
+        // If a stream ends in the middle of a message, Go's gRPC ignores the status and reports an
+        // error that no client retries. Every client treats a lost connection as `Unavailable`, as
+        // when an etcd member dies.
         self.record_error(&TIMED_OUT);
         self.conn.abort(&cause);
         pending().await
     }
 
-    /// Answers a Range call whose whole response has arrived. A gRPC client gets the fields after the header
-    /// without their being decoded.
+    /// Responds to a `EncodedRange` call whose result has arrived completely. For gRPC, the fields
+    /// after the header are forwarded without being decoded.
     pub(super) fn buffered_range(self, range: EncodedRange) -> HttpResponse {
         let EncodedRange { head, received: payload, .. } = range;
         if self.protocol == Protocol::Json {
@@ -157,8 +161,8 @@ impl Responder {
                 .unary(payload.map(|payload| RangeResponse { header: head.header, ..payload }));
         }
         let prefix = grpc::encode_head(&head, payload.len());
-        // `payload` is a slice of a buffer that it shares with other answers of the node. A short one is copied,
-        // so that it doesn't keep that whole buffer alive.
+        // `payload` is a slice of a buffer that it shares with other responses from the node. A
+        // small payload is copied, so that it doesn't keep that whole buffer alive.
         if payload.len() <= MAX_SMALL_MESSAGE_BYTES {
             let message =
                 self.track([&prefix[..], &payload].concat(), ClientConnection::start_time_limit);
@@ -168,7 +172,7 @@ impl Responder {
         self.grpc_message(payload.map(|payload| [prefix.into(), payload]))
     }
 
-    /// An answer of gRPC with one message, which has these pieces.
+    /// Builds a gRPC response with one message, which consists of `chunks`.
     fn grpc_message<const N: usize>(self, chunks: Result<[Bytes; N], EtcdError>) -> HttpResponse {
         match chunks {
             Ok(chunks) => {
@@ -181,7 +185,7 @@ impl Responder {
         }
     }
 
-    /// Answers with a plain HTTP body of a known length.
+    /// Responds with a plain HTTP body of known length.
     pub(super) fn plain(
         self,
         content_type: &'static str,
@@ -197,7 +201,7 @@ impl Responder {
         self.error_with(error, json::encode_error)
     }
 
-    /// Answers with an error. `encode_json` writes its body if the client speaks JSON.
+    /// Responds with an error. `encode_json` builds the body for a JSON client.
     pub(super) fn error_with(
         self,
         error: &EtcdError,
@@ -213,12 +217,12 @@ impl Responder {
         response
     }
 
-    /// A future that resolves to [`STOPPED`] when the gate begins to stop.
+    /// Returns a future that resolves to [`STOPPED`] when the gate starts to shut down.
     pub(super) fn shutdown_error(&self) -> impl Future<Output = EtcdError> + use<> {
         self.conn.shared.shutdown_signal().map(|()| STOPPED)
     }
 
-    /// Passes the messages on, and yields the error [`STOPPED`] when the gate begins to stop.
+    /// Forwards the messages, and yields the error [`STOPPED`] when the gate starts to shut down.
     pub(super) fn until_shutdown<A: 'static>(
         &self,
         mut messages: MessageStream<A>,
@@ -231,8 +235,8 @@ impl Responder {
         next.boxed()
     }
 
-    /// Answers with a stream of messages, up to the first error. Each message gets a frame of its own, since
-    /// clients of the JSON API parse each chunk alone.
+    /// Responds with a stream of messages, up to the first error. Each message gets its own frame,
+    /// since JSON clients parse each chunk separately.
     pub(super) fn stream<A: Message + JsonCodec + 'static>(
         self,
         messages: MessageStream<A>,
@@ -280,7 +284,7 @@ impl Responder {
         match self.protocol {
             Protocol::Grpc => Some(Frame::trailers(grpc::status_trailers(error.as_ref()))),
             Protocol::Json => {
-                // A stop sends no error: clients of the JSON API reconnect when a stream just ends.
+                // A shutdown sends no error: JSON clients reconnect when a stream simply ends.
                 let error = error.filter(|error| *error != STOPPED)?;
                 Some(Frame::data(json::encode_streamed_error(&error).into()))
             }
@@ -294,8 +298,8 @@ impl Responder {
         bytes: impl AsRef<[u8]> + Send + 'static,
         start_time_limit: StartTimeLimit,
     ) -> Result<Bytes, EtcdError> {
-        // The call has run, and `BUSY` would tell the client that it had no effect. `TIMED_OUT` leaves that
-        // open.
+        // The call has been executed, and `BUSY` would imply that it had no effect. `TIMED_OUT`
+        // leaves the outcome open.
         let memory = self.conn.shared.reserve_memory(bytes.as_ref().len()).ok_or(TIMED_OUT)?;
         let time_limit = start_time_limit(&self.conn);
         let guard = SendGuard { _permit: memory, _time_limit: time_limit };
@@ -308,7 +312,7 @@ impl Responder {
     }
 }
 
-/// An answer of gRPC that has only a status.
+/// Builds a gRPC response that consists only of a status.
 pub(super) fn grpc_error(error: &EtcdError) -> HttpResponse {
     let mut response = build_response(grpc::CONTENT_TYPE, ResponseBody::default());
     response.headers_mut().extend(grpc::status_trailers(Some(error)));

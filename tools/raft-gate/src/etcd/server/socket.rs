@@ -1,8 +1,8 @@
-//! The socket of a client, with or without TLS, as hyper reads and writes it.
+//! An etcd client's socket, with or without TLS, as hyper reads and writes it.
 //!
-//! It adapts hyper in ways for which that has no setting. Reading, it corrects malformed headers of old Go
-//! clients, yields to other tasks during a flood of frames, and can hide the end of the input. Writing, it
-//! gathers many small messages into one system call.
+//! The socket adds behaviour for which hyper has no setting. When reading, it patches malformed
+//! headers from old Go clients, yields to other tasks during a flood of frames, and can hide EOF.
+//! When writing, it coalesces many small messages into one system call.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -20,7 +20,6 @@ use super::authority::FrameScanner;
 use crate::etcd::api::UserIdentity;
 use crate::keepalive::TCP_KEEPALIVE_TIME;
 
-/// How much is gathered for one write.
 const WRITE_BUFFER_BYTES: usize = 32 << 10;
 
 /// After this many DATA frames of streaming calls, the connection's task yields, so that
@@ -38,16 +37,16 @@ pub(super) struct EtcdSocket {
     stream: BufWriter<Box<dyn AsyncStream>>,
     /// Set by each write, and cleared by the next flush, which is then postponed.
     has_written_since_flush: bool,
-    /// Follows the HTTP/2 frames in the input.
+    /// Tracks the HTTP/2 frames in the input.
     frame_scanner: FrameScanner,
-    /// While this is set, the end of the client's input isn't reported. hyper drops a request at that
-    /// end, which is right for calls, but a probe such as `nc` still waits for its page.
+    /// While this is set, EOF from the client isn't reported. hyper drops a request at EOF, which
+    /// is right for API calls, but a probe such as `nc` still waits for its response.
     pub(super) hides_eof: Arc<AtomicBool>,
 }
 
-/// Why a connection doesn't begin.
+/// Why a client connection couldn't be established.
 pub(super) enum AcceptError {
-    /// The client has closed or reset it, as health checks do. That isn't worth a log line.
+    /// The client closed or reset the connection, as health checks do. This isn't logged.
     Disconnected,
     /// The TLS handshake has failed, or only one side uses TLS.
     Tls(TlsError),
@@ -55,14 +54,15 @@ pub(super) enum AcceptError {
 
 impl From<io::Error> for AcceptError {
     fn from(error: io::Error) -> AcceptError {
-        // An error of TLS arrives wrapped in an `io::Error`.
+        // A TLS error arrives wrapped in an `io::Error`.
         let tls_error = error.get_ref().and_then(|inner| inner.downcast_ref());
         tls_error.map(TlsError::from_rustls).map_or(AcceptError::Disconnected, AcceptError::Tls)
     }
 }
 
 impl EtcdSocket {
-    /// Does the TLS handshake if there is a certificate. Also returns the user of calls without a token.
+    /// Performs the TLS handshake if a certificate is configured. Also returns the user for calls
+    /// without a token.
     pub(super) async fn open(
         stream: TcpStream,
         certificate: Option<&ServerCertificate>,
@@ -142,8 +142,8 @@ impl AsyncWrite for EtcdSocket {
         Pin::new(&mut self.stream).poll_write_vectored(context, slices)
     }
 
-    /// Without vectored writes, hyper would copy each answer into a buffer of its own and drop the original.
-    /// The gate would then count that memory as free before it is sent.
+    /// Without vectored writes, hyper would copy each response into its own buffer and drop the
+    /// original. The gate would then count that memory as free before it is sent.
     fn is_write_vectored(&self) -> bool {
         true
     }

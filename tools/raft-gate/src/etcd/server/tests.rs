@@ -1,4 +1,4 @@
-//! Messages as clients write them. tests/program has the connections.
+//! Tests for the gRPC and JSON encodings of etcd messages. Connections are tested in tests/program.
 
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -151,7 +151,7 @@ fn txn_strategy() -> impl Strategy<Value = TxnRequest> {
     })
 }
 
-/// The messages of a stream that arrives in pieces of this length.
+/// Splits a stream into messages, feeding it in chunks of the given length.
 fn split_messages(
     stream: &[u8],
     chunk: usize,

@@ -1,11 +1,11 @@
-//! The *coverage* of a feed: which keys its shared poll asks the leader for, and whether with their
-//! previous values.
+//! Tracks a feed's *coverage*: which keys it requests from the leader in the poll that its watches
+//! share, and whether it requests previous values.
 //!
-//! The poll asks for all keys that begin with the same byte as a watched one. That set rarely changes, and
-//! keeps most changes of other programs away from the gate.
+//! The poll requests all keys that have the same first byte as a watched key. That set rarely
+//! changes, and keeps most writes by other applications away from the gate.
 //!
-//! The coverage has *grown* if a new watch needs something that the poll in flight hasn't asked for. The
-//! feed then discards that poll's answer, and asks again for the same revisions.
+//! The coverage has *grown* if a new watch needs something that the in-flight poll didn't request.
+//! The feed then discards that poll's response, and polls the same revisions again.
 
 use bytes::Bytes;
 use raft_commands::etcd::{KeySpan, PollRequest};
@@ -15,21 +15,23 @@ use super::key_range::WatchRange;
 /// How many different bytes a key can begin with.
 const BYTE_VALUES: usize = 256;
 
-/// The demand for one thing that a poll can ask for: the keys with one first byte, or previous values.
+/// The interest in one item that a poll can request: the keys with a given first byte, or previous
+/// values.
 #[derive(Clone, Copy, Default)]
 struct PollInterest {
-    /// How many watches need it.
+    /// How many watches need the item.
     watch_count: u32,
-    /// Whether the last poll has asked for it.
+    /// Whether the last poll requested the item.
     is_polled: bool,
 }
 
-/// Counts what the watches need, and remembers what the feed's last shared poll has asked for.
+/// Counts what the watches need, and records what the feed's last shared poll requested.
 pub(super) struct PollCoverage {
     /// Indexed by the first byte of a key.
     first_bytes: [PollInterest; BYTE_VALUES],
     previous_values: PollInterest,
-    /// Set when a new watch needs something that the last poll hasn't asked for. The next poll clears it.
+    /// Set when a new watch needs something that the last poll didn't request. The next poll clears
+    /// it.
     has_grown: bool,
 }
 
@@ -62,16 +64,17 @@ impl PollCoverage {
         }
     }
 
-    /// Whether the answer to the last poll may lack something that a watch needs.
+    /// Whether the response to the last poll may lack something that a watch needs.
     pub(super) fn has_grown(&self) -> bool {
         self.has_grown
     }
 
-    /// Builds the poll for all that the watches need, from this revision on, and remembers what it asks for.
+    /// Builds a poll for everything that the watches need, starting at revision `from`, and records
+    /// what it requests.
     pub(super) fn next_poll(&mut self, from: u64) -> PollRequest {
-        // If the coverage has grown, the feed has discarded the last answer, and the coverage must not
-        // shrink now. Otherwise a watch that is created during each poll and canceled before the next
-        // would make the feed discard every answer.
+        // If the coverage has grown, the feed has discarded the last response, and the coverage
+        // must not shrink now. Otherwise a watch that is created during each poll and canceled
+        // before the next would make the feed discard every response.
         let may_shrink = !self.has_grown;
         self.has_grown = false;
         for interest in self.first_bytes.iter_mut().chain([&mut self.previous_values]) {
@@ -82,7 +85,7 @@ impl PollCoverage {
             }
         }
         let prev_kv = self.previous_values.is_polled;
-        // `is_in_step` tells the node that these watches are up to date, so no compaction cancels them.
+        // The flag tells the node that these watches are up to date, so no compaction cancels them.
         PollRequest { from, spans: self.polled_spans(), prev_kv, is_synced: true }
     }
 
@@ -98,7 +101,7 @@ impl PollCoverage {
         bytes.chunk_by(|byte, next| byte + 1 == *next).map(to_span).collect()
     }
 
-    /// The demands to which a watch of these keys contributes.
+    /// The interests to which a watch on these keys contributes.
     fn interests_mut(
         &mut self,
         keys: &WatchRange,

@@ -1,7 +1,8 @@
-//! Finds the events of a watch in the answer to a poll.
+//! Finds the events for each watch in a poll response.
 //!
-//! One answer serves many watches. So its events are sorted by key once, and each watch finds its range by
-//! binary search. An event is copied at most once, and the messages of all its watches share that copy.
+//! One response serves many watches. So its events are sorted by key once, and each watch finds its
+//! range by binary search. An event is copied at most once, and the messages of all matching
+//! watches share that copy.
 
 use std::cell::OnceCell;
 use std::sync::Arc;
@@ -12,16 +13,16 @@ use prost::Message;
 use super::key_range::{KeyBound, WatchRange};
 use crate::etcd::messages::{Event, KeyValue};
 
-/// An event that all its watches share.
+/// An event that is shared by all watches that it matches.
 pub(super) struct SharedEvent {
     pub(super) event: Event,
-    /// The memory that the event takes.
+    /// The event's memory usage.
     pub(super) bytes: usize,
 }
 
-/// The events of one poll.
+/// The events of one poll, indexed by key.
 pub(super) struct EventIndex<'a> {
-    /// In the order of their revisions.
+    /// In revision order.
     events: &'a [Event],
     /// The key of each event and its position in `events`, sorted by key.
     by_key: Vec<(&'a Bytes, usize)>,
@@ -47,7 +48,7 @@ impl<'a> EventIndex<'a> {
         runs.map(|run| run[0].0)
     }
 
-    /// The wanted events of these keys, in the order of their revisions.
+    /// Returns the events for `keys` that satisfy `predicate`, in revision order.
     pub(super) fn select(
         &self,
         keys: &WatchRange,
@@ -69,8 +70,8 @@ impl<'a> EventIndex<'a> {
     }
 }
 
-/// Makes a deep copy of an event. Its keys and values are slices of the poll's answer, so a mere clone in
-/// the outbox of a slow client would keep that whole answer in memory.
+/// Makes a deep copy of an event. Its keys and values are slices of the poll response, so a shallow
+/// clone in a slow client's outbox would keep the whole response in memory.
 fn deep_copy(event: &Event) -> Arc<SharedEvent> {
     let copy_kv = |kv: &KeyValue| KeyValue {
         key: Bytes::copy_from_slice(&kv.key),

@@ -1,11 +1,11 @@
-//! The range of keys that a watch has.
+//! The key range of a watch.
 
 use std::ops::{Range, RangeInclusive};
 
 use bytes::Bytes;
 use raft_commands::etcd::KeySpan;
 
-/// As `range_end` of a request, this means all keys from `key` on.
+/// The `range_end` that selects all keys from `key` on.
 const UNBOUNDED_END: &[u8] = &[0];
 
 /// A bound of a range: the point just before or just after a key. A single key is the range from just
@@ -26,7 +26,7 @@ pub(super) enum BoundSide {
     After,
 }
 
-/// A range of keys that isn't empty.
+/// A non-empty key range.
 #[derive(Clone, Debug)]
 pub(super) struct WatchRange {
     pub(super) bounds: Range<KeyBound>,
@@ -53,7 +53,7 @@ impl WatchRange {
         }
     }
 
-    /// The smallest range that has these keys and the others.
+    /// Returns the smallest range that contains both `self` and `other`.
     pub(super) fn extend_to(self, other: &WatchRange) -> WatchRange {
         let start = self.bounds.start.min(other.bounds.start.clone());
         let end = self.bounds.end.max(other.bounds.end.clone());
@@ -90,7 +90,7 @@ impl WatchRange {
 }
 
 impl KeyBound {
-    /// Whether this edge sorts after the key `other`.
+    /// Whether this bound sorts after the key `other`.
     pub(super) fn is_after(&self, other: &[u8]) -> bool {
         match self {
             KeyBound::At(key, BoundSide::Before) => key[..] > *other,

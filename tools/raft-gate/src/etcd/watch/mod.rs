@@ -1,4 +1,4 @@
-//! etcd's watch API: streams on which clients get the changes of keys.
+//! etcd's watch API: streams on which clients receive changes to keys.
 //!
 //! ```text
 //! client -> request task -> feed -> outbox -> reader -> client
@@ -6,11 +6,11 @@
 //!                           worker <-> leader
 //! ```
 //!
-//! Each user with watches has one *feed*, which decides what each watch gets, and one *worker*, a task that
-//! polls the leader for it. Each stream has a task that answers its requests, and an outbox that its client
-//! empties.
+//! Each user with watches has one *feed*, which decides which events each watch gets, and one
+//! *worker*, a task that polls the leader for the feed. Each stream has a task that handles its
+//! requests, and an outbox that its client drains.
 //!
-//! The public items are those with which the simulator runs a feed.
+//! The public items are those that the simulator needs to run a feed.
 
 mod coverage;
 mod events;
@@ -38,7 +38,7 @@ use super::api::{CallContext, MessageStream, Protocol, UserIdentity};
 use super::messages::WatchRequest;
 pub use super::quota::{Permit, Quota};
 
-/// The most watches of a gate.
+/// The maximum number of watches per gate.
 const MAX_WATCHES: usize = 250_000;
 
 type SharedFeed = Arc<Mutex<WatchFeed>>;
@@ -76,7 +76,8 @@ impl WatchRegistry {
 
     /// Opens a stream in the feed of the call's user.
     fn open_stream(&self, call: &CallContext) -> (SharedFeed, Serial) {
-        // The lock is held until the stream is open, so that the worker can't retire the feed meanwhile.
+        // The lock is held until the stream is open, so that the worker can't remove the feed in
+        // between.
         let mut feeds = lock(&self.feeds);
         let feed = feeds.entry(call.user.clone()).or_insert_with(|| self.start_feed(call));
         let stream = lock(feed).open_stream(call.requires_leader);
@@ -85,7 +86,8 @@ impl WatchRegistry {
 
     fn start_feed(&self, call: &CallContext) -> SharedFeed {
         let feed = Arc::new(Mutex::new(WatchFeed::new(Arc::clone(&self.backlog))));
-        // The worker serves all streams of the user, so it must not inherit the options of the first.
+        // The worker serves all of the user's streams, so it must not inherit the options of the
+        // first call.
         let call = CallContext { requires_leader: false, deadline: None, ..call.clone() };
         tokio::spawn(worker::run_worker(call, Arc::clone(&feed)));
         feed
@@ -103,7 +105,7 @@ impl WatchRegistry {
 }
 
 impl CallContext {
-    /// A stream of watches for the gate's own use, as locks and elections need it.
+    /// Opens a watch stream for the gate's internal use, for locks and elections.
     pub(super) fn watch(
         self,
         requests: MessageStream<WatchRequest>,

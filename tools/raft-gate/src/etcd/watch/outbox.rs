@@ -1,11 +1,12 @@
-//! The messages that wait for the client of a watch stream, and the limits on their memory.
+//! The messages queued for the client of a watch stream, and the limits on their memory.
 //!
-//! The feed pushes messages into the stream's *outbox*. The stream's *reader* takes all of them at once,
-//! and turns them into responses as the client reads. A full outbox is back-pressure: the feed sends it no
-//! events, so its watches fall behind, and the stream's *request task* answers no further requests.
+//! The feed, which distributes a user's events, pushes messages into the stream's *outbox*. The
+//! stream's *reader* takes all of them at once, and converts them to responses as the client reads.
+//! A full outbox applies back-pressure: the feed sends it no events, so its watches fall behind,
+//! and the stream's *request task* handles no further requests.
 //!
-//! An outbox is full at its own limit, or when the *backlog*, the sum over all outboxes of the gate, is at
-//! its limit.
+//! An outbox is full when it reaches its own limit, or when the *backlog*, the total size of all
+//! outboxes in the gate, reaches its limit.
 
 use std::borrow::Cow;
 use std::mem::take;
@@ -20,10 +21,10 @@ use raft_commands::etcd::error::EtcdError;
 use super::events::SharedEvent;
 use crate::etcd::messages::{Event, ResponseHeader, WatchResponse};
 
-/// The id in messages that belong to no watch, or to all.
+/// The watch id of messages that belong to no watch, or to all watches.
 pub(super) const NO_WATCH_ID: i64 = -1;
 
-/// An outbox with this much takes no further events.
+/// An outbox of this size accepts no further events.
 pub(super) const MAX_OUTBOX_BYTES: usize = 2 << 20;
 
 /// When all outboxes of a gate together hold this much, they count as full.
@@ -32,7 +33,7 @@ const MAX_BACKLOG_BYTES: usize = 512 << 20;
 /// As in etcd, a fragment is shorter than this, unless it has only one event.
 const MAX_FRAGMENT_BYTES: usize = MAX_REQUEST_BYTES + (512 << 10);
 
-/// The most that protobuf's tag and length add to an event.
+/// The maximum number of bytes that the protobuf tag and length add to an event.
 const EVENT_PREFIX_BYTES: usize = 6;
 
 /// A message for a client. It shares its events with other messages until the client reads it.
@@ -54,14 +55,15 @@ pub(super) enum MessageContent {
         prev_kv: bool,
         fragment: bool,
     },
-    /// The watch has got all events up to the message's revision. With [`NO_WATCH_ID`], all watches have.
+    /// The watch has received all events up to the message's revision. With [`NO_WATCH_ID`], all
+    /// watches have.
     Progress,
     Canceled(Cancellation),
     /// The error that ends the stream.
     Failed(EtcdError),
 }
 
-/// Why a watch has ended.
+/// Why a watch was canceled.
 pub(super) struct Cancellation {
     /// As in etcd's response: 0 unless the watch needs compacted revisions. Then it is the oldest revision
     /// that is available, and the client has to read the keys again.
@@ -96,7 +98,7 @@ impl Default for Backlog {
 }
 
 impl Backlog {
-    /// An empty backlog, with the limits for all outboxes together and for each.
+    /// Creates an empty backlog with a total limit and a per-outbox limit.
     pub fn new(max_bytes: usize, max_outbox_bytes: usize) -> Backlog {
         Backlog { bytes: AtomicUsize::new(0), max_bytes, max_outbox_bytes }
     }
@@ -152,7 +154,8 @@ impl Outbox {
         is_gate_full || self.bytes >= self.backlog.max_outbox_bytes
     }
 
-    /// Adds the message even if the outbox is full. Callers with events ask [`Self::is_full`] first.
+    /// Adds the message even if the outbox is full. Callers that push events check
+    /// [`Self::is_full`] first.
     pub(super) fn push(&mut self, message: WatchMessage) {
         let bytes = message.memory_bytes();
         self.bytes += bytes;
@@ -161,8 +164,8 @@ impl Outbox {
         wake(&mut self.reader_waker);
     }
 
-    /// Takes all messages. Even if there are none, the call may make room: it releases the messages of
-    /// the previous call from the backlog.
+    /// Takes all messages. Even if there are none, this may free capacity: it releases the messages
+    /// of the previous call from the backlog.
     pub(super) fn poll_take(&mut self, waker: &Waker) -> Poll<Vec<WatchMessage>> {
         self.backlog.subtract(self.taken_bytes);
         self.taken_bytes = take(&mut self.bytes);
@@ -189,7 +192,7 @@ impl Drop for Outbox {
     }
 }
 
-/// Wakes a task, if it waits.
+/// Wakes a task if it has registered a waker.
 pub(super) fn wake(task: &mut Option<Waker>) {
     if let Some(waker) = task.take() {
         waker.wake();
@@ -201,7 +204,7 @@ impl WatchMessage {
         matches!(self.content, MessageContent::Failed(_))
     }
 
-    /// The memory that the message takes, if no other message shares its events.
+    /// The message's memory usage, assuming that no other message shares its events.
     fn memory_bytes(&self) -> usize {
         let event_bytes: usize = match &self.content {
             MessageContent::Events { events, .. } => events.iter().map(|event| event.bytes).sum(),
@@ -210,7 +213,7 @@ impl WatchMessage {
         size_of::<WatchMessage>() + event_bytes
     }
 
-    /// The message as the client gets it: one response, or its fragments.
+    /// Converts the message to what the client receives: one response, or its fragments.
     pub fn into_responses(
         self,
         header: Option<ResponseHeader>,
@@ -221,7 +224,7 @@ impl WatchMessage {
             WatchResponse { header, watch_id: self.watch_id, ..WatchResponse::default() };
         match self.content {
             MessageContent::Created => response.created = true,
-            // In etcd, a refused watch is created and canceled in one response.
+            // In etcd, a rejected watch is created and canceled in one response.
             MessageContent::Rejected(reason) => {
                 response.created = true;
                 response.canceled = true;

@@ -1,4 +1,5 @@
-//! The client's end of a stream: it turns the messages of the outbox into responses.
+//! The client-facing end of a watch stream, which converts the messages in the stream's outbox to
+//! responses.
 
 use std::task::{Context, Poll, ready};
 
@@ -19,7 +20,7 @@ pub(super) struct OutboxReader {
     protocol: Protocol,
     feed: SharedFeed,
     stream: Serial,
-    /// The task that answers the stream's requests. It is aborted when the reader is dropped.
+    /// The task that handles the stream's requests. It is aborted when the reader is dropped.
     request_task: JoinHandle<()>,
     /// Set when the reader has taken the error that ends the stream. Nothing follows that error.
     has_failed: bool,
@@ -70,7 +71,7 @@ impl Drop for OutboxReader {
     }
 }
 
-/// The responses to these messages, of which only the last may be the stream's error.
+/// Converts messages to responses. Only the last message may be the stream's error.
 fn build_responses(
     messages: Vec<WatchMessage>,
     header: Option<ResponseHeader>,
@@ -78,8 +79,8 @@ fn build_responses(
     let is_stream_ending = messages.last().is_some_and(WatchMessage::is_error);
     messages.into_iter().flat_map(move |message| {
         let mut header = header.clone();
-        // The progress notifications before an error follow no answer of a leader, and the stream may be
-        // ending because there is none. So they claim no term.
+        // No leader has confirmed the progress notifications that precede an error, and the stream
+        // may be ending because there is no leader. So they omit the term.
         if is_stream_ending
             && matches!(message.content, MessageContent::Progress)
             && let Some(header) = &mut header
@@ -90,8 +91,8 @@ fn build_responses(
     })
 }
 
-/// Adds a text to the cancellation of a compacted watch, for clients of JSON. Clients of gRPC get only
-/// `compact_revision`, as from etcd.
+/// Adds a reason to the cancellation of a compacted watch, for JSON clients. gRPC clients get only
+/// `compact_revision`, as with etcd.
 fn add_compaction_reason(message: &mut WatchMessage) {
     if let MessageContent::Canceled(cancellation) = &mut message.content
         && cancellation.compact_revision != 0

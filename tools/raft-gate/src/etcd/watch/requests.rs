@@ -1,12 +1,13 @@
-//! The task that answers the requests of a watch stream: to create a watch, to cancel one, or to tell
-//! progress.
+//! The task that handles the requests on a watch stream: create, cancel and progress requests.
 //!
-//! 1. The task takes all requests that have arrived, and waits until the stream's outbox has room.
-//! 2. It sends their *checks* to the cluster concurrently. A check is a read that returns the current
-//!    revision. For a new watch it also proves that the user may read the keys.
-//! 3. It passes the requests to the feed in their order, each with the revision of its check. The feed
-//!    puts the answers into the outbox.
-//! 4. If a check has failed transiently, the task pauses, and repeats this from that request on.
+//! 1. The task takes all requests that have arrived, and waits until the stream's outbox has
+//!    capacity.
+//! 2. It sends their *checks* to the cluster concurrently. A check is a read that returns the
+//!    current revision. For a new watch it also proves that the user may read the keys.
+//! 3. It passes the requests in order to the *feed*, which holds the user's watches, each with the
+//!    revision of its check. The feed puts the responses into the outbox.
+//! 4. If a check fails with a transient error, the task backs off, and retries from that request
+//!    on.
 
 use std::borrow::Cow;
 use std::future::poll_fn;
@@ -27,14 +28,14 @@ use crate::etcd::api::{CallContext, MessageStream, Protocol};
 use crate::etcd::errors::{RETRY_DELAY, is_transient};
 use crate::etcd::messages::{ResponseHeader, WatchCreateRequest, WatchRequest};
 
-/// The most requests of a stream whose checks are in flight at a time. See [`check_request`].
+/// The maximum number of in-flight checks per stream. See [`check_request`].
 const MAX_PIPELINED_REQUESTS: usize = 256;
 
 pub(super) struct RequestTask {
     call: CallContext,
     protocol: Protocol,
     stream: Serial,
-    /// Whether the task has answered the stream's first request, which is special over JSON.
+    /// Whether the task has responded to the stream's first request, which is special over JSON.
     has_responded: bool,
 }
 
@@ -43,7 +44,7 @@ impl RequestTask {
         RequestTask { call, protocol, stream, has_responded: false }
     }
 
-    /// Answers the requests in their order, and ends the stream at an error or at `stop`.
+    /// Handles the requests in order, and ends the stream on an error or when `stop` resolves.
     pub(super) async fn serve(
         mut self,
         feed: SharedFeed,
@@ -53,8 +54,8 @@ impl RequestTask {
         let error = tokio::select! {
             biased;
             error = stop => error,
-            // After the client's last request `answer_all` returns `Ok`, which doesn't match. The watches
-            // then go on until `stop`.
+            // After the client's last request, `handle_requests` returns `Ok`, which doesn't match.
+            // The watches then continue until `stop` resolves.
             Err(error) = self.handle_requests(&feed, requests) => error,
         };
         lock(&feed).end_stream(self.stream, error);
@@ -69,7 +70,7 @@ impl RequestTask {
         while let Some(chunk) = chunks.next().await {
             let mut pending = &chunk[..];
             while !pending.is_empty() {
-                // A client that doesn't read must not be able to pile up answers.
+                // A client that doesn't read must not be able to pile up responses.
                 poll_fn(|context| lock(feed).poll_capacity(self.stream, context.waker())).await;
                 let checks = pending.iter().map(|request| check_request(&self.call, request));
                 let checks = join_all(checks).await;
@@ -83,8 +84,9 @@ impl RequestTask {
         Ok(())
     }
 
-    /// Answers requests in order, each with the result of its check. Stops before the first one whose check
-    /// has failed transiently and must be retried. Returns how many it has answered.
+    /// Handles requests in order, each with the result of its check. Stops before the first request
+    /// whose check failed with a transient error and must be retried. Returns the number of handled
+    /// requests.
     fn handle_batch(
         &mut self,
         feed: &mut WatchFeed,
@@ -92,14 +94,15 @@ impl RequestTask {
         checks: Vec<Result<ResponseHeader, EtcdError>>,
     ) -> Result<usize, EtcdError> {
         for (handled_count, (request, check)) in requests.iter().zip(checks).enumerate() {
-            // A request that can't be read ends the stream, once those before it are answered.
+            // A malformed request ends the stream, after the requests before it were handled.
             let request = request.as_ref().map_err(EtcdError::clone)?;
             let revision = match check {
                 Err(error) if error.is_outage() && self.call.requires_leader => {
                     return Err(NO_LEADER);
                 }
                 Err(error) if is_transient(&error) => return Ok(handled_count),
-                // A permanent failure refuses a new watch, but ends the stream if it asked for progress.
+                // A permanent error rejects a create request, but ends the stream for a progress
+                // request.
                 Err(error) => Err(error),
                 Ok(header) => {
                     feed.observe_header(&header);
@@ -118,8 +121,8 @@ impl RequestTask {
         Ok(requests.len())
     }
 
-    /// Creates or refuses a watch. `check_result` is the result of its access check: the revision at which the
-    /// user could read the keys, or the reason to refuse. If this returns an error, the stream ends.
+    /// Creates or rejects a watch. `check_result` is the revision at which the user could read the
+    /// keys, or the reason to reject the watch. If this returns an error, the stream ends.
     fn create_watch(
         &self,
         feed: &mut WatchFeed,
@@ -147,8 +150,8 @@ impl RequestTask {
         Ok(())
     }
 
-    /// Creates the first watch of a JSON stream, whose answer decides the HTTP status. So a lack of permits
-    /// is an error of the whole stream here, and not a refusal of the watch.
+    /// Creates the first watch of a JSON stream, whose response determines the HTTP status. So an
+    /// exhausted quota fails the whole stream here, instead of rejecting only the watch.
     fn create_first_json_watch(
         &self,
         feed: &mut WatchFeed,
@@ -177,8 +180,8 @@ fn normalize_empty_key(mut request: WatchRequest) -> WatchRequest {
     request
 }
 
-/// Asks the cluster what the answer to a request needs: the current revision, and for a new watch
-/// whether the user may read its keys.
+/// Queries the cluster for what a request needs: the current revision and, for a new watch, whether
+/// the user may read its keys.
 async fn check_request(
     call: &CallContext,
     request: &Result<WatchRequest, EtcdError>,
@@ -194,7 +197,7 @@ async fn check_request(
     }
 }
 
-/// Why the first watch of a JSON client ends as soon as it is created, if it does.
+/// Returns the reason, if any, to cancel a JSON client's first watch as soon as it is created.
 fn immediate_cancellation(request: &WatchCreateRequest, revision: u64) -> Option<Cancellation> {
     if WatchRange::from_request(&request.key, &request.range_end).is_none() {
         return Some(Cancellation::with_reason(EMPTY_RANGE.into()));
@@ -210,7 +213,7 @@ fn immediate_cancellation(request: &WatchCreateRequest, revision: u64) -> Option
     })
 }
 
-/// The reason of a refusal as etcd writes it. The Go client recognises this text, and logs in again.
+/// Formats a rejection reason as etcd does. The Go client recognises this text, and logs in again.
 fn format_cancel_reason(EtcdError { code, message }: EtcdError) -> Cow<'static, str> {
     match code {
         Code::PermissionDenied | Code::Unauthenticated | Code::InvalidArgument => {

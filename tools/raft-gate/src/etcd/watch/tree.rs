@@ -1,4 +1,4 @@
-//! Finds the watches of a key.
+//! An interval tree that finds the watches that match a key.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use interavl::IntervalTree;
 use super::feed::Serial;
 use super::key_range::{KeyBound, WatchRange};
 
-/// Watches by their keys. Those with the same range share a node of the tree.
+/// Watches indexed by key range. Watches with the same range share a tree node.
 #[derive(Default)]
 pub(super) struct WatchTree(IntervalTree<KeyBound, BTreeSet<Serial>>);
 
@@ -25,7 +25,7 @@ impl WatchTree {
         }
     }
 
-    /// The watches of any of these keys.
+    /// Returns the watches that match any of these keys.
     pub(super) fn matching_watches<'a>(
         &self,
         keys: impl Iterator<Item = &'a Bytes>,
@@ -33,8 +33,9 @@ impl WatchTree {
         let mut matches = BTreeSet::new();
         for key in keys {
             for (_, watches) in self.0.iter_overlaps(&WatchRange::single(key).bounds) {
-                // A watch is in only one node, and a node's watches are added together. So if its first
-                // watch is in `matches`, an earlier key has added them all, and the node can be skipped.
+                // A watch is in only one tree node, and a node's watches are added together. So if
+                // its first watch is in `matches`, an earlier key has added them all, and the node
+                // can be skipped.
                 if watches.first().is_some_and(|first| !matches.contains(first)) {
                     matches.extend(watches);
                 }

@@ -1,9 +1,9 @@
-//! The task that sends a feed's questions to the cluster. It does the I/O and reads the clock; the feed
-//! makes all decisions.
+//! The task that sends a feed's requests to the cluster. It does the I/O and reads the clock; the
+//! feed makes all decisions.
 //!
-//! A feed has the watches of one user. Its worker starts with the user's first stream, runs the feed's
-//! *jobs* (polls and access checks) concurrently, and returns each outcome to the feed. When the feed has
-//! no streams left, the worker *retires* it: it removes the feed from the gate, and exits.
+//! A *feed* holds the watches of one user. Its worker starts with the user's first stream, runs the
+//! feed's *jobs* (polls and access checks) concurrently, and returns each result to the feed. When
+//! the feed has no streams left, the worker removes it from the gate and exits.
 
 use std::future::poll_fn;
 use std::task::Poll;
@@ -29,10 +29,10 @@ use crate::etcd::messages::ResponseHeader;
 /// the last stream, because a client that waits for a lock opens a new one each time.
 const LINGER_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The most access checks of a job that are in flight at a time.
+/// The maximum number of concurrent access checks per job.
 const MAX_CHECKS_IN_FLIGHT: usize = 64;
 
-/// Does the jobs of the user's feed until that has no streams.
+/// Runs the jobs of a user's feed until the feed has no streams.
 pub(super) async fn run_worker(call: CallContext, feed: SharedFeed) {
     let started_at = Instant::now();
     // The worker's connection to the cluster. The first poll opens it.
@@ -41,8 +41,8 @@ pub(super) async fn run_worker(call: CallContext, feed: SharedFeed) {
     let mut linger = interval_at(started_at + LINGER_INTERVAL, LINGER_INTERVAL);
     linger.set_missed_tick_behavior(MissedTickBehavior::Delay);
     poll_fn(|context| {
-        // An outcome may give the feed new jobs, so this repeats until no job has finished. Then the feed,
-        // the timer and the running jobs all have this task's waker.
+        // A result may give the feed new jobs, so this loops until no job has finished. By then the
+        // feed, the timer and the running jobs have all registered this task's waker.
         loop {
             while let Some(job) = lock(&feed).next_job(context.waker()) {
                 jobs.push(run_job(&call, &client, job));
@@ -70,7 +70,7 @@ pub(super) async fn run_worker(call: CallContext, feed: SharedFeed) {
     .await;
 }
 
-/// Does a job, and returns it with its outcome.
+/// Runs a job, and returns it together with its result.
 async fn run_job(
     call: &CallContext,
     client: &OnceCell<AsyncClient>,
@@ -89,7 +89,7 @@ async fn run_job(
     (job, result)
 }
 
-/// Sends a poll over the worker's own connection.
+/// Sends a poll over the worker's dedicated connection.
 async fn poll_changes(
     call: &CallContext,
     client: &OnceCell<AsyncClient>,
@@ -106,7 +106,7 @@ async fn poll_changes(
     PollResponse::decode(response).map_err(|_| invalid_response_error())
 }
 
-/// Sends an [`access_check_request`], and returns the header of its answer.
+/// Sends an [`access_check_request`], and returns the response header.
 pub(super) async fn check_access(
     call: &CallContext,
     span: Option<KeySpan>,

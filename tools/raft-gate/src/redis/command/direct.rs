@@ -1,12 +1,14 @@
-//! `SET`, `INCR`, `DEL` and `EXPIRE` as steps of a transaction of the store.
+//! *Direct* commands: `SET`, `INCR`, `DEL` and `EXPIRE`, sent as steps of a store transaction.
 //!
-//! The leader could execute them like all other commands. But they are the most frequent writes, and this way
-//! is much faster: the entry needn't wait for the executor's thread, which would first copy what they change.
-//! A pipeline of them, such as the `INCR` and `EXPIRE` of a rate limiter, takes one commit. And a leader that is
-//! short of memory sees without an execution that a deletion or the renewal of a lock adds no data.
+//! The leader could run them on its executor thread like all other commands. But they are the most
+//! frequent writes, and the direct path is much faster: the entry needn't wait for the executor,
+//! which would first copy the data that they change. A pipeline of them, such as the `INCR` and
+//! `EXPIRE` of a rate limiter, takes one commit. And a leader that is low on memory can see without
+//! executing them that a deletion or a lock renewal adds no data.
 //!
-//! The commands of many clients share one transaction. [`DirectCommand::parse`] recognises a command, and
-//! [`DirectCommand::append_to`] adds its steps. When the store has answered each step, [`CommandSteps::build_reply`] makes the reply.
+//! The commands of many clients share one transaction. [`DirectCommand::parse`] recognises a
+//! command, and [`DirectCommand::append_to`] adds its steps. When the store has responded to each
+//! step, [`CommandSteps::build_reply`] builds the Redis reply.
 
 use bytes::Bytes;
 use raft_commands::redis::expiry::{ExpiryArg, TimeBase, TimeUnit, Ttl};
@@ -18,10 +20,10 @@ use raft_state::kv::{
     TransactionBuilder,
 };
 
-/// About what a step takes in a transaction beside its key and value.
+/// The approximate size of a transaction step, excluding its key and value.
 const STEP_OVERHEAD_BYTES: usize = 32;
 
-/// A command that the store can carry out without the leader's executor.
+/// A command that the store can apply without the leader's executor.
 #[derive(Debug)]
 pub(crate) enum DirectCommand {
     Set { key: Bytes, value: Bytes, mode: SetMode, expiry: ExpiryArg },
@@ -30,7 +32,7 @@ pub(crate) enum DirectCommand {
     Expire { key: Bytes, expiry: ExpiryArg },
 }
 
-/// The options `NX` and `XX` of `SET`.
+/// The `NX` and `XX` options of `SET`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum SetMode {
     Always,
@@ -38,15 +40,15 @@ pub(crate) enum SetMode {
     IfPresent,
 }
 
-/// What a command has added to a transaction.
+/// Describes the steps that a command has added to a transaction.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CommandSteps {
     pub(crate) count: usize,
-    /// Makes the command's reply from the answers to these steps.
+    /// Builds the command's reply from the responses to its steps.
     pub(crate) build_reply: fn(&[Response<'_>]) -> Reply,
 }
 
-/// The room that a command takes in a transaction.
+/// The space that a command occupies in a transaction.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CommandSize {
     pub(crate) steps: usize,
@@ -54,13 +56,14 @@ pub(crate) struct CommandSize {
 }
 
 impl DirectCommand {
-    /// Reads the words after a command's name. `None` if it must be executed.
+    /// Parses the arguments after the command name. Returns `None` if the command needs the
+    /// executor.
     pub(crate) fn parse(
         name: &'static str,
         args: &mut Args<'_>,
     ) -> Result<Option<DirectCommand>, ArgError> {
         match DirectCommand::parse_with_valid_keys(name, args) {
-            // A transaction can't name an impossible key. The executor takes it for absent.
+            // A transaction can't contain an invalid key. The executor treats such a key as absent.
             Err(error) if error.is_cluster_limit() => Ok(None),
             result => result,
         }
@@ -93,8 +96,8 @@ impl DirectCommand {
         })
     }
 
-    /// `None` if this `SET` reads the old value. It must then be executed, because only the executor says
-    /// `WRONGTYPE` if the key holds a collection.
+    /// Returns `None` if this `SET` reads the old value. It then needs the executor, which alone
+    /// reports `WRONGTYPE` if the key holds a collection.
     fn from_set(
         SetCommand { key, value, condition, expiry, reply_kind }: SetCommand,
     ) -> Option<DirectCommand> {
@@ -123,8 +126,8 @@ impl DirectCommand {
         CommandSize { steps, bytes: bytes + steps * STEP_OVERHEAD_BYTES }
     }
 
-    /// Refuses a value that is too long. Otherwise a node would refuse it together with all other commands of
-    /// its transaction.
+    /// Rejects a value that is too long. Otherwise a node would reject it together with all other
+    /// commands in its transaction.
     pub(crate) fn check_value_size(&self, max_bytes: Option<u64>) -> Result<(), ArgError> {
         match (self, max_bytes) {
             (DirectCommand::Set { value, .. }, Some(max)) if value.len() as u64 > max => {
@@ -136,8 +139,8 @@ impl DirectCommand {
         }
     }
 
-    /// Adds its steps to a transaction. They run whatever the other steps do. `unix_millis` is the wall clock, in
-    /// milliseconds since 1970.
+    /// Adds the command's steps to a transaction. They run regardless of the outcome of other
+    /// steps. `unix_millis` is the current wall-clock time.
     pub(crate) fn append_to(
         &self,
         unix_millis: i64,
@@ -160,8 +163,8 @@ impl DirectCommand {
                 Ok(CommandSteps { count: 1, build_reply: set_reply })
             }
             DirectCommand::Increment { key, delta } => {
-                // An increment fails if the value is no number. As an `Attempt` it fails alone, whereas a
-                // `Change` would undo the steps of other clients.
+                // An increment fails if the value is not a number. As an `Attempt` it fails alone,
+                // whereas a `Change` would roll back the steps of other clients.
                 txn.then_do(&Action::Attempt(Operation::Increment { key, by: *delta }));
                 Ok(CommandSteps { count: 1, build_reply: increment_reply })
             }
@@ -191,7 +194,7 @@ pub(super) fn time_unit(name: &str) -> TimeUnit {
     if name.starts_with('p') { TimeUnit::Milliseconds } else { TimeUnit::Seconds }
 }
 
-/// The step that sets a key, given how much of its time to live is `remaining`.
+/// Builds the step that sets a key, given its remaining TTL.
 fn put_action<'a>(key: &'a [u8], value: &'a [u8], remaining: Ttl) -> Action<'a> {
     match remaining {
         Ttl::Unlimited => Action::Change(Operation::Put { key, value }),
@@ -207,20 +210,21 @@ fn put_action<'a>(key: &'a [u8], value: &'a [u8], remaining: Ttl) -> Action<'a> 
     }
 }
 
-/// Adds a step that is carried out only if the condition holds.
+/// Adds a step that is applied only if the condition holds.
 fn append_conditional(
     condition: &kv::Condition<'_>,
     action: &Action<'_>,
     txn: &mut TransactionBuilder,
 ) -> Result<(), DecodeError> {
-    // A condition of the outer transaction would decide for the steps of other clients, too.
+    // A condition on the outer transaction would also apply to the steps of other clients.
     let mut nested = TransactionBuilder::default();
     nested.require(condition).then_do(action);
     txn.then_do(&Action::Nested(nested.transaction()?));
     Ok(())
 }
 
-/// Whether the step of a command was carried out. A nested transaction has no answers if its condition failed.
+/// Whether a command's step was applied. A nested transaction has no responses if its condition
+/// failed.
 pub(super) fn was_applied(responses: &[Response<'_>]) -> bool {
     match responses {
         [Response::Transacted { answers: responses, .. }] => !responses.is_empty(),
@@ -240,7 +244,7 @@ pub(super) fn delete_reply(responses: &[Response<'_>]) -> Reply {
     Reply::count(responses.iter().filter(existed).count())
 }
 
-/// The reply to `EXPIRE`, whose step has either set a lifetime or deleted the key.
+/// The reply to `EXPIRE`, whose step has either set a TTL or deleted the key.
 fn expire_reply(responses: &[Response<'_>]) -> Reply {
     match responses {
         [Response::LifetimeSet { existed }] => Reply::Integer((*existed).into()),

@@ -1,4 +1,5 @@
-//! `COMMAND`: what each command takes and does. redis-cli shows that while a user types.
+//! The `COMMAND` command, which describes each command's arguments and purpose. redis-cli displays
+//! this as hints while the user types.
 
 use bytes::Bytes;
 use raft_commands::redis::table::{CommandSpec, KeySpec};
@@ -7,7 +8,7 @@ use raft_commands::redis::{ArgError, Args, Reply};
 use super::subcommand::{help_reply, parse_subcommand, subcommands_for as subcommands_of};
 use super::table::{all_commands, find};
 
-/// Answers `COMMAND [subcommand [argument ...]]`. Without a subcommand it means `COMMAND INFO`.
+/// Handles `COMMAND [subcommand [argument ...]]`. The default subcommand is `INFO`.
 pub(crate) fn handle_command_query(args: &mut Args<'_>) -> Result<Reply, ArgError> {
     let name = if args.is_empty() { "command|info" } else { parse_subcommand("command", args)? };
     let specs = all_commands().map(|(_group, spec)| spec);
@@ -36,7 +37,7 @@ pub(crate) fn handle_command_query(args: &mut Args<'_>) -> Result<Reply, ArgErro
     })
 }
 
-/// Answers `COMMAND GETKEYS command [argument ...]`. `args` begins with the name of that command.
+/// Handles `COMMAND GETKEYS command [argument ...]`. `args` starts with the name of that command.
 fn handle_getkeys(args: &[Bytes]) -> Result<Reply, ArgError> {
     let spec = find(&args[0]).ok_or(ArgError::Other("Invalid command specified"))?;
     if !spec.accepts_arg_count(args.len()) {
@@ -49,10 +50,11 @@ fn handle_getkeys(args: &[Bytes]) -> Result<Reply, ArgError> {
     Ok(Reply::Array(keys.into_iter().map(Reply::Bulk).collect()))
 }
 
-/// A command, in the form of `COMMAND INFO`.
+/// Describes a command in the format of `COMMAND INFO`.
 fn command_info(spec: &'static CommandSpec) -> Reply {
-    // The positions of the first and the last key among the words, and the distance between keys. As in
-    // Redis, keys whose positions depend on other words are left out, and flagged as `movablekeys`.
+    // The positions of the first and the last key among the arguments, and the step between keys.
+    // As in Redis, keys whose positions depend on other arguments are omitted, and flagged as
+    // `movablekeys`.
     let (first, last, step) = match spec.keys {
         KeySpec::Range(first, last, step) => (first, last, step),
         KeySpec::DestinationAndCounted => (1, 1, 1),
@@ -72,7 +74,7 @@ fn command_info(spec: &'static CommandSpec) -> Reply {
     ])
 }
 
-/// A command or a subcommand, in the form of `COMMAND DOCS`: its name, and the map of its fields.
+/// Describes a command or subcommand in the format of `COMMAND DOCS`: its name and a map of fields.
 fn command_docs(
     name: &'static str,
     group: &'static str,
@@ -80,7 +82,8 @@ fn command_docs(
     summary: &'static str,
 ) -> (Reply, Reply) {
     let mut fields = vec![("summary", Reply::bulk(summary)), ("group", Reply::bulk(group))];
-    // redis-cli shows the name of an argument as it is, so one can stand for all.
+    // redis-cli displays an argument's name verbatim, so one argument can carry the whole usage
+    // string.
     if !usage.is_empty() {
         let argument = [("name", Reply::bulk(usage)), ("type", Reply::bulk("string"))];
         fields.push(("arguments", Reply::Array(vec![Reply::map(argument)])));

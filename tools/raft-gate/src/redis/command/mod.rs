@@ -1,5 +1,5 @@
-//! The commands that the gate knows: its own, those that nodes execute, and among these the few that it
-//! sends as steps of a transaction of the store.
+//! The Redis commands that the gate supports: those that it handles itself, and those that the
+//! nodes execute. A few of the latter are sent *directly*, as steps of a store transaction.
 
 mod direct;
 mod docs;

@@ -1,13 +1,15 @@
-//! The commands that `RAFT.ONCE session number command ...` sends as transactions of the store.
+//! The commands that `RAFT.ONCE session number command ...` sends as store transactions.
 //!
-//! The cluster stores the answer to such a *numbered* command in the session. A retry may go through another
-//! gate, and gets that stored answer. So gates of all versions must send a numbered command in the same form.
-//! A gate of version 0.8 sends the commands of this file as transactions. If it found the answer of an
-//! execution by the leader, it would tell its client that nothing was done.
+//! The cluster caches the response to such a *sequenced* command in the session. A retry may go
+//! through another gate, and gets the cached response. So gates of all versions must send a
+//! sequenced command in the same form. A version 0.8 gate sends the commands in this file as
+//! transactions. If it found a response from the leader's executor instead, it would tell its
+//! client that the command had no effect.
 //!
-//! This is the only reason for the file. Without `RAFT.ONCE`, the leader executes all but the [`DirectCommand`] ones.
+//! This compatibility is the only reason for the file. Without `RAFT.ONCE`, the leader's executor
+//! runs every command that isn't a [`DirectCommand`].
 //!
-//! [`SequencedCommand::append_to`] builds the transaction, and returns what is [`ExpectedResponse`] of its answer.
+//! [`SequencedCommand::append_to`] builds the transaction, and returns the [`ExpectedResponse`].
 
 use bytes::Bytes;
 use raft_commands::redis::expiry::{ExpiryArg, TimeBase};
@@ -20,28 +22,30 @@ use super::direct::{
     CommandSteps, DirectCommand, SetMode, delete_reply, set_reply, time_unit, was_applied,
 };
 
-/// A command after `RAFT.ONCE` that becomes a transaction of the store, instead of a call.
+/// A command wrapped in `RAFT.ONCE` that is sent as a store transaction instead of an executor
+/// call.
 #[derive(Debug)]
 pub(crate) enum SequencedCommand {
     /// A direct command, or one that can be rewritten as such, like `SETEX` or `DECR`.
     Direct(DirectCommand),
-    /// `SETNX` and `MSETNX`, which answer 1 or 0.
+    /// `SETNX` and `MSETNX`, which reply with 1 or 0.
     SetIfAbsent(Vec<(Bytes, Bytes)>),
     /// `MSET`, with its keys and values.
     SetAll(Vec<(Bytes, Bytes)>),
 }
 
-/// What the cluster can answer to a numbered command. Any other answer belongs to another command, for which
-/// the client has used the same number.
+/// The shape of a valid response to a sequenced command. Any other response belongs to a different
+/// command for which the client used the same sequence number.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ExpectedResponse {
     pub(crate) steps: CommandSteps,
     action_kind: ActionKind,
-    /// Whether its only step is a nested transaction, which has the actions.
+    /// Whether the command's only step is a nested transaction that contains the actions.
     is_conditional: bool,
 }
 
-/// What each action of a numbered command does to its key. That decides which answers it can have.
+/// What each action of a sequenced command does to its key, which determines the possible
+/// responses.
 #[derive(Clone, Copy, Debug)]
 enum ActionKind {
     Put(ExpiryArg),
@@ -51,7 +55,8 @@ enum ActionKind {
 }
 
 impl SequencedCommand {
-    /// Reads the words after a command's name. `None` if it must be executed.
+    /// Parses the arguments after the command name. Returns `None` if the command needs the
+    /// executor.
     pub(crate) fn parse(
         name: &'static str,
         args: &mut Args<'_>,
@@ -90,7 +95,8 @@ impl SequencedCommand {
         Ok(Some(command))
     }
 
-    /// Adds its steps to an empty transaction. `unix_millis` is the wall clock, in milliseconds since 1970.
+    /// Adds the command's steps to an empty transaction. `unix_millis` is the current wall-clock
+    /// time.
     pub(crate) fn append_to(
         &self,
         unix_millis: i64,
@@ -148,8 +154,9 @@ impl SequencedCommand {
 }
 
 impl ExpectedResponse {
-    /// For `SET` or `DELEX` with `IFEQ` or `IFNE`, and `None` for other commands. These are executed, but a
-    /// session may have the answer from a gate of version 0.5 or earlier, which sent them as transactions.
+    /// Returns the expected response for `SET` or `DELEX` with `IFEQ` or `IFNE`, and `None` for
+    /// other commands. These commands run on the executor, but a session may hold a response cached
+    /// for a gate of version 0.5 or earlier, which sent them as transactions.
     pub(crate) fn for_comparison(name: &str, args: &mut Args<'_>) -> Option<ExpectedResponse> {
         let (action_kind, steps) = match name {
             "set" => {
@@ -176,9 +183,11 @@ impl ExpectedResponse {
         Some(ExpectedResponse { steps, action_kind, is_conditional: true })
     }
 
-    /// The reply for these answers to a whole transaction; `None` if they belong to another command.
+    /// Builds the reply from the responses of a whole transaction. Returns `None` if they belong to
+    /// a different command.
     pub(crate) fn build_reply(&self, responses: &[Response<'_>]) -> Option<Reply> {
-        // The actions of a conditional command are in a nested transaction, and so are their answers.
+        // The actions of a conditional command are in a nested transaction, and so are their
+        // responses.
         let action_responses = match responses {
             [Response::Transacted { answers: responses, .. }] if self.is_conditional => responses,
             _ if self.is_conditional => return None,
@@ -191,7 +200,7 @@ impl ExpectedResponse {
 }
 
 impl ActionKind {
-    /// Whether the store can give this answer to an action of this kind.
+    /// Whether the store can return this response for an action of this kind.
     const fn matches_response(self, response: &Response<'_>) -> bool {
         match (self, response) {
             (ActionKind::Put(_), Response::Put { .. })
@@ -199,7 +208,7 @@ impl ActionKind {
             | (ActionKind::Increment, Response::Refused(_) | Response::Found(..))
             | (ActionKind::Delete, Response::Deleted { .. })
             | (ActionKind::Expire(_), Response::LifetimeSet { .. }) => true,
-            // If the time had passed at the first attempt, that has deleted the key.
+            // If the expiry was already in the past, the first attempt deleted the key.
             (ActionKind::Put(expiry) | ActionKind::Expire(expiry), Response::Deleted { .. }) => {
                 matches!(expiry, ExpiryArg::At(_) | ExpiryArg::After(..=0))
             }
@@ -208,7 +217,7 @@ impl ActionKind {
     }
 }
 
-/// Reads keys with their values.
+/// Parses alternating keys and values.
 fn parse_pairs(args: &mut Args<'_>, name: &'static str) -> Result<Vec<(Bytes, Bytes)>, ArgError> {
     if !args.len().is_multiple_of(2) {
         return Err(ArgError::WrongArity(name));
@@ -216,7 +225,8 @@ fn parse_pairs(args: &mut Args<'_>, name: &'static str) -> Result<Vec<(Bytes, By
     (0..args.len() / 2).map(|_| Ok((args.next_key()?, args.next()?))).collect()
 }
 
-/// The reply to a conditional `DELEX`. Its nested transaction has no answers if the condition failed.
+/// The reply to a conditional `DELEX`. Its nested transaction has no responses if the condition
+/// failed.
 fn conditional_delete_reply(responses: &[Response<'_>]) -> Reply {
     match responses {
         [Response::Transacted { answers: responses, .. }] => delete_reply(responses),

@@ -1,14 +1,14 @@
-//! The subcommands, such as `CLIENT ID`, and the help that lists them.
+//! The table of Redis subcommands, such as `CLIENT ID`, and the `HELP` replies that list them.
 
 use raft_commands::redis::table::matches_arity;
 use raft_commands::redis::{ArgError, Args, Reply, quote_arg};
 
 pub(super) struct Subcommand {
-    /// The name of the command and its own, as in `client|id`.
+    /// The full name, such as `client|id`.
     pub(super) name: &'static str,
-    /// How many words a request has, as in `Entry::arity`.
+    /// The number of arguments in a request, as in `Entry::arity`.
     arity: i8,
-    /// What follows its name.
+    /// The usage text that follows the name.
     pub(super) usage: &'static str,
     pub(super) summary: &'static str,
 }
@@ -94,13 +94,14 @@ const SUBCOMMANDS: &[Subcommand] = &[
     spec("slowlog|help", 2, "", PRINT_HELP),
 ];
 
-/// The subcommands that nodes execute. The gate only counts them.
+/// The subcommands that the nodes execute. The gate only needs their names for its statistics.
 const NODE_SUBCOMMANDS: &str = "memory|usage pubsub|channels pubsub|numpat pubsub|numsub \
                                 pubsub|shardchannels pubsub|shardnumsub xgroup|create \
                                 xgroup|createconsumer xgroup|delconsumer xgroup|destroy \
                                 xgroup|setid xinfo|consumers xinfo|groups xinfo|stream";
 
-/// The own name and the full name of each subcommand of a command, whoever carries it out.
+/// The short name and the full name of each subcommand of `command`, whether the gate or a node
+/// executes it.
 fn subcommand_names(command: &str) -> impl Iterator<Item = (&'static str, &'static str)> {
     let full_names =
         SUBCOMMANDS.iter().map(|subcommand| subcommand.name).chain(NODE_SUBCOMMANDS.split(' '));
@@ -117,14 +118,14 @@ pub(crate) fn has_subcommands(command: &str) -> bool {
     subcommand_names(command).next().is_some()
 }
 
-/// A name such as `client|id`, if this word is a subcommand.
+/// Returns the full name, such as `client|id`, if `arg` is a subcommand of `command`.
 pub(crate) fn qualified_name(command: &str, arg: &[u8]) -> Option<&'static str> {
     subcommand_names(command)
         .find(|(short_name, _)| arg.eq_ignore_ascii_case(short_name.as_bytes()))
         .map(|(_, full_name)| full_name)
 }
 
-/// The subcommands of a command, with their own names.
+/// The gate's subcommands of `command`, with their short names.
 pub(super) fn subcommands_for(
     command: &str,
 ) -> impl Iterator<Item = (&'static str, &'static Subcommand)> {
@@ -134,8 +135,8 @@ pub(super) fn subcommands_for(
     })
 }
 
-/// Finds the subcommand that a request names, and checks how many words it has. Its name includes that
-/// of the command, as in `client|id`.
+/// Parses the subcommand of a request, and checks its arity. Returns the full name, such as
+/// `client|id`.
 pub(crate) fn parse_subcommand(
     command: &'static str,
     args: &mut Args<'_>,
@@ -150,7 +151,7 @@ pub(crate) fn parse_subcommand(
     if matches_arity(*arity, arg_count) { Ok(name) } else { Err(ArgError::WrongArity(name)) }
 }
 
-/// The reply to `HELP` after a command: lines in the form of Redis.
+/// The reply to a command's `HELP` subcommand, formatted as in Redis.
 pub(crate) fn help_reply(command: &str) -> Reply {
     let title = command.to_uppercase();
     let title = format!("{title} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:");

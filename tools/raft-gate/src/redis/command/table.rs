@@ -1,15 +1,15 @@
-//! The gate's own commands, and which of the nodes' commands clients can send.
+//! The table of Redis commands that clients can send.
 //!
-//! The nodes' table has the commands that they execute. This file adds those that the gate carries out or
-//! rewrites itself. An [`CommandSpec`] has a command's name, its arity, where its keys are, its usage and a
-//! summary.
+//! The nodes have a table of the commands that they execute. This file adds the commands that the
+//! gate handles or rewrites itself. Each [`CommandSpec`] has a command's name, arity, key
+//! positions, usage and summary.
 
 use bytes::Bytes;
 use raft_commands::redis::table::{
     self, ALL_KEYS as ALL_ARE_KEYS, CommandMode, CommandSpec, KeySpec, NO_KEYS,
 };
 
-/// Commands of the nodes that only the gate sends.
+/// Node commands that only the gate may send.
 const INTERNAL_COMMANDS: [&str; 6] = [
     "raft.admin",
     "raft.compile",
@@ -19,8 +19,8 @@ const INTERNAL_COMMANDS: [&str; 6] = [
     "raft.watch",
 ];
 
-/// A command of the gate that has no keys. As in Redis, `arity` counts the words including the name, and a
-/// negative one means "at least this many".
+/// Describes a gate command without keys. As in Redis, `arity` counts the arguments including the
+/// command name, and a negative value means "at least this many".
 const fn keyless(
     name: &'static str,
     arity: i8,
@@ -38,7 +38,7 @@ const fn mark_as_write(mut spec: CommandSpec) -> CommandSpec {
 
 const EVAL_USAGE: &str = "script numkeys [key ...] [arg ...]";
 
-/// The commands that nodes don't have, with the groups that Redis has for them.
+/// The commands that only the gate implements, by Redis command group.
 const COMMAND_GROUPS: &[(&str, &[CommandSpec])] = &[
     ("transactions", TRANSACTIONS),
     ("scripting", SCRIPTING),
@@ -61,7 +61,7 @@ const TRANSACTIONS: &[CommandSpec] = &[
     ),
 ];
 
-/// `KeySpec::Counted(2)` says that word 2, `numkeys`, counts the keys that follow it.
+/// `KeySpec::Counted(2)` means that argument 2, `numkeys`, is the number of keys that follow it.
 const SCRIPTING: &[CommandSpec] = &[
     mark_as_write(CommandSpec::gate_command(
         "eval",
@@ -176,7 +176,8 @@ pub(crate) fn find(name: &[u8]) -> Option<&'static CommandSpec> {
     node_command.or_else(|| gate_commands().map(|(_, spec)| spec).find(has_name))
 }
 
-/// Whether a command with these words reads, writes or may block. Reading a stream blocks only with `BLOCK`.
+/// Whether a command with these arguments reads, writes or may block. Reading a stream blocks only
+/// with `BLOCK`.
 pub(crate) fn effective_mode(spec: &CommandSpec, args: &[Bytes]) -> CommandMode {
     let may_block = || args.iter().any(|arg| arg.eq_ignore_ascii_case(b"block"));
     match spec.name {

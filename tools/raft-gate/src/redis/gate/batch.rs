@@ -1,16 +1,16 @@
-//! A batch: commands of many clients of one user that go to the cluster together.
+//! Batches: commands from many clients of one user that are sent to the cluster together.
 //!
-//! One entry of the log, synced once, carries many changes, and one request all reads that have arrived
-//! meanwhile. That is where the speed comes from.
+//! One log entry, synced once, carries many writes, and one request carries all reads that have
+//! accumulated. This batching is what makes the gate fast.
 //!
-//! A *direct* batch is one transaction of the store, to which each command adds *steps*. All other batches
-//! consist of *calls*: Redis commands that the leader executes.
+//! A *direct* batch is a single store transaction, to which each command adds *steps*. All other
+//! batches consist of *calls*: Redis commands that the leader executes.
 //!
-//! A batch grows in its user's outbox until it is sent. It keeps a [`BatchItem`] for each command. The cluster
-//! answers steps and calls in their order, so the slots tell which answer is for which client:
+//! A batch grows in its user's outbox until it is sent. It keeps a [`BatchItem`] for each command.
+//! The cluster responds to steps and calls in order, so the items map each response to its client:
 //!
 //! ```text
-//! slots:   client 1: Call | client 1: Known | client 2: Call
+//! items:   client 1: Call | client 1: Local | client 2: Call
 //! calls:   GET a          |                 | GET b
 //! ```
 
@@ -27,24 +27,24 @@ use super::clients::ClientId;
 use super::users::UserId;
 use crate::redis::command::{CommandSize, CommandSteps, ExpectedResponse};
 
-/// The most bytes that go together. A single command may be longer.
+/// The maximum size of a batch. A single command may exceed it.
 const MAX_BATCH_BYTES: usize = 256 << 10;
 
-/// The most commands that go together, with those that the gate answers itself.
+/// The maximum number of commands in a batch, including those that the gate handles locally.
 const MAX_BATCH_COMMANDS: usize = 1024;
 
-/// How the cluster carries out a batch.
+/// How the cluster executes a batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) enum BatchKind {
-    /// As one transaction of the store.
+    /// The batch is a single store transaction.
     #[default]
     Direct,
-    /// The leader executes its calls, and an entry gets their effects.
+    /// The leader executes the calls, and writes their effects to a log entry.
     Executed,
-    /// The leader executes its calls, which change nothing.
+    /// The leader executes the calls, which are read-only.
     Read,
-    /// Like `Read`, with a shorter timeout. It is for `INFO` and the check for an admin, which can do
-    /// without the answer.
+    /// Like `Read`, with a shorter timeout. Used for `INFO` and the admin check, which can proceed
+    /// without a response.
     Info,
 }
 
@@ -53,38 +53,39 @@ pub(crate) struct Batch {
     /// Identifies the batch, so that a client can add further commands to it.
     pub(super) id: u64,
     pub(super) user: UserId,
-    /// When its oldest command times out.
+    /// When the oldest command times out.
     pub(super) deadline: Time,
-    /// Until when it waits for more commands, if another batch is in flight.
+    /// When the batch stops waiting for more commands. It waits only while another batch is in
+    /// flight.
     pub(super) linger_deadline: Time,
     pub(crate) kind: BatchKind,
     /// The session's name and the sequence number, if a client has chosen them with `RAFT.ONCE`. Such a
     /// batch has only that command.
     pub(crate) session_seq: Option<(Bytes, u64)>,
-    /// What is sent if the batch is direct.
+    /// The payload of a direct batch.
     pub(crate) transaction: TransactionBuilder,
-    /// What is sent otherwise.
+    /// The payload of any other batch.
     pub(crate) calls: redis::Batch,
-    /// The report that `calls` asks for if the nodes turn out to support that.
+    /// The report to request in `calls` if the nodes turn out to support reports.
     pub(crate) report_request: ReportRequest,
-    /// One for each command, in the order in which they were added.
+    /// One item per command, in insertion order.
     pub(super) items: Vec<BatchItem>,
     /// Whether nothing else may be added.
     pub(super) is_closed: bool,
-    /// Whether only its first client may add to it.
+    /// Whether only the client that started the batch may add to it.
     pub(super) is_exclusive: bool,
-    /// Changes of subscriptions are numbered. The batch isn't sent until the leader has confirmed those up to
-    /// this number. The outbox sets it once, when it finds unconfirmed ones.
+    /// The batch isn't sent until the leader has confirmed all subscription changes up to this
+    /// sequence number. The outbox sets it once, when it finds unconfirmed changes.
     pub(super) awaited_confirmation: Option<u64>,
     /// The digests of the scripts in `calls`, so that each script is sent once.
     script_digests: BTreeSet<Bytes>,
     /// How many steps were added to `transaction`.
     step_count: usize,
-    /// About how long the added commands, scripts and known replies are together.
+    /// The approximate total size of the commands, scripts and local replies.
     bytes: usize,
 }
 
-/// One command of a batch: its client, and how its reply is made.
+/// One command of a batch: its client, and the source of its reply.
 #[derive(Debug)]
 pub(super) struct BatchItem {
     pub(super) client: ClientId,
@@ -96,27 +97,30 @@ pub(super) struct BatchItem {
 pub(super) enum ReplySource {
     /// The gate has the reply already, but must send it after the replies to the client's earlier commands.
     Local(Reply),
-    /// From the answers to the next steps of the transaction. The command is kept, so that the leader can
-    /// execute it if the cluster refuses the transaction.
+    /// The responses to the next steps of the transaction. The command is kept so that the leader
+    /// can execute it if the cluster rejects the transaction.
     Steps { steps: CommandSteps, database: Database, args: Vec<Bytes> },
-    /// From the answers to all steps, for a command of `RAFT.ONCE`. The gate first checks that they are as
-    /// expected, because the client may have used the number for another command before.
+    /// The responses to all steps, for a `RAFT.ONCE` command. The gate first checks that they are
+    /// as expected, because the client may already have used the sequence number for a different
+    /// command.
     Sequenced(ExpectedResponse),
-    /// From the outcome of the next call. Its scripts are kept, in case the call must go into another batch.
+    /// The outcome of the next call. The scripts are kept in case the call must move to another
+    /// batch.
     Call(Continuation, Vec<Script>),
 }
 
 /// A command as it is added to a batch of calls, or taken out of one.
 #[derive(Debug)]
 pub(super) enum BatchCommand {
-    /// The gate has answered it. Nothing is sent, and the reply only keeps its place in the order.
+    /// The gate has handled the command locally. Nothing is sent; the reply is queued only to
+    /// preserve the order.
     LocalReply(Reply),
     /// A call for the leader, with what the gate needs to handle its outcome.
     Job(CallJob),
 }
 
 impl BatchItem {
-    /// How many of the answers to a transaction belong to it.
+    /// The number of transaction steps that belong to this command.
     pub(super) const fn step_count(&self) -> usize {
         match &self.source {
             ReplySource::Steps { steps, .. }
@@ -131,7 +135,6 @@ impl Batch {
         Batch { id, user, kind, deadline, ..Batch::default() }
     }
 
-    /// How many commands it holds.
     pub(crate) const fn command_count(&self) -> usize {
         self.items.len()
     }
@@ -141,7 +144,7 @@ impl Batch {
         self.items.iter().map(|item| item.client)
     }
 
-    /// Whether a command with so many steps and bytes still fits.
+    /// Whether a command with the given number of steps and bytes still fits.
     pub(super) const fn has_capacity(&self, steps: usize, bytes: usize) -> bool {
         let is_within_limits =
             self.items.len() < MAX_BATCH_COMMANDS && self.bytes + bytes <= MAX_BATCH_BYTES;
@@ -161,8 +164,8 @@ impl Batch {
         self.has_capacity_for_call(bytes)
     }
 
-    /// Whether more than half of the steps or commands are used. A client with a pipeline then begins a new
-    /// batch, because its later commands probably wouldn't fit into this one.
+    /// Whether more than half of the step or command limit is used. A pipelining client then starts
+    /// a new batch, because its later commands probably wouldn't fit into this one.
     pub(super) const fn is_half_full(&self) -> bool {
         self.step_count > MAX_STEPS / 2 || self.items.len() > MAX_BATCH_COMMANDS / 2
     }
@@ -181,7 +184,7 @@ impl Batch {
         self.bytes += size.bytes;
     }
 
-    /// Adds a call, or a reply that must follow those to the client's earlier commands.
+    /// Adds a call, or a local reply that must follow the replies to the client's earlier commands.
     pub(super) fn add(&mut self, client: ClientId, command: BatchCommand) {
         let source = match command {
             BatchCommand::LocalReply(reply) => {
@@ -203,7 +206,8 @@ impl Batch {
         self.items.push(BatchItem { client, source });
     }
 
-    /// The clients that have a blocking command, such as `BLPOP`, here. It is always the client's last call.
+    /// The clients that have a blocking command, such as `BLPOP`, in this batch. A blocking command
+    /// is always its client's last call.
     pub(super) fn blocking_clients(&self) -> Vec<ClientId> {
         let may_block =
             |item: &&BatchItem| matches!(item.source, ReplySource::Call(Continuation::Block(_), _));
@@ -215,7 +219,7 @@ impl Batch {
         let Some(item_index) = self.items.iter().rposition(|item| item.client == client) else {
             return false;
         };
-        // Slots with a known reply have no call, so the call's position may be lower than the slot's.
+        // Items with a local reply have no call, so the call's index may be lower than the item's.
         let call_index = self.items[..item_index]
             .iter()
             .filter(|item| matches!(item.source, ReplySource::Call(..)))
@@ -225,7 +229,7 @@ impl Batch {
         true
     }
 
-    /// Takes a batch apart. The commands of a direct one become calls.
+    /// Splits the batch into its commands. The commands of a direct batch become calls.
     pub(super) fn into_commands(self) -> impl Iterator<Item = (ClientId, BatchCommand)> {
         let mut calls = self.calls.calls.into_iter();
         self.items.into_iter().map(move |BatchItem { client, source }| match source {
@@ -241,7 +245,7 @@ impl Batch {
         })
     }
 
-    /// Whether several commands share a transaction of the store, so that the refusal of one fails all.
+    /// Whether several commands share a store transaction, so that rejecting one fails them all.
     pub(super) fn is_shared_transaction(&self) -> bool {
         self.items.iter().filter(|item| item.step_count() > 0).count() > 1
     }

@@ -1,5 +1,5 @@
-//! Blocking commands, such as `BLPOP`. The leader only wakes a client. The gate then sends its command
-//! again, so nothing is popped for a client that has gone.
+//! Blocking commands, such as `BLPOP`. The leader only wakes a blocked client. The gate then
+//! resends the command, so nothing is popped for a client that has disconnected.
 //!
 //! Each execution of the command is an *attempt*. If the first attempt finds nothing, the client gets a
 //! *ticket*: its position among the blocked clients, which it keeps through later attempts. The ticket
@@ -7,14 +7,14 @@
 //!
 //! ```text
 //!             finds nothing (`block`), or the cluster isn't ready (`retry_or_end_wait`)
-//! attempt  ------------------------------------------------------------------------->  asleep
-//! under way <-------------------------------------------------------------------------   |
-//!     |       the leader wakes the client, or the pause is over (`fire_timer`)           |
+//! attempt  ------------------------------------------------------------------------->  parked
+//! in flight <-------------------------------------------------------------------------   |
+//!     |       the leader wakes the client, or the delay is over (`fire_timer`)           |
 //!     | any other reply                                            timeout, or `unblock` |
 //!     '--------------------------------> `end_wait` <------------------------------------'
 //! ```
 //!
-//! A client's *place* is its index in `Gate::clients`.
+//! A client's *slot* is its index in `Gate::clients`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -30,31 +30,33 @@ use super::calls::CallJob;
 use super::clients::{Client, ClientId, ClientState, ClientTimer, ReplyMode};
 use crate::redis::resp::RequestReader;
 
-/// The pause before the next attempt, if the cluster has refused one.
+/// The delay before the next attempt after the cluster has rejected one.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// Longer timeouts are cut to this, about 100 years, so that deadlines don't overflow.
+/// Timeouts are capped at about 100 years, so that deadlines don't overflow.
 const MAX_TIMEOUT: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
-/// A client whose command has found nothing so far, or no leader.
+/// The state of a client whose blocking command has not yet found any data, or has not reached a
+/// leader.
 #[derive(Debug, Default)]
 pub(super) struct BlockedState {
-    /// Its command, while the client is asleep. `None` while an attempt is under way: then a batch has it.
+    /// The command, while the client is parked. `None` while an attempt is in flight, because a
+    /// batch then owns it.
     job: Option<CallJob>,
     /// `None` until a leader has executed an attempt.
     waiter: Option<Waiter>,
-    /// When the command times out; `None` if it waits for ever.
+    /// When the command times out; `None` if it waits forever.
     deadline: Option<Time>,
-    /// Set if the wait must end while an attempt is under way. The client gets this reply if that attempt
-    /// finds nothing.
+    /// Set if the wait must end while an attempt is in flight. The client gets this reply if that
+    /// attempt finds nothing.
     final_reply: Option<Reply>,
-    /// Why the cluster has refused the last attempt, if it has.
+    /// The error of the last attempt, if the cluster rejected it.
     last_rejection: Option<Reply>,
 }
 
 impl BlockedState {
-    /// The reply when the command times out. Nil would claim that the keys were empty, so if the last
-    /// attempt was refused, the client gets that error instead.
+    /// The reply when the command times out. Nil would claim that the keys were empty, so if the
+    /// last attempt was rejected, the client gets that error instead.
     fn take_timeout_reply(&mut self) -> Reply {
         self.last_rejection.take().unwrap_or(Reply::NullArray)
     }
@@ -66,7 +68,7 @@ impl Client {
         self.waiter().is_some()
     }
 
-    /// Whether it is blocked, and has no attempt under way.
+    /// Whether the client is blocked and has no attempt in flight.
     pub(super) fn is_parked(&self) -> bool {
         self.blocked.as_ref().is_some_and(|blocked| blocked.job.is_some())
     }
@@ -75,13 +77,13 @@ impl Client {
         self.blocked.as_ref()?.waiter.as_ref()
     }
 
-    /// The reply that ends its wait, if no further attempt is to be made.
+    /// Takes the reply that ends the client's wait, if no further attempt is to be made.
     pub(super) fn take_final_reply(&mut self) -> Option<Reply> {
         self.blocked.as_mut()?.final_reply.take()
     }
 
-    /// Ends its connection without a reply. A pipeline still gets one, because the client would repeat its
-    /// earlier commands.
+    /// Closes the connection without a reply. A pipeline still gets the reply, because the client
+    /// would otherwise retry its earlier commands.
     fn close_without_reply(&mut self) {
         if self.pipeline.is_single_command() {
             self.reply_mode = ReplyMode::Off;
@@ -101,8 +103,9 @@ impl Client {
 }
 
 impl Gate {
-    /// Blocks a client whose attempt has found nothing. `attempt` has the entry of this attempt and the
-    /// call's position there. It becomes the client's ticket, unless the client has one already.
+    /// Blocks a client whose attempt has found nothing. `attempt` holds the attempt's log index and
+    /// the call's position in that entry. It becomes the client's ticket, unless the client already
+    /// has one.
     pub(super) fn block(
         &mut self,
         id: ClientId,
@@ -111,7 +114,7 @@ impl Gate {
         attempt: WaitTicket,
     ) {
         let Some(client) = self.client_mut(id) else { return };
-        // Copies, since the originals would keep the buffers that they came in.
+        // The arguments are copied, since the originals would keep their receive buffers alive.
         let copy = |args: &[Bytes]| args.iter().map(|arg| Bytes::copy_from_slice(arg)).collect();
         // A first attempt leaves elements for the clients that wait already. Later attempts needn't.
         job.call.is_first_attempt = false;
@@ -141,7 +144,7 @@ impl Gate {
     /// Handles the reply to an attempt, or the error of its batch. While the cluster isn't ready, the
     /// gate keeps the client blocked and retries. Any other reply ends the wait.
     pub(super) fn retry_or_end_wait(&mut self, id: ClientId, job: CallJob, reply: &Reply) {
-        // If earlier commands of its pipeline were refused, this one mustn't be carried out.
+        // If earlier commands of the pipeline were rejected, this one must not be executed.
         let may_retry = reply.error_code() == Some(ErrorCode::Loading)
             && self.clients[id.slot].pipeline.rejection_reply().is_none();
         if !may_retry {
@@ -150,7 +153,7 @@ impl Gate {
         let Some(timeout) = parse_timeout(&job.call.commands[0]) else {
             return self.end_wait(id, reply);
         };
-        // In Redis, 0 means for ever.
+        // In Redis, 0 means no timeout.
         let timeout = if timeout.is_zero() { None } else { Some(timeout) };
         let blocked = self.clients[id.slot].blocked.get_or_insert_default();
         blocked.last_rejection = Some(reply.clone());
@@ -158,7 +161,7 @@ impl Gate {
         self.park(id, job, timeout, retry_at);
     }
 
-    /// Lets the waiting clients of a refused batch get this error, in place of further attempts.
+    /// Makes the blocking commands of a rejected batch fail with `error` instead of being retried.
     pub(super) fn disable_retries(&mut self, batch: &Batch, error: &Reply) {
         for id in batch.blocking_clients() {
             if let Some(client) = self.client_mut(id) {
@@ -167,8 +170,8 @@ impl Gate {
         }
     }
 
-    /// Lets a client wait until it is woken, or until `retry_at`. Returns false if its wait has ended instead.
-    /// `timeout` counts from the command's arrival, and `None` means for ever.
+    /// Parks a client until it is woken, or until `retry_at`. Returns false if its wait has ended
+    /// instead. `timeout` is measured from the command's arrival, and `None` means forever.
     fn park(
         &mut self,
         id: ClientId,
@@ -243,13 +246,13 @@ impl Gate {
         self.finish_command(id, reply);
     }
 
-    /// Whether a worker would fail at this end of its wait, whereas it survives a lost connection.
+    /// Whether `reply` would crash a worker process that would survive a lost connection.
     fn prefers_disconnect(&self, client: &Client, reply: &Reply) -> bool {
         let has_timeout = client.blocked.as_ref().is_some_and(|blocked| blocked.deadline.is_some());
         match reply {
-            // Programs don't expect nil from a command without a timeout.
+            // Applications don't expect nil from a command without a timeout.
             Reply::NullArray => client.must_reconnect && !has_timeout,
-            // Celery exits at this error, although another gate may work.
+            // Celery exits on this error, although another gate may work.
             _ => reply.error_code() == Some(ErrorCode::Unknown) && self.uses_sentinel(client),
         }
     }
@@ -264,14 +267,15 @@ impl Gate {
         self.set_timer(slot, None);
     }
 
-    /// Ends a client's wait from outside, with this reply. An attempt that was sent already may pop an
-    /// element, which must not be lost. So the client then gets `reply` only if that attempt finds nothing.
+    /// Interrupts a client's wait with `reply`. An attempt that was already sent may pop an
+    /// element, which must not be lost. In that case, the client gets `reply` only if the attempt
+    /// finds nothing.
     pub(super) fn unblock(&mut self, slot: usize, reply: Reply) {
         let Client { id, user, state, blocked: Some(blocked), .. } = &mut self.clients[slot] else {
             return;
         };
         let id = *id;
-        // The client is asleep, or its attempt is set aside until it reads its replies.
+        // The client is parked, or its attempt is held back until it reads its replies.
         let is_unsent = blocked.job.is_some() || matches!(state, ClientState::Throttled { .. });
         if is_unsent {
             return self.end_wait(id, &reply);
@@ -285,8 +289,9 @@ impl Gate {
         }
     }
 
-    /// Removes the attempts of clients that have hung up or disconnected, so that nothing is popped for
-    /// them. The batch must certainly have had no effect. Returns whether any attempt was removed.
+    /// Removes the attempts of clients that have hung up or disconnected, so that nothing is popped
+    /// for them. The batch must be known to have had no effect. Returns whether any attempt was
+    /// removed.
     pub(crate) fn withdraw_abandoned_attempts(&mut self, batch: &mut Batch) -> bool {
         let calls_before = batch.calls.calls.len();
         for id in batch.blocking_clients() {
@@ -298,7 +303,7 @@ impl Gate {
             client.discard_input_if_hung_up();
             let has_earlier_commands = batch.clients().any(|other| other == id);
             if has_earlier_commands {
-                // The reply must follow theirs.
+                // The reply must follow the replies to the earlier commands.
                 batch.add(id, BatchCommand::LocalReply(Reply::NullArray));
             } else {
                 self.end_wait(id, &Reply::NullArray);
@@ -313,8 +318,8 @@ impl Gate {
         self.unblock(slot, Reply::NullArray);
     }
 
-    /// Ends the wait of a client that is being disconnected. An attempt that was sent keeps `unblock` from
-    /// ending it, so the rest is removed here.
+    /// Ends the wait of a client that is being disconnected. `unblock` can't end the wait while an
+    /// attempt is in flight, so any remaining state is cleared here.
     pub(super) fn abandon_wait(&mut self, slot: usize) {
         self.unblock(slot, Reply::NullArray);
         self.clear_blocked_state(slot);
@@ -329,7 +334,7 @@ impl Gate {
         }
     }
 
-    /// The lines of `INFO` about the clients of this gate that wait.
+    /// The `INFO` lines about this gate's blocked clients.
     pub(super) fn blocked_clients_info(&self) -> String {
         let mut clients = 0;
         // For each awaited key: whether deleting it unblocks a client, as it does for `XREADGROUP`.
@@ -348,7 +353,8 @@ impl Gate {
         )
     }
 
-    /// Carries out `CLIENT UNBLOCK id [TIMEOUT | ERROR]`, if this client may manage that connection.
+    /// Executes `CLIENT UNBLOCK id [TIMEOUT | ERROR]`, if the caller may manage the target
+    /// connection.
     pub(super) fn handle_client_unblock(
         &mut self,
         slot: usize,
@@ -376,8 +382,8 @@ impl Gate {
     }
 }
 
-/// Parses the timeout of a blocking command. Usually the leader does that, but a refused attempt has
-/// reached none. Returns `None` if the timeout is malformed.
+/// Parses the timeout of a blocking command. Usually the leader does this, but a rejected attempt
+/// has not reached a leader. Returns `None` if the timeout is malformed.
 fn parse_timeout(args: &[Bytes]) -> Option<Duration> {
     let is_keyword = |arg: &Bytes, name: &str| arg.eq_ignore_ascii_case(name.as_bytes());
     let parse_number = |arg: &Bytes| str::from_utf8(arg).ok()?.parse::<f64>().ok();

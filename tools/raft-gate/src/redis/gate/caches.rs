@@ -1,12 +1,17 @@
-//! Keeps the caches of one user's clients right: finds out which keys each client must drop.
+//! Keeps the client-side caches (`CLIENT TRACKING`) of one user coherent, by working out which keys
+//! each client must drop.
 //!
-//! The leader names the changed keys over the user's link, and continues without a gap after an election. Three rules
-//! cover what can go wrong on the way:
+//! The leader reports changed keys over the user's *link*, its notification connection, and the
+//! stream continues without a gap after an election. Three rules cover the possible races and
+//! failures:
 //!
-//! 1. A change may overtake the answer to an earlier read. Then the key is invalidated right after that reply.
-//!    If the cache listens on another connection, that is *repeated* a little later, since two sockets have no order.
-//! 2. The answer to a write may overtake its change, and the client would go on to read the old value from its cache.
-//!    So the gate *holds* that answer until the link has reached its entry.
+//! 1. A change notification may overtake the response to an earlier read. The key is then
+//!    invalidated right after the reply to that read. If the cache listens on another connection,
+//!    the invalidation is *repeated* shortly afterwards, since there is no ordering between two
+//!    sockets.
+//! 2. The response to a write may overtake its change notification, and the client would then read
+//!    the old value from its cache. So the gate *holds* the response until the link has reached the
+//!    write's log index.
 //! 3. If the gate can't know what has changed, all clients *flush* their caches.
 
 use std::collections::{BTreeSet, VecDeque};
@@ -26,31 +31,37 @@ use super::read_table::ReadTable;
 use super::tracking::{TrackingMode, find_cacheable};
 use super::users::{User, UserId};
 
-/// If the link hasn't reached the entry of a held answer in this time, the caches are flushed instead.
+/// If the link hasn't reached the log index of a held response within this time, the caches are
+/// flushed instead.
 const MAX_HOLD_TIME: Duration = Duration::from_millis(250);
 
-/// While the link is lost, the caches are flushed at this interval. An ordinary election is shorter.
+/// While the link is down, the caches are flushed at this interval. A normal election takes less
+/// time.
 const FLUSH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The time after which an invalidation is repeated.
 const REPEAT_DELAY: Duration = Duration::from_millis(10);
 
-/// If one reply of the link would queue more invalidations, the caches are flushed instead.
+/// If one reply on the link would queue more invalidations than this, the caches are flushed
+/// instead.
 const MAX_FAN_OUT: usize = 200_000;
 
-/// The most memory for the tables of all users.
+/// The memory limit for the read tables of all users together.
 const MAX_TABLE_BYTES: usize = 128 << 20;
 
-/// The most keys that are evicted from them in one turn, beyond one for each key that is read.
+/// The maximum number of keys evicted from the read tables per event loop iteration, in addition to
+/// one for each key that is read.
 const MAX_EVICTIONS_PER_ITERATION: usize = 1024;
 
+/// The state that keeps the client-side caches of one user coherent.
 #[derive(Debug, Default)]
 pub(super) struct CacheState {
     pub(super) table: ReadTable,
-    /// The oldest first.
+    /// Oldest first.
     held_responses: VecDeque<HeldResponse>,
     delayed_invalidations: VecDeque<DelayedInvalidation>,
-    /// When the caches are flushed next. It is set from the loss of the link until the next one has caught up.
+    /// When the caches are next flushed. Set from when the link is lost until a new link has caught
+    /// up.
     pub(super) flush_at: Option<Time>,
 }
 
@@ -58,7 +69,7 @@ pub(super) struct CacheState {
 struct HeldResponse {
     batch: Batch,
     response: Bytes,
-    /// The batch's entry.
+    /// The log index at which the batch was applied.
     index: Index,
     deadline: Time,
 }
@@ -88,16 +99,16 @@ impl User {
     fn flush_deadline(&self) -> Option<Time> {
         let CacheState { held_responses: held, flush_at, .. } = &self.caches;
         if !self.registry.tracks_keys() {
-            // The last cache is gone, so no answer needs to wait.
+            // The last cache is gone, so no response needs to be held.
             return held.front().map(|_| Time::ZERO);
         }
         held.front().map(|held| held.deadline).into_iter().chain(*flush_at).min()
     }
 }
 
-/// What the answers to batches mean for the caches.
+/// Cache updates on batch responses.
 impl Gate {
-    /// Replies to a batch that was applied at the entry `index`, or holds its answer.
+    /// Replies to a batch that was applied at log index `index`, or holds its response.
     pub(super) fn reply_or_hold(&mut self, batch: Batch, response: Bytes, index: Index) {
         match self.users.get_mut(batch.user) {
             Some(user) if user.registry.tracks_keys() && user.registry.received_through < index => {
@@ -117,7 +128,7 @@ impl Gate {
         self.users.iter().any(|user| !user.caches.held_responses.is_empty())
     }
 
-    /// Replies to the held batches up to the entry `through`.
+    /// Replies to the held batches up to and including log index `through`.
     pub(super) fn release_responses(&mut self, user: UserId, through: Index) {
         for held in mem::take(&mut self.users[user].caches.held_responses) {
             if held.index <= through {
@@ -135,7 +146,8 @@ impl Gate {
         (self.client_mut(id)?.skips_own_writes() && is_only_client()).then_some(id)
     }
 
-    /// The last entry whose changes the reads of a batch needn't be told of. `index` is that of its answer.
+    /// The last log index whose changes need not invalidate the reads of a batch. `index` is the
+    /// log index in the batch's response.
     pub(super) fn effective_read_index(&mut self, batch: &Batch, index: Index) -> Index {
         // In an entry, a later command may change what an earlier one has read.
         let has_later_writes =
@@ -143,7 +155,7 @@ impl Gate {
         if has_later_writes { Index(index.0.saturating_sub(1)) } else { index }
     }
 
-    /// Tracks the keys that a client has read. They are `None` if the node couldn't report them.
+    /// Tracks the keys that a client has read. `keys` is `None` if the node couldn't report them.
     pub(super) fn track_reads(&mut self, id: ClientId, keys: Option<&[Bytes]>, read_at: Index) {
         let Some(user) = self.client_mut(id).map(|client| client.user) else { return };
         let Some(keys) = keys else { return self.flush_cache(id) };
@@ -194,7 +206,7 @@ impl Gate {
     }
 }
 
-/// What the link and the clock mean for them.
+/// Cache updates on link notifications and timers.
 impl Gate {
     pub(super) fn on_keys_changed(&mut self, user: UserId, keys: Vec<ChangedKey>) {
         let mut fan_out = 0;
@@ -226,7 +238,8 @@ impl Gate {
         }
     }
 
-    /// Returns how many clients listen to this key.
+    /// Queues an invalidation for the `BCAST` clients whose prefixes match the key, and returns
+    /// their number.
     fn broadcast_invalidation(&mut self, user: UserId, invalidation: &Invalidation) -> usize {
         let prefixes = self.users[user].registry.topics(TopicKind::KeyPrefix);
         let mut steps = 0;
@@ -239,10 +252,10 @@ impl Gate {
         listeners.len()
     }
 
-    /// Lets all clients of this user flush their caches.
+    /// Makes all clients of this user flush their caches.
     pub(super) fn flush_caches(&mut self, user: UserId) {
         let User { registry, caches, .. } = &mut self.users[user];
-        // Held answers may now be released before their changes are known.
+        // Held responses may now be released before their changes are known.
         let held = caches.held_responses.iter().map(|held| held.index);
         caches.table.flush(held.fold(registry.received_through, Index::max));
         let topics =
@@ -254,7 +267,7 @@ impl Gate {
         }
     }
 
-    /// Makes the repetitions, flushes and evictions that are due.
+    /// Runs the repeated invalidations, flushes and evictions that are due.
     pub(super) fn maintain_caches(&mut self, now: Time) {
         let is_due = |deadline: Option<Time>| deadline.is_some_and(|deadline| deadline <= now);
         let due_users = self.users.iter().filter(|user| is_due(user.cache_deadline()));
@@ -281,18 +294,18 @@ impl Gate {
         }
     }
 
-    /// Flushes the caches whose link is lost or lags, and releases the answers that have waited for it.
+    /// Flushes the caches of a user whose link is down or lagging, and releases the held responses.
     fn handle_link_timeout(&mut self, user: UserId, now: Time) {
         if let Some(flush_at) = &mut self.users[user].caches.flush_at {
             *flush_at = now + FLUSH_INTERVAL;
         }
         self.flush_caches(user);
         self.release_responses(user, Index(u64::MAX));
-        // Commands that are under way may take until their timeout.
+        // Don't wait for in-flight commands, which may take until their timeout.
         self.send_invalidations_if(|client| client.user == user);
     }
 
-    /// Invalidates up to `max_keys` keys while the tables exceed their limits.
+    /// Invalidates up to `max_keys` keys while the read tables exceed their limits.
     fn evict_tracked_keys(&mut self, max_keys: usize) {
         for _ in 0..max_keys {
             let Some(user) = self.user_to_evict_from() else { return };
@@ -301,7 +314,7 @@ impl Gate {
         }
     }
 
-    /// The user with the largest table, if all together exceed a limit.
+    /// The user with the largest read table, if the tables together exceed a limit.
     pub(super) fn user_to_evict_from(&self) -> Option<UserId> {
         let tables = || self.users.iter().map(|user| &user.caches.table);
         let keys: usize = tables().map(ReadTable::key_count).sum();

@@ -1,10 +1,13 @@
-//! *Calls*, the commands that the leader executes: what is sent for them, and what becomes of their replies.
+//! *Calls*, the Redis commands that the leader executes: how they are sent, and how their replies
+//! are handled.
 //!
-//! 1. [`Gate::start_call`] rewrites a client's command for the nodes, and wraps it in a [`CallJob`].
+//! 1. [`Gate::start_call`] rewrites a client's command for the nodes, and wraps it in a
+//!    [`CallJob`].
 //! 2. [`Gate::submit`] adds the job to a batch.
-//! 3. When that batch has ended, [`Gate::finish_call`] does with the reply what the job's [`Continuation`] says.
+//! 3. When that batch completes, [`Gate::finish_call`] runs the job's [`Continuation`] on the
+//!    reply.
 //!
-//! A client's *place* is its index in `Gate::clients`.
+//! A client's *slot* is its index in `Gate::clients`.
 
 use bytes::Bytes;
 use raft_commands::redis::table::{CommandMode, CommandSpec};
@@ -19,33 +22,34 @@ use super::transactions::LocalCommand;
 use super::{ClockReading, Gate};
 use crate::redis::command::effective_mode;
 
-/// The cursor of `RAFT.FLUSH` that stands for the beginning in a command, and for the end in a reply.
+/// The `RAFT.FLUSH` cursor that means the start in a command, and the end in a reply.
 const FLUSH_CURSOR_ZERO: &str = "0";
 
 /// A command or transaction that the leader executes, and what the gate does with its reply.
 #[derive(Debug)]
 pub(super) struct CallJob {
     pub(super) call: Call,
-    /// The scripts that it needs.
+    /// The scripts that the call needs.
     pub(super) scripts: Vec<Script>,
     pub(super) continuation: Continuation,
 }
 
-/// What happens with the reply to a call.
+/// What the gate does with the reply to a call.
 #[derive(Debug)]
 pub(super) enum Continuation {
-    /// Passes the reply on to the client.
+    /// Forwards the reply to the client.
     Reply,
-    /// Passes the reply on, or blocks the client if the command has found nothing. Its timeout counts
-    /// from this time, at which the command arrived.
+    /// Forwards the reply, or blocks the client if the command found no data. Holds the command's
+    /// arrival time, from which its timeout is measured.
     Block(Time),
-    /// Replaces the cursor in a page of `SCAN`, which has the next key, by a number, as clients expect.
+    /// Replaces the cursor of a `SCAN` page, which contains the next key, with the number that
+    /// clients expect.
     Scan,
     /// Continues `FLUSHDB` or `FLUSHALL` at the cursor in the reply.
     Flush,
-    /// Remembers the versions of these keys for `WATCH`.
+    /// Records the versions of these keys for `WATCH`.
     Watch(Vec<Bytes>),
-    /// Builds these sections of `INFO`, with the counts of keys in the reply.
+    /// Builds these `INFO` sections, using the key counts in the reply.
     Info(Vec<Bytes>),
     /// Resumes this command. The reply says whether the user is an admin.
     AdminCheck(Vec<Bytes>),
@@ -54,7 +58,7 @@ pub(super) enum Continuation {
     ConfigSet(Vec<Bytes>),
     /// Turns tracking on, if the reply shows that the nodes support it.
     EnableTracking(Box<TrackingRequest>),
-    /// Completes a transaction: applies its `SELECT`, and runs these commands of the gate itself.
+    /// Completes a transaction: applies its `SELECT`, and runs these commands locally.
     Exec(Vec<LocalCommand>),
 }
 
@@ -68,7 +72,8 @@ impl CallJob {
         if let Continuation::Block(since) = self.continuation { Some(since) } else { None }
     }
 
-    /// Whether the client's next commands depend on its end, and so can't go in the same batch.
+    /// Whether the client's next commands depend on this job's result, and so can't go in the same
+    /// batch.
     const fn is_barrier(&self) -> bool {
         !matches!(self.continuation, Continuation::Reply | Continuation::Scan)
     }
@@ -79,7 +84,7 @@ pub(super) const NO_SCRIPT: Reply =
     Reply::Error(std::borrow::Cow::Borrowed("NOSCRIPT No matching script. Please use EVAL."));
 
 impl Gate {
-    /// Begins a command that nodes execute.
+    /// Starts a command that the nodes execute.
     pub(super) fn start_call(
         &mut self,
         slot: usize,
@@ -96,11 +101,13 @@ impl Gate {
         }
         match spec.name {
             "scan" => {
-                // Replaces the client's numeric cursor by the key that it stands for, if the gate knows that.
+                // Replace the client's numeric cursor with the corresponding key, if the gate knows
+                // the cursor.
                 self.cursors.expand(self.clients[slot].user.serial(), &mut args[1]);
                 job.continuation = Continuation::Scan;
             }
-            // One entry can't delete any number of keys, so the gate repeats `RAFT.FLUSH` with a cursor.
+            // One entry can delete only a limited number of keys, so the gate repeats `RAFT.FLUSH`
+            // with a cursor.
             "flushdb" | "flushall" => {
                 if !take_flush_mode(&mut Args::new(&args[1..], job.call.database)) {
                     return Err(ArgError::Syntax);
@@ -111,12 +118,14 @@ impl Gate {
             }
             _ if mode == CommandMode::Blocking => {
                 job.continuation = Continuation::Block(now.time);
-                // This first attempt must leave the elements that are due to clients which wait already.
+                // The first attempt must not take elements that are reserved for clients that are
+                // already blocked.
                 job.call.is_first_attempt = true;
             }
             _ => {}
         }
-        // `preferred_kind` would do for the command alone. In a mixed pipeline, a read joins an executed batch.
+        // `preferred_kind` suits the command on its own. In a mixed pipeline, a read joins an
+        // executed batch.
         let preferred_kind =
             if mode == CommandMode::Read { BatchKind::Read } else { BatchKind::Executed };
         let kind = self.choose_batch_kind(slot, preferred_kind);
@@ -135,7 +144,7 @@ impl Gate {
             "eval" => ("evalsha", Some(self.scripts.insert_from_eval(&args[1])?)),
             "eval_ro" => ("evalsha_ro", Some(self.scripts.insert_from_eval(&args[1])?)),
             "evalsha" | "evalsha_ro" => (spec.name, self.scripts.find(&args[1])),
-            // Of its subcommands, only `LOAD` needs the nodes.
+            // `LOAD` is the only subcommand that needs the nodes.
             "script" => {
                 let script = self.scripts.insert_from_load(&args.remove(2))?;
                 ("raft.compile", Some(script))
@@ -154,8 +163,9 @@ impl Gate {
         Ok(true)
     }
 
-    /// Adds a call to the batch that has the client's earlier commands, or if it has none, to the next batch
-    /// of this kind. Returns `Disposition::Deferred` if the call can't join the earlier commands.
+    /// Adds a call to the batch that holds the client's earlier commands or, if there are none, to
+    /// the next batch of this kind. Returns `Disposition::Deferred` if the call can't join the
+    /// earlier commands.
     pub(super) fn submit(
         &mut self,
         slot: usize,
@@ -179,16 +189,16 @@ impl Gate {
         Disposition::Started
     }
 
-    /// Sends a client's call again: the next attempt of a blocking command, or the next step of a flush. The
-    /// client has no other commands under way.
+    /// Resends a client's call: the next attempt of a blocking command, or the next step of a
+    /// flush. The client has no other commands in progress.
     pub(super) fn resubmit(&mut self, slot: usize, job: CallJob, now: ClockReading) {
-        // A free client always finds a batch, so `submit` can't tell it to wait.
+        // An idle client can always join a batch, so `submit` never defers the call.
         self.clients[slot].state = ClientState::Idle;
         self.submit(slot, BatchKind::Executed, job, now);
     }
 
-    /// Handles the reply to a call, or the error of its batch. That ends the client's command, unless it is
-    /// a flush that goes on or a blocking command that is retried.
+    /// Handles the reply to a call, or the error of its batch. This completes the client's command,
+    /// unless it is an unfinished flush or a blocking command that is retried.
     pub(super) fn finish_call(
         &mut self,
         id: ClientId,
@@ -196,7 +206,8 @@ impl Gate {
         mut reply: Reply,
         now: ClockReading,
     ) {
-        // A long reply is still encoded. That will do only if the gate needn't look at its items.
+        // A large reply is still encoded. It must be decoded if the gate needs to inspect its
+        // items.
         if job.call.is_transaction
             || !matches!(job.continuation, Continuation::Reply | Continuation::Block(_))
         {
@@ -253,10 +264,10 @@ impl Gate {
         }
     }
 
-    /// Takes the reply to one step of `FLUSHDB` or `FLUSHALL`, and sends the next step or replies to the
-    /// client.
+    /// Handles the reply to one step of `FLUSHDB` or `FLUSHALL`: sends the next step, or replies to
+    /// the client.
     fn continue_flush(&mut self, id: ClientId, mut job: CallJob, reply: Reply, now: ClockReading) {
-        // Its words are `raft.flush scope cursor`.
+        // The command is `raft.flush scope cursor`.
         let cursor = &mut job.call.commands[0][2];
         match reply {
             Reply::Bulk(next_cursor) if next_cursor == FLUSH_CURSOR_ZERO => {
@@ -268,7 +279,7 @@ impl Gate {
             }
             // The first step has failed, so nothing was deleted.
             error if *cursor == FLUSH_CURSOR_ZERO => self.finish_command(id, &error),
-            // The client must not be told that nothing was done.
+            // Earlier steps have taken effect, so the error must not claim that nothing was done.
             error => {
                 let (code, _) = error.split_error().unwrap_or_default();
                 let message = format!("a part of the keys was deleted, and then came {code}");
@@ -278,7 +289,6 @@ impl Gate {
     }
 }
 
-/// Whether these words are `SCRIPT LOAD`.
 pub(super) fn is_script_load(spec: &CommandSpec, args: &[Bytes]) -> bool {
     spec.name == "script" && args.len() == 3 && args[1].eq_ignore_ascii_case(b"load")
 }
@@ -288,8 +298,8 @@ pub(super) fn is_call(spec: &CommandSpec, args: &[Bytes]) -> bool {
     spec.runs_on_node() || matches!(spec.name, "eval" | "eval_ro") || is_script_load(spec, args)
 }
 
-/// Consumes the optional `ASYNC` or `SYNC` of a flush, which makes no difference here. Returns false if
-/// there are other words.
+/// Consumes the optional `ASYNC` or `SYNC` of a flush, which makes no difference here. Returns
+/// false if there are other arguments.
 pub(super) fn take_flush_mode(args: &mut Args<'_>) -> bool {
     if args.is_empty() {
         return true;

@@ -1,7 +1,8 @@
-//! What the gate knows of each client's connection. The other files of `gate` work on this state.
+//! The per-connection state of a Redis client, on which the other submodules of `gate` operate.
 //!
-//! A request moves from `Client::input` into a batch for the cluster, unless the gate answers it itself, and
-//! its reply is added to `Client::output`. [`ClientState`] says whether the client's next request can begin.
+//! A request moves from `Client::input` into a batch for the cluster, unless the gate handles it
+//! locally, and its reply is appended to `Client::output`. [`ClientState`] determines whether the
+//! client's next request can start.
 
 use std::collections::VecDeque;
 
@@ -21,23 +22,23 @@ use super::transactions::{TransactionQueue, WatchedKeys};
 use super::users::UserId;
 use crate::redis::resp::{ByteQueue, Request, RequestReader};
 
-/// An idle connection keeps room for so many [`Client::pending_requests`] requests.
+/// The capacity of [`Client::pending_requests`] that an idle connection retains.
 const IDLE_REQUEST_CAPACITY: usize = 16;
 
-/// Identifies a connection. Its `place`, the index among the gate's clients, is reused after it has ended.
-/// Its `number` never is, so a late reply can't reach the wrong client.
+/// Identifies a connection. `slot`, the index in `Gate::clients`, is reused after the connection
+/// closes. `serial` is never reused, so a late reply can't reach the wrong client.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(crate) struct ClientId {
     pub(crate) slot: usize,
     pub(crate) serial: u64,
 }
 
-/// When a blocked client retries or times out, or a change of subscriptions times out. Timers sort by their
-/// fields, in this order.
+/// When a blocked client retries or times out, or a subscription change times out. Timers are
+/// ordered by their fields, in declaration order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct ClientTimer {
     pub(super) deadline: Time,
-    /// Among timers that are due together, this lets the client that has blocked first be served first.
+    /// Breaks ties between equal deadlines, so that the client that blocked first is served first.
     pub(super) ticket: WaitTicket,
     pub(super) client: ClientId,
 }
@@ -47,80 +48,87 @@ pub(super) struct ClientTimer {
 pub(crate) struct Client {
     pub(crate) id: ClientId,
     pub(crate) address: String,
-    /// The address to which it has connected.
+    /// The address to which the client connected.
     pub(crate) local_address: String,
-    /// The host name that it has asked for in its TLS handshake.
+    /// The host name that the client requested in its TLS handshake (SNI).
     pub(crate) server_name: Option<String>,
     pub(super) is_on_sentinel_port: bool,
-    /// Whether one of its commands has needed the cluster.
+    /// Whether any of the client's commands has needed the cluster.
     pub(super) uses_cluster: bool,
-    /// The user as which it acts.
+    /// The user that the client acts as.
     pub(super) user: UserId,
-    /// Whether that user was an admin at the last command that depends on it.
+    /// Whether `user` was an admin at the last admin check.
     pub(super) is_admin: bool,
-    /// Whether it must log in first.
+    /// Whether the client must log in before it is served.
     pub(super) needs_login: bool,
-    /// What it has sent, as far as the gate has read and not yet begun it.
+    /// The received bytes of requests that have not started yet.
     pub(crate) input: RequestReader,
-    /// The encoded replies that aren't written to its socket yet.
+    /// The encoded replies that have not been written to the socket yet.
     pub(crate) output: ByteQueue,
     /// RESP2 or RESP3.
     pub(super) version: RespVersion,
     pub(super) database: Database,
-    /// The name that it has given itself; empty if none.
+    /// The connection name that the client has set; empty if none.
     pub(super) name: Bytes,
-    /// What it has reported with `CLIENT SETINFO`.
+    /// The library name and version are set with `CLIENT SETINFO`.
     pub(super) library_name: Bytes,
     pub(super) library_version: Bytes,
-    /// The name of the command that it has sent last.
+    /// The name of the client's most recent command.
     pub(super) last_command: &'static str,
-    /// Its transaction. `Some` from `MULTI` until `EXEC` or `DISCARD`.
+    /// The open transaction. `Some` from `MULTI` until `EXEC` or `DISCARD`.
     pub(super) transaction: Option<TransactionQueue>,
     pub(super) watched: WatchedKeys,
     pub(super) state: ClientState,
-    /// When it last got a reply from the cluster. Its calls that are sent again time out from then on.
+    /// When the client last got a reply from the cluster. The timeout of resent calls is measured
+    /// from this time.
     pub(super) last_reply_at: Time,
-    /// Its blocking command, such as `BLPOP`, while that waits.
+    /// `Some` while the client is blocked in a command such as `BLPOP`.
     pub(super) blocked: Option<Box<BlockedState>>,
     pub(super) subscriber: Subscriber,
     /// `Some` while `CLIENT TRACKING` is on.
     pub(super) tracker: Option<Box<TrackingState>>,
     pub(super) reply_mode: ReplyMode,
-    /// Its requests that have begun, the oldest first.
+    /// The requests that have started but have no reply yet, oldest first.
     pub(super) pending_requests: VecDeque<PendingRequest>,
-    /// Whether its last write has ended with `UNKNOWN`.
+    /// Whether the client's last write failed with `UNKNOWN`.
     pub(super) has_unknown_outcome: bool,
-    /// Its entry in `Gate::timers`, if it has one. `Gate::set_timer` keeps the two in step.
+    /// The client's entry in `Gate::timers`, if any. `Gate::set_timer` keeps the two in sync.
     pub(super) timer: Option<ClientTimer>,
-    /// Whether it has closed its side of the connection. What it has sent may still be unread.
+    /// Whether the client has closed its side of the connection. Some of its input may still be
+    /// unread.
     pub(super) has_hung_up: bool,
-    /// A request that was parsed, but must wait until those before it are done. It begins before `input`.
+    /// A parsed request that must wait for the earlier ones to complete. It starts before the
+    /// requests in `input`.
     pub(super) deferred_request: Option<Request>,
-    /// Whether the deferred request needs another kind of batch than the earlier ones. That shows a pipeline
-    /// which mixes kinds, whose rest then goes into one executed batch.
+    /// Whether the deferred request needs a different batch kind than the earlier requests. This
+    /// indicates a pipeline of mixed kinds, the rest of which then goes into one executed batch.
     pub(super) needs_other_batch_kind: bool,
     pub(crate) backlog: InputBacklog,
     pub(super) pipeline: PipelineState,
     /// Set, and never cleared, once the client has sent too much without reading its replies.
     pub(super) discarding: Option<DiscardState>,
-    /// Until then the leader executes all its writes, because one was [refused](super::resend).
+    /// Until this time the leader executes all of the client's writes, because one was
+    /// [rejected](super::resend).
     pub(super) direct_disabled_until: Time,
-    /// About how much memory its requests under way take. It is reset when the client is free again.
+    /// The approximate memory usage of the requests in progress. Reset when the client is idle
+    /// again.
     pub(super) in_flight_bytes: usize,
-    /// Its share of `Gate::client_memory`: the last result of [`Client::trim_and_measure`], plus later published messages.
+    /// The client's share of `Gate::client_memory`: the last result of
+    /// [`Client::trim_and_measure`], plus the messages published since.
     pub(super) memory_bytes: usize,
-    /// The memory that its socket takes.
+    /// The memory usage of the client's socket.
     pub(crate) socket_bytes: usize,
-    /// Whether the connection ends when everything is answered: the client has said so, or has
+    /// Whether the connection closes once all replies are sent, because the client has quit or has
     /// stopped sending.
     pub(crate) is_closing: bool,
-    /// Whether the gate ends the connection so that the client goes on with a new one.
+    /// Whether the gate is closing the connection to make the client reconnect.
     pub(crate) must_reconnect: bool,
-    /// Whether it ends at once, because of `CLIENT KILL` or since it would miss messages.
+    /// Whether the connection closes immediately, because of `CLIENT KILL` or because the client
+    /// would miss messages.
     pub(crate) is_killed: bool,
 }
 
-/// What `CLIENT REPLY` has chosen. Messages and invalidations are sent in every mode.
+/// The mode set by `CLIENT REPLY`. Messages and invalidations are sent in every mode.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) enum ReplyMode {
     #[default]
@@ -131,45 +139,49 @@ pub(super) enum ReplyMode {
     SkipOne,
 }
 
-/// The state of a client whose further requests are all refused, and dropped as they arrive.
+/// The state of a client whose further requests are all rejected, and discarded as they arrive.
 #[derive(Debug, Default)]
 pub(super) struct DiscardState {
-    /// How many requests were dropped, and haven't got their error yet.
+    /// The number of discarded requests that have not received their error reply yet.
     pub(super) pending_errors: usize,
 }
 
-/// What is left in a connection's input after its turn.
+/// What remains in a connection's input buffer after it has been served.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) enum InputBacklog {
-    /// Nothing, or a part of a request.
+    /// Nothing, or an incomplete request.
     #[default]
     Empty,
-    /// Perhaps more requests. The client has had its turn, or must read its replies first.
+    /// Possibly more requests. The client has used up its quota for this iteration, or must read
+    /// its replies first.
     Yielded,
-    /// Perhaps more requests. They can begin only when those that are under way are answered.
+    /// Possibly more requests, which can start only after the requests in progress have completed.
     Waiting,
 }
 
-/// What a connection has under way. `Gate::finish_command` gives it a reply, and sets it back to `Idle`.
+/// What a connection has in progress. `Gate::finish_command` sends a reply and resets the state to
+/// `Idle`.
 #[derive(Debug, Default)]
 pub(super) enum ClientState {
-    /// Nothing: the next request can begin.
+    /// Nothing is in progress, so the next request can start.
     #[default]
     Idle,
-    /// Its commands are in the batch of this number. More may be added before that is sent.
+    /// The client's commands are in the batch with this id. More may be added until the batch is
+    /// sent.
     InBatch(u64),
-    /// Its next requests wait, and can't join a batch. It is blocked, changes its subscriptions, or has a
-    /// command under way that later ones must not accompany.
+    /// The next requests must wait, and can't join a batch. The client is blocked, is changing its
+    /// subscriptions, or has a command in progress that later commands must not be batched with.
     Suspended,
-    /// The leader has executed only some of its commands, and the client has too many unread replies. Once
-    /// it has read them, the remaining `commands` are sent in a batch of this `kind`.
+    /// The leader has executed only some of the client's commands, and the client has too many
+    /// unread replies. Once it has read them, the remaining `commands` are sent in a batch of this
+    /// `kind`.
     Throttled { kind: BatchKind, commands: Vec<BatchCommand> },
-    /// The cluster is asked who the client is.
+    /// The cluster is verifying the client's token.
     LoggingIn(Box<PendingLogin>),
 }
 
 impl ClientState {
-    /// Takes the login and frees the connection. Any other activity continues.
+    /// Takes the pending login and resets the state to `Idle`. Any other state is left unchanged.
     pub(super) fn take_login(&mut self) -> Option<Box<PendingLogin>> {
         match std::mem::take(self) {
             ClientState::LoggingIn(login) => return Some(login),
@@ -192,7 +204,8 @@ impl Client {
         }
     }
 
-    /// Adds a reply to the output. An error gets another code if a retry of the pipeline would be unsafe.
+    /// Appends a reply to the output. An error's code is replaced if retrying the pipeline would be
+    /// unsafe.
     pub(super) fn write_reply(&mut self, reply: &Reply) {
         if self.reply_mode == ReplyMode::On || matches!(reply, Reply::Push(_)) {
             self.pipeline.prevent_unsafe_retry(reply).encode(self.version, &mut self.output);
@@ -208,12 +221,13 @@ impl Client {
         matches!(self.state, ClientState::Idle)
     }
 
-    /// Whether nothing of this connection is under way or waits to begin.
+    /// Whether the connection has no request that is in progress or waiting to start.
     pub(crate) fn is_drained(&self) -> bool {
         self.is_idle() && self.deferred_request.is_none() && self.backlog == InputBacklog::Empty
     }
 
-    /// Frees the memory of what was parsed and sent, and returns about how much the connection takes.
+    /// Frees the buffer space of parsed input and sent output, and returns the connection's
+    /// approximate memory usage.
     pub(super) fn trim_and_measure(&mut self) -> usize {
         self.input.compact();
         self.output.compact();

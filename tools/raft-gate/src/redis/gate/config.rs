@@ -1,7 +1,8 @@
-//! `CONFIG`. Its parameters are of three kinds: constants that clients look for, [`ConfigParameters`] of this gate, and
-//! the cluster's `maxmemory` and `notify-keyspace-events`.
+//! The `CONFIG` command. There are three kinds of parameters: constants that clients check, the
+//! [`ConfigParameters`] of this gate, and the cluster-wide `maxmemory` and
+//! `notify-keyspace-events`.
 //!
-//! A client's *place* is its index in `Gate::clients`.
+//! A client's *slot* is its index in `Gate::clients`.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -19,7 +20,7 @@ use super::{ClockReading, Gate};
 use crate::cluster::UPGRADE_HINT;
 use crate::redis::command::{help_reply, parse_subcommand};
 
-/// The values of a Redis that keeps data as a cluster does.
+/// The values of a Redis server that is configured to store data the way the cluster does.
 const CONSTANT_PARAMETERS: [(&str, &str); 5] = [
     ("appendfsync", "always"),
     ("appendonly", "yes"),
@@ -31,16 +32,16 @@ const CONSTANT_PARAMETERS: [(&str, &str); 5] = [
 const MAX_MEMORY: &str = "maxmemory";
 const NOTIFY_KEYSPACE_EVENTS: &str = "notify-keyspace-events";
 
-/// The command with which the nodes tell or set the notifications.
+/// The internal command that gets or sets `notify-keyspace-events` on the nodes.
 pub(super) const NOTIFICATIONS_COMMAND: &str = "raft.notifications";
 
-/// What `CONFIG SET` changes for one gate, until it stops.
+/// The parameters that `CONFIG SET` changes for this gate only, until it exits.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ConfigParameters {
     /// -1 turns the slow log off.
     slow_log_threshold_micros: i64,
     slow_log_max_len: i64,
-    /// 0 is no limit.
+    /// 0 means no limit.
     max_tracked_keys: i64,
 }
 
@@ -56,7 +57,7 @@ impl Default for ConfigParameters {
 }
 
 impl ConfigParameters {
-    /// The name of each, its allowed values, and the field.
+    /// The name, allowed range and field of each parameter.
     const fn fields_mut(&mut self) -> [(&'static str, RangeInclusive<i64>, &mut i64); 3] {
         [
             ("slowlog-log-slower-than", -1..=i64::MAX, &mut self.slow_log_threshold_micros),
@@ -69,7 +70,7 @@ impl ConfigParameters {
         ConfigParameters { slow_log_threshold_micros: -1, ..self }
     }
 
-    /// From which time on a command counts as slow.
+    /// The execution time from which a command counts as slow.
     pub(super) fn slow_log_threshold(self) -> Option<Duration> {
         self.slow_log_threshold_micros.try_into().ok().map(Duration::from_micros)
     }
@@ -82,7 +83,8 @@ impl ConfigParameters {
         if self.max_tracked_keys == 0 { usize::MAX } else { self.max_tracked_keys as usize }
     }
 
-    /// The result of `CONFIG SET` with these names and values, and the notifications if they are among them.
+    /// Applies the name-value pairs of `CONFIG SET`. Also returns the value of
+    /// `notify-keyspace-events` if the pairs set it.
     fn with_updates(
         mut self,
         args: &[Bytes],
@@ -123,7 +125,7 @@ impl ConfigParameters {
 }
 
 impl Gate {
-    /// Begins `CONFIG` if it needs the nodes. `args` begin with the subcommand.
+    /// Starts `CONFIG` if it needs the nodes. `args` starts with the subcommand.
     pub(super) fn start_config(
         &mut self,
         slot: usize,
@@ -136,7 +138,7 @@ impl Gate {
         let mut command = vec![Bytes::from(NOTIFICATIONS_COMMAND)];
         let (kind, job) = match subcommand {
             "config|get" if needs_cluster(&parse_patterns(subcommand_args)?) => {
-                // A monitor's `CONFIG GET *` must be answered soon, also without a leader.
+                // A monitoring tool's `CONFIG GET *` needs a prompt reply, even without a leader.
                 let kind = if mentions_notifications(subcommand_args) {
                     BatchKind::Read
                 } else {
@@ -171,7 +173,8 @@ impl Gate {
         Ok(Some(self.submit(slot, kind, job, now)))
     }
 
-    /// Carries out `CONFIG` without the nodes. They have confirmed that the user may make its changes.
+    /// Executes `CONFIG` locally. For a change, the nodes have already confirmed that the user is
+    /// permitted to make it.
     pub(super) fn handle_config(&mut self, args: &mut Args<'_>) -> Result<Reply, ArgError> {
         match parse_subcommand("config", args)? {
             "config|get" => return self.list_parameters(args.remaining(), None),
@@ -187,7 +190,7 @@ impl Gate {
         Ok(Reply::OK)
     }
 
-    /// The reply to `CONFIG GET`, given that of the nodes.
+    /// Builds the reply to `CONFIG GET` from the nodes' reply.
     pub(super) fn finish_config_get(&mut self, patterns: &[Bytes], mut reply: Reply) -> Reply {
         if let Reply::Array(replies) = &reply
             && let [notifications, keyspace_reply] = &replies[..]
@@ -205,7 +208,8 @@ impl Gate {
         self.list_parameters(patterns, notifications).unwrap_or_else(Reply::from)
     }
 
-    /// Ends a `CONFIG SET` that has gone to the nodes. If they have accepted it, the user is an admin.
+    /// Completes a `CONFIG SET` that was sent to the nodes. If they have accepted it, the user is
+    /// an admin.
     pub(super) fn finish_config_set(&mut self, args: &[Bytes], reply: Reply) -> Reply {
         if !matches!(reply, Reply::Bulk(_)) {
             return map_unsupported_error(reply);
@@ -233,17 +237,18 @@ impl Gate {
     }
 }
 
-/// Whether one of these words is `notify-keyspace-events`.
+/// Whether one of the arguments is `notify-keyspace-events`.
 pub(super) fn mentions_notifications(args: &[Bytes]) -> bool {
     args.iter().any(|arg| arg.eq_ignore_ascii_case(NOTIFY_KEYSPACE_EVENTS.as_bytes()))
 }
 
-/// Whether an error of [`NOTIFICATIONS_COMMAND`] shows that some nodes are too old for it. They say so only in words.
+/// Whether an error from [`NOTIFICATIONS_COMMAND`] means that some nodes are too old to support it.
+/// Only the message text indicates this.
 fn is_unsupported_error(error: &Reply) -> bool {
     error.split_error().is_some_and(|(_, message)| message.starts_with("unknown command"))
 }
 
-/// What the client is told of such an error.
+/// Replaces an error caused by outdated nodes with a request to upgrade them.
 pub(super) fn map_unsupported_error(error: Reply) -> Reply {
     if is_unsupported_error(&error) { Reply::error(UPGRADE_HINT) } else { error }
 }

@@ -1,7 +1,7 @@
-//! `WAIT` and `WAITAOF`. A write is acknowledged only when a majority has synced it, so there is
-//! nothing to wait for. The reply counts the copies that are certain; more nodes usually have the write.
+//! `WAIT` and `WAITAOF`. A write is acknowledged only after a majority has synced it, so there is
+//! nothing to wait for. The reply counts the guaranteed copies; usually more nodes have the write.
 //!
-//! A client's *place* is its index in `Gate::clients`.
+//! A client's *slot* is its index in `Gate::clients`.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use super::Gate;
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 impl Gate {
-    /// Answers `WAIT replicas timeout`.
+    /// Executes `WAIT replicas timeout`.
     pub(super) fn handle_wait(&self, slot: usize, args: &mut Args<'_>) -> Result<Reply, ArgError> {
         args.next_integer()?;
         self.validate_timeout(args)?;
@@ -22,7 +22,7 @@ impl Gate {
         Ok(Reply::count(replicas))
     }
 
-    /// Answers `WAITAOF local replicas timeout`.
+    /// Executes `WAITAOF local replicas timeout`.
     pub(super) fn handle_waitaof(
         &self,
         slot: usize,
@@ -41,7 +41,7 @@ impl Gate {
         Ok(Reply::Array(vec![Reply::count(local), Reply::count(copies - local)]))
     }
 
-    /// How many nodes certainly have the client's last write.
+    /// The number of nodes that are guaranteed to have the client's last write.
     fn synced_copies(&self, slot: usize) -> usize {
         if self.clients[slot].has_unknown_outcome { 0 } else { self.quorum_size.unwrap_or(0) }
     }
@@ -57,8 +57,8 @@ impl Gate {
         }
     }
 
-    /// Whether a `WAIT` must be put off, because the gate's first probe of the cluster isn't over. The client
-    /// is then woken to try again.
+    /// Defers a `WAIT` if the gate's first cluster probe hasn't finished, and returns whether it
+    /// did. The client is woken later to retry.
     pub(super) fn defer_wait_if_probing(&mut self, slot: usize) -> bool {
         let is_probing = self.quorum_size.is_none() && self.health.check_writable().is_ok();
         if is_probing {

@@ -1,11 +1,12 @@
-//! Fairness and back-pressure: how many requests of a client begin in one turn of the event loop, and how
-//! much memory its buffers may take.
+//! Fairness and backpressure: how many of a client's requests start per event loop iteration, and
+//! how much memory its buffers may use.
 //!
-//! Clients share a memory budget, `max_held_bytes`. When half of it is used, the limits of each client
-//! shrink. When it is exceeded, the event loop disconnects the client that takes the most.
+//! Clients share a memory budget, `max_client_memory`. When half of it is used, the per-client
+//! limits shrink. When it is exceeded, the event loop disconnects the client that uses the most.
 //!
-//! In a client's turn the event loop calls [`Gate::receive`] if [`Gate::wants_input`] allows it, then
-//! [`Gate::serve`], and then [`Gate::update_memory_usage`]. A client's *place* is its index in `Gate::clients`.
+//! To serve a client, the event loop calls [`Gate::receive`] if [`Gate::wants_input`] allows it,
+//! then [`Gate::serve`], and then [`Gate::update_memory_usage`]. A client's *slot* is its index in
+//! `Gate::clients`.
 
 use std::io::{self, Read};
 
@@ -13,10 +14,10 @@ use super::clients::{DiscardState, InputBacklog};
 use super::{ClockReading, Gate};
 use crate::redis::resp::{ReadStatus, Request};
 
-/// The most requests of a client that begin in one turn.
+/// The maximum number of requests that one client starts per iteration.
 const MAX_REQUESTS_PER_ITERATION: usize = 1024;
 
-/// A client's turn ends when it has produced this many bytes of replies.
+/// A client yields once it has produced this many reply bytes in one iteration.
 const MAX_OUTPUT_BYTES_PER_ITERATION: usize = 1 << 20;
 
 /// While a client has this many bytes of unread replies, its next requests wait.
@@ -25,8 +26,8 @@ const MAX_OUTPUT_BYTES: usize = 32 << 20;
 /// Replaces [`MAX_OUTPUT_BYTES`] while more than half of the memory budget is used.
 const REDUCED_OUTPUT_BYTES: usize = 1 << 20;
 
-/// The most bytes of a client's requests that wait to begin. Many clients send a whole pipeline before
-/// they read, and send it again if that takes too long.
+/// The maximum size of a client's buffered requests. Many clients send a whole pipeline before they
+/// read, and resend it if that takes too long.
 const MAX_INPUT_BYTES: usize = 64 << 20;
 
 impl Gate {
@@ -46,8 +47,9 @@ impl Gate {
             client.pipeline.record_input(received_bytes, now.time);
             self.counters.input_bytes += received_bytes as u64;
         }
-        // After `drop_requests` the buffer must not grow. So the oldest requests are discarded to make up
-        // for the new bytes, and counted, because each of them is owed an error.
+        // After `start_discarding`, the buffer must not grow. So the oldest requests are discarded
+        // to make space for the new bytes. They are counted, because each still needs an error
+        // reply.
         if let Some(discarding) = &mut client.discarding {
             while client.input.buffered() > buffered_before && client.input.next_request().is_some()
             {
@@ -57,21 +59,22 @@ impl Gate {
         Ok(fill_result)
     }
 
-    /// Discards all further requests of a client, and answers each with an error.
+    /// Discards all further requests of a client, and replies to each with an error.
     ///
-    /// This ends a deadlock: the client sends a huge pipeline before it reads any reply, while the gate has
-    /// stopped reading until the client takes its replies. Disconnecting the client would be worse: it
-    /// would send the pipeline again, including the writes that have taken effect.
+    /// This breaks a deadlock: the client sends a huge pipeline before it reads any reply, while
+    /// the gate has stopped reading until the client consumes its replies. Disconnecting the client
+    /// would be worse: it would resend the pipeline, including the writes that have taken effect.
     pub(crate) fn start_discarding(&mut self, slot: usize) {
         self.clients[slot].discarding.get_or_insert_default();
     }
 
-    /// Gives a client its turn: begins its buffered requests, up to the limits of one turn. Afterwards its
-    /// [`InputBacklog`] says why the turn has ended.
+    /// Starts a client's buffered requests, up to the per-iteration limits. Afterwards, the
+    /// client's [`InputBacklog`] records why processing stopped.
     pub(crate) fn serve(&mut self, slot: usize, now: ClockReading) {
         self.now = now;
-        // The client may have read replies, or got some, since its last turn. So what has waited for that
-        // goes on first: its calls that were set aside, and the invalidations and messages that were held back.
+        // The client may have read or received replies since it was last served. So first resume
+        // whatever was waiting for that: its throttled calls, and the invalidations and messages
+        // that were held back.
         self.resume_throttled(slot, now);
         if self.clients[slot].can_receive_invalidations() {
             self.send_client_invalidations(slot);
@@ -79,7 +82,7 @@ impl Gate {
         let client = &mut self.clients[slot];
         client.release_messages();
         if client.is_idle() {
-            // All its requests are answered, so they no longer take memory.
+            // All of the client's requests have completed, so they no longer use memory.
             client.in_flight_bytes = 0;
         }
         let iteration_output_limit = client.output.len() + MAX_OUTPUT_BYTES_PER_ITERATION;
@@ -88,7 +91,8 @@ impl Gate {
         self.clients[slot].backlog = backlog;
     }
 
-    /// Begins requests until none is left, one must wait, or the unsent replies reach `max_output` bytes.
+    /// Starts requests until none remain, one must wait, or the unsent replies reach `max_output`
+    /// bytes.
     fn start_requests(
         &mut self,
         slot: usize,
@@ -111,18 +115,20 @@ impl Gate {
         InputBacklog::Yielded
     }
 
-    /// Takes the client's next request: the one that had to wait, or else the next one in its input.
+    /// Takes the client's next request: the deferred one, or else the next one in its input.
     fn next_request(&mut self, slot: usize) -> Option<Request> {
         let client = &mut self.clients[slot];
         if let Some(request) = client.deferred_request.take() {
             return Some(request);
         }
-        // After an error the gate refuses the rest of a pipeline. That rest may end before this request.
+        // After an error, the gate rejects the rest of the pipeline. That pipeline may end before
+        // this request.
         client.maybe_clear_rejection();
         let request = match &mut client.discarding {
             None => client.input.next_request()?,
-            // The discarded requests came first, so they get their errors first. `TooLarge` stands in for
-            // each: `begin` answers it with the error for a pipeline that is too long.
+            // The discarded requests came first, so they get their errors first. `TooLarge` is a
+            // placeholder for each: `start_request` replies to it with the "pipeline is too long"
+            // error.
             Some(DiscardState { pending_errors }) if *pending_errors > 0 => {
                 *pending_errors -= 1;
                 Request::TooLarge
@@ -135,8 +141,8 @@ impl Gate {
         Some(request)
     }
 
-    /// Whether another request of this client can begin: it has none under way, or its earlier ones are
-    /// in an unsent batch that has room for more.
+    /// Whether the client can start another request: it is idle, or its earlier requests are in an
+    /// unsent batch that can still grow.
     fn can_start_request(&mut self, slot: usize) -> bool {
         self.clients[slot].is_idle()
             || self.unsent_batch(slot).is_some_and(|batch| batch.can_grow())
@@ -155,8 +161,8 @@ impl Gate {
     /// Whether more may be read from this client.
     pub(crate) fn wants_input(&self, slot: usize) -> bool {
         let client = &self.clients[slot];
-        // The limit doesn't apply if the buffer has only a part of a request, which can't begin without its
-        // rest, or if requests are discarded as they arrive.
+        // The limit doesn't apply if the buffer holds only an incomplete request, which can't start
+        // until the rest arrives, or if requests are discarded as they arrive.
         let ignores_limit = client.backlog == InputBacklog::Empty || client.discarding.is_some();
         !client.is_closing && (ignores_limit || !self.is_input_full(slot))
     }
@@ -167,7 +173,7 @@ impl Gate {
         client.output.len() >= self.max_output() && !client.is_closing && !self.wants_input(slot)
     }
 
-    /// Whether the gate has buffered as much input of this client as it may.
+    /// Whether the client's buffered input has reached its limit.
     pub(super) fn is_input_full(&self, slot: usize) -> bool {
         let client = &self.clients[slot];
         let quarter_of_budget = self.settings.max_client_memory / 4;
@@ -184,14 +190,14 @@ impl Gate {
         }
     }
 
-    /// Whether more of what this client has sent can begin in the next turn.
+    /// Whether more of the client's buffered requests can start in the next iteration.
     pub(crate) fn has_ready_requests(&self, slot: usize) -> bool {
         let client = &self.clients[slot];
         client.backlog == InputBacklog::Yielded && client.output.len() < self.max_output()
     }
 
-    /// Updates how much memory a connection takes. If the budget is exceeded, returns the place of the
-    /// connection that takes the most.
+    /// Updates a connection's memory usage. If the budget is exceeded, returns the slot of the
+    /// connection that uses the most.
     pub(crate) fn update_memory_usage(&mut self, slot: usize) -> Option<usize> {
         let client = &mut self.clients[slot];
         self.client_memory -= client.memory_bytes;
@@ -201,11 +207,11 @@ impl Gate {
         self.client_to_evict(response_bytes)
     }
 
-    /// The place of the connection that takes the most memory, if the budget is exceeded. `response_bytes`
-    /// is the memory that answers of the cluster take at the moment.
+    /// The slot of the connection that uses the most memory, if the budget is exceeded.
+    /// `response_bytes` is the memory currently used by cluster responses.
     pub(crate) fn client_to_evict(&self, response_bytes: usize) -> Option<usize> {
         let budget = self.settings.max_client_memory;
-        // Without this cap, one huge answer would disconnect all clients, even the idle ones.
+        // Without this cap, one huge response would disconnect all clients, even idle ones.
         let capped_response_bytes = response_bytes.min(budget / 2);
         if self.client_memory + capped_response_bytes <= budget {
             return None;

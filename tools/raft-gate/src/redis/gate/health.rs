@@ -1,8 +1,8 @@
-//! How `PING`, `INFO`, `ROLE` and `HELLO` show that a client can't write through this gate.
+//! How `PING`, `INFO`, `ROLE` and `HELLO` report that clients can't write through this gate.
 //!
-//! A thread probes the leader regularly, and `Gate::health` has its verdict: fine, or an [`HealthError`].
-//! Without a leader the gate looks like a replica that has lost its master. Clients and load balancers
-//! know that state.
+//! A thread probes the leader periodically, and `Gate::health` holds the result: healthy, or the
+//! reason why not ([`HealthError`]). Without a leader, the gate poses as a replica that has lost
+//! its master, a state that clients and load balancers recognize.
 
 use raft_commands::redis::{ArgError, Args, Reply};
 
@@ -13,7 +13,7 @@ use crate::cluster::HealthError;
 const EXPORTER_NAME: &str = "redis_exporter";
 
 impl Gate {
-    /// Answers `PING [message]` of the client at this index of `Gate::clients`.
+    /// Executes `PING [message]` for the client at index `slot` of `Gate::clients`.
     pub(super) fn handle_ping(&self, slot: usize, args: &mut Args<'_>) -> Result<Reply, ArgError> {
         if args.len() > 1 {
             return Err(ArgError::WrongArity("ping"));
@@ -31,14 +31,14 @@ impl Gate {
 
     /// The error that this client gets for `INFO`, if any.
     ///
-    /// redis_exporter reports `redis_up 0` only if `INFO` fails. Others must not get that error: ioredis
-    /// sends `INFO` when it connects, and would fail all commands that it has queued.
+    /// redis_exporter reports `redis_up 0` only if `INFO` fails. Other clients must not get that
+    /// error: ioredis sends `INFO` when it connects, and would fail all of its queued commands.
     pub(super) fn info_error(&self, slot: usize) -> Option<Reply> {
         let cause = self.health.check_writable().err()?;
         (self.clients[slot].name == EXPORTER_NAME).then(|| unwritable_reply(&cause))
     }
 
-    /// The section `ReplicationBuffers` of `INFO`.
+    /// The `ReplicationBuffers` section of `INFO`.
     pub(super) fn replication_info(&self) -> String {
         let role = match self.health.check_leader_contact() {
             Ok(()) => "role:master\r\n",
@@ -54,7 +54,7 @@ impl Gate {
     /// The reply to `ROLE`.
     pub(super) fn role_reply(&self) -> Reply {
         Reply::Array(match self.health.check_leader_contact() {
-            // The offset of replication, and the replicas.
+            // The replication offset and the list of replicas.
             Ok(()) => vec![Reply::bulk("master"), Reply::Integer(0), Reply::Array(Vec::new())],
             // The master's host and port, the state of the link, and the offset.
             Err(_) => vec![
@@ -73,12 +73,14 @@ impl Gate {
     }
 }
 
-/// The error that reports an obstacle. Its code is `LOADING`, after which clients retry.
+/// The error that reports why writes are unavailable. Its code is `LOADING`, which makes clients
+/// retry.
 fn unwritable_reply(cause: &HealthError) -> Reply {
     Reply::Error(format!("LOADING {}", format_single_line(cause)).into())
 }
 
-/// The obstacle's text without line breaks, which would break the protocol. It may come from a node.
+/// Formats `cause` without line breaks, which would break the protocol. The text may come from a
+/// node.
 fn format_single_line(cause: &HealthError) -> String {
     cause.to_string().replace(['\r', '\n'], " ")
 }

@@ -1,8 +1,8 @@
-//! What the gate says of itself: `INFO` and its metrics.
+//! The `INFO` command and the gate's Prometheus metrics.
 //!
-//! The gate has no data. So for `Keyspace` and `Memory` it first asks the nodes with the internal command
-//! `RAFT.KEYSPACE`, and leaves the keys out if that fails. A client's *place* is its index in
-//! `Gate::clients`.
+//! The gate stores no data. For the `Keyspace` and `Memory` sections it first queries the nodes
+//! with the internal command `RAFT.KEYSPACE`, and omits the key counts if that fails. A client's
+//! *slot* is its index in `Gate::clients`.
 
 use bytes::Bytes;
 use raft_commands::redis::Reply;
@@ -18,12 +18,12 @@ use crate::audit;
 use crate::credentials::certificate_metrics;
 use crate::metrics::format_prometheus;
 
-/// The command with which the nodes count their keys and their memory.
+/// The internal command that returns the nodes' key counts and memory usage.
 pub(super) const KEYSPACE_COMMAND: &str = "raft.keyspace";
 
 const SECONDS_PER_DAY: u64 = 86_400;
 
-/// What the gate has done since it started.
+/// Cumulative counters since the gate started.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct GateCounters {
     pub(crate) connections: u64,
@@ -31,16 +31,16 @@ pub(crate) struct GateCounters {
     pub(crate) rejected_logins: u64,
     pub(crate) commands: u64,
     pub(crate) errors: u64,
-    /// Batches of changes that were sent.
+    /// The number of write batches sent.
     pub(crate) write_batches: u64,
-    /// Batches of reads, and checks of logins, that were sent.
+    /// The number of read batches and login batches sent.
     pub(crate) read_batches: u64,
     pub(crate) input_bytes: u64,
     pub(crate) output_bytes: u64,
 }
 
 impl Gate {
-    /// Begins `INFO` for these sections. Only the nodes can count the keys.
+    /// Starts `INFO` for the `requested` sections. Only the nodes can count the keys.
     pub(super) fn start_info(
         &mut self,
         slot: usize,
@@ -51,11 +51,12 @@ impl Gate {
             return error.into();
         }
         let client = &self.clients[slot];
-        // The count of expired keys comes with any answer.
+        // Any response carries the count of expired keys.
         let needs_nodes = is_section_requested(requested, "Keyspace")
             || is_section_requested(requested, "Memory")
             || (self.nodes_support_reports && is_section_requested(requested, "Stats"));
-        // While the rest of a failed pipeline is refused, nothing of it goes to the cluster.
+        // While the rest of a failed pipeline is being rejected, none of its commands are sent to
+        // the cluster.
         if !needs_nodes || client.pipeline.rejection_reply().is_some() {
             return self.info_reply(requested, None, now).into();
         }
@@ -67,8 +68,9 @@ impl Gate {
         self.submit(slot, BatchKind::Info, job, now)
     }
 
-    /// The reply to `INFO` for the `requested` sections. `keyspace_reply` is the reply to `RAFT.KEYSPACE`, if the nodes
-    /// were asked. The constant lines are there because clients look for them.
+    /// The reply to `INFO` for the `requested` sections. `keyspace_reply` is the reply to
+    /// `RAFT.KEYSPACE`, if the nodes were queried. The constant lines are included because clients
+    /// look for them.
     pub(super) fn info_reply(
         &self,
         requested: &[Bytes],
@@ -134,7 +136,7 @@ impl Gate {
         render_sections(sections, requested)
     }
 
-    /// The metrics, in the text format of Prometheus.
+    /// Renders the metrics in the Prometheus text format.
     pub(crate) fn render_metrics(&self, now: ClockReading) -> String {
         let counters = self.counters;
         let uptime = now.time.since(self.started_at).as_secs();
@@ -169,7 +171,7 @@ impl Gate {
     }
 }
 
-/// The reply to `INFO`: those of the sections, each a name and its lines, that are `requested`.
+/// Builds the reply to `INFO` from the `requested` sections. Each section is a name and its lines.
 pub(super) fn render_sections(
     sections: impl IntoIterator<Item = (&'static str, String)>,
     requested: &[Bytes],
@@ -179,7 +181,7 @@ pub(super) fn render_sections(
     Reply::verbatim(texts.join("\r\n"))
 }
 
-/// Whether `INFO` with these words has this section.
+/// Whether `INFO` with the arguments `requested` includes `section`.
 fn is_section_requested(requested: &[Bytes], section: &str) -> bool {
     let is_named =
         |name: &str| requested.iter().any(|arg| arg.eq_ignore_ascii_case(name.as_bytes()));
@@ -188,8 +190,9 @@ fn is_section_requested(requested: &[Bytes], section: &str) -> bool {
         || [section, "all", "everything"].into_iter().any(is_named)
 }
 
-/// The bytes of the store, and a line for each database that has keys. `keyspace_reply` is the reply to
-/// `RAFT.KEYSPACE`: the bytes, the number of expiring keys, and then the number of keys in each database.
+/// Returns the store size in bytes, and a line for each non-empty database. The reply to
+/// `RAFT.KEYSPACE` holds the size, the number of expiring keys, and then the number of keys in each
+/// database.
 fn parse_keyspace_reply(keyspace_reply: &Reply) -> Option<(i64, String)> {
     let Reply::Array(numbers) = keyspace_reply else { return None };
     let mut numbers = numbers.iter().map(|reply| match reply {
@@ -207,7 +210,7 @@ fn parse_keyspace_reply(keyspace_reply: &Reply) -> Option<(i64, String)> {
     Some((bytes, lines.collect()))
 }
 
-/// A client, as a line of `CLIENT LIST`.
+/// Formats a client as a line of `CLIENT LIST`.
 pub(super) fn format_client_line(client: &Client, user: &str) -> String {
     let lossy = String::from_utf8_lossy;
     // The number of queued commands. Redis shows -1 outside a transaction.

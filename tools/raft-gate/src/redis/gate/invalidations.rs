@@ -1,9 +1,10 @@
 //! Sends a client the keys that it must drop from its cache.
 //!
-//! As in Redis, a client gets the reply to its own write before the invalidation, and with `NOLOOP` only that reply shows
-//! that the write was its own. So invalidations wait while a client has commands under way, unless they are *hurried*.
+//! As in Redis, a client gets the reply to its own write before the invalidation, and with `NOLOOP`
+//! only that reply shows that the write was its own. So invalidations are queued while a client has
+//! commands in flight, unless they are flushed early.
 //!
-//! A client's *place* is its index in `Gate::clients`.
+//! A client's *slot* is its index in `Gate::clients`.
 
 use std::mem;
 
@@ -17,26 +18,26 @@ use super::clients::{Client, ClientId};
 use super::tracking::{TrackingMode, find_overlapping_prefix};
 use super::users::UserId;
 
-/// The channel on which a connection with RESP2 gets redirected invalidations.
+/// The channel on which a RESP2 connection receives redirected invalidations.
 pub(super) const INVALIDATION_CHANNEL: &str = "__redis__:invalidate";
 
-/// If more would wait for one client, it flushes its cache instead.
+/// If a client's queued invalidations exceed this size, its whole cache is flushed instead.
 const MAX_UNSENT_BYTES: usize = 4 << 20;
 
 #[derive(Clone, Debug)]
 pub(super) struct Invalidation {
     pub(super) key: Bytes,
-    /// The entry whose command has changed the key, if that is the reason.
+    /// The log index of the write, if a command changed the key.
     pub(super) written_at: Option<Index>,
 }
 
-/// What a client hasn't been told yet.
+/// The invalidations that have not been sent to a client yet.
 #[derive(Debug, Default)]
 pub(super) struct InvalidationQueue {
-    /// They are empty if `must_flush` is set.
+    /// Empty if `must_flush` is set.
     keys: Vec<Invalidation>,
     must_flush: bool,
-    /// About how much memory the keys take.
+    /// The approximate memory usage of `keys`.
     pub(super) bytes: usize,
 }
 
@@ -63,7 +64,8 @@ impl Gate {
         if unsent.keys.is_empty() {
             self.clients_to_invalidate.insert(id);
         }
-        // The memory is counted at once, since one entry can change many keys for many clients.
+        // Account for the memory immediately, since one entry can change many keys for many
+        // clients.
         let bytes = size_of::<Invalidation>() + invalidation.key.len();
         unsent.keys.push(invalidation);
         unsent.bytes += bytes;
@@ -79,20 +81,21 @@ impl Gate {
         }
     }
 
-    /// Drops what the client's own entry has invalidated, for `NOLOOP`.
+    /// Drops the invalidations caused by the client's own log entry at `index`, for `NOLOOP`.
     pub(super) fn drop_own_invalidations(&mut self, id: ClientId, index: Index) {
         if let Some(tracker) = &mut self.clients[id.slot].tracker {
             tracker.unsent.keys.retain(|invalidation| invalidation.written_at != Some(index));
         }
     }
 
-    /// Sends the invalidations that needn't wait.
+    /// Sends the queued invalidations of all clients that are ready for them.
     pub(super) fn send_invalidations(&mut self) {
         self.send_invalidations_if(Client::can_receive_invalidations);
     }
 
-    /// Sends also those that wait, since a client of this user has got the reply to the write of this entry. The same
-    /// program may use any of the caches next.
+    /// Sends queued invalidations even to busy clients, because a client of this user has received
+    /// the reply to the write at `index`. The same application may read from any of the caches
+    /// next.
     pub(super) fn flush_invalidations(&mut self, user: UserId, index: Index) {
         self.send_invalidations_if(|client| {
             let Some(tracker) = client.tracker.as_ref().filter(|_| client.user == user) else {
@@ -120,7 +123,7 @@ impl Gate {
         if messages.is_empty() {
             return;
         }
-        // The memory of the keys is free now, and the event loop must count that.
+        // The keys have been freed, so the event loop must update its memory accounting.
         self.wake(self.clients[slot].id);
         let Some(receiver) = self.invalidation_target(slot) else { return };
         let is_resp3 = self.clients[receiver.slot].version == RespVersion::Resp3;
@@ -132,7 +135,8 @@ impl Gate {
         }
     }
 
-    /// The connection that gets the client's invalidations, if one can. Tells the client if that has ended.
+    /// The connection that receives the client's invalidations, if any can. Notifies the client if
+    /// its redirect target has disconnected.
     fn invalidation_target(&mut self, slot: usize) -> Option<ClientId> {
         let client = &self.clients[slot];
         let client_id = client.id;
@@ -162,12 +166,13 @@ impl Gate {
 }
 
 impl Client {
-    /// Whether it has nothing under way for which its invalidations should wait.
+    /// Whether the client has no command in flight that its invalidations should wait for.
     pub(super) fn can_receive_invalidations(&self) -> bool {
         self.is_idle() || self.is_parked()
     }
 
-    /// Each reply is the content of one message: some keys, or nil for all.
+    /// Drains the queue. Each returned reply is the payload of one message: a list of keys, or nil
+    /// for all keys.
     fn take_invalidations(&mut self) -> Vec<Reply> {
         let Some(tracker) = &mut self.tracker else { return Vec::new() };
         let InvalidationQueue { keys, must_flush, .. } = mem::take(&mut tracker.unsent);

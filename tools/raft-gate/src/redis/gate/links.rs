@@ -1,14 +1,17 @@
 //! The gate's interface for links. A *link* is one user's connection to the leader, over which the gate
 //! registers blocked clients and subscriptions, and receives wake-ups, messages and changed keys.
 //!
-//! The event loop owns the connections (`upstream/link.rs`), and each user's *registry* has what the leader
-//! must know. The event loop calls these methods in the life of a link:
+//! The event loop owns the connections (`upstream/link.rs`), and each user's *registry* holds the
+//! state that the leader must know. Over the lifecycle of a link, the event loop calls these
+//! methods:
 //!
-//! 1. `next_new_link` asks for a link, and `opening` gives the request with which it looks for the leader.
-//! 2. `link_opened` or `link_failed` reports the result.
-//! 3. While the link is open, `next_update` and `updated` send the registry's changes, one request at a time,
-//!    and `notified` takes what the leader sends.
-//! 4. After `link_lost` it goes on with `opening`. After `link_closed` the link is gone.
+//! 1. `poll_new_link` requests a link, and `link_open_request` returns the request with which the
+//!    link looks for the leader.
+//! 2. `on_link_opened` or `on_link_failed` reports the result.
+//! 3. While the link is open, `poll_link_update` and `on_update_acked` send the registry's changes,
+//!    one request at a time, and `handle_notifications` processes what the leader sends.
+//! 4. After `on_link_lost`, the link starts over with `link_open_request`. After `on_link_closed`,
+//!    the link is gone.
 
 use raft_client::{ClientAuth, ClientError};
 use raft_commands::redis::link::{LinkNotification, LinkRejection, LinkUpdate, Topic, TopicKind};
@@ -27,12 +30,13 @@ impl Gate {
         self.users.get(user).is_some()
     }
 
-    /// Links are read before anything else tells the gate the time of the turn.
+    /// Updates the clock. Links are read before any other call passes in the time of the current
+    /// iteration.
     pub(crate) const fn set_time(&mut self, time: Time) {
         self.now.time = time;
     }
 
-    /// Whether clients of this user wait or subscribe.
+    /// Whether any client of this user is blocked or subscribed.
     pub(crate) fn needs_link(&self, user: UserId) -> bool {
         self.users.get(user).is_some_and(|user| !user.registry.is_empty())
     }
@@ -58,12 +62,12 @@ impl Gate {
         self.users[user].registry.open_request()
     }
 
-    /// A leader has accepted the link. The next updates tell it the whole registry.
+    /// A leader has accepted the link. The next updates send it the whole registry.
     pub(crate) fn on_link_opened(&mut self, user: UserId) {
         self.users[user].registry.on_link_opened();
     }
 
-    /// The open link has broken. Its clients notice nothing, and wait for the next one.
+    /// The open link has broken. Clients are not notified, and wait for the next link.
     pub(crate) fn on_link_lost(&mut self, user: UserId) {
         self.users[user].registry.on_link_lost();
         self.users[user].caches.on_link_lost(self.now.time);
@@ -86,13 +90,13 @@ impl Gate {
         }
     }
 
-    /// The next request for the open link, if the leader doesn't know everything yet.
+    /// The next request for the open link, if the registry has unsent changes.
     pub(crate) fn poll_link_update(&mut self, user: UserId) -> Option<(LinkUpdate, Consistency)> {
         self.users[user].registry.poll_update()
     }
 
-    /// The leader has answered the last update. Replies to the `SUBSCRIBE`s and `UNSUBSCRIBE`s that this
-    /// confirms.
+    /// The leader has acknowledged the last update. Replies to the `SUBSCRIBE` and `UNSUBSCRIBE`
+    /// commands that this confirms.
     pub(crate) fn on_update_acked(&mut self, user: UserId) {
         if self.users[user].registry.has_caught_up() {
             self.users[user].caches.flush_at = None;
@@ -102,7 +106,8 @@ impl Gate {
         }
     }
 
-    /// Handles notices of the leader. With them, the gate has all messages up to the entry `through`.
+    /// Handles notifications from the leader, after which the gate has all messages up to log index
+    /// `through`.
     pub(crate) fn handle_notifications(
         &mut self,
         user: UserId,
@@ -112,7 +117,7 @@ impl Gate {
         let previous_index =
             std::mem::replace(&mut self.users[user].registry.received_through, through);
         if through < previous_index {
-            // The cluster has lost its data, and has begun a new log.
+            // The cluster has lost its data and started a new log.
             self.flush_caches(user);
             self.users[user].caches.table.flushed_through = through;
         }
@@ -124,7 +129,8 @@ impl Gate {
                 }
                 LinkNotification::Wake(ticket) => {
                     if let Some(id) = self.users[user].registry.take_waiter(ticket) {
-                        // A timer in the past fires at once, and makes the client's next attempt.
+                        // A timer in the past fires immediately, and triggers the client's next
+                        // attempt.
                         self.set_timer(id.slot, Some(Time::ZERO));
                     }
                 }
@@ -152,8 +158,8 @@ impl Gate {
         }
         self.on_keys_changed(user, changed_keys);
         self.release_responses(user, through);
-        // Clients that are woken later are served earlier. So a program's cache on another connection gets its
-        // invalidation before the program has the reply to its write.
+        // Woken clients are served in LIFO order. So an application's cache on another connection
+        // receives its invalidation before the application receives the reply to its write.
         self.send_invalidations();
     }
 
@@ -162,7 +168,8 @@ impl Gate {
         self.users[user].registry.all_topics().collect()
     }
 
-    /// Disconnects the subscribers of a topic, and answers those that are still subscribing with `error`.
+    /// Disconnects the subscribers of a topic, and replies with `error` to the clients that are
+    /// still subscribing.
     fn reject_topic(&mut self, user: UserId, topic: &Topic, error: &Reply) {
         self.disconnect_subscribers(user, topic, "the leader refuses one of its subscriptions");
         let subscribers = self.users[user].registry.topics(topic.kind).get(&topic.name);
@@ -174,7 +181,8 @@ impl Gate {
         }
     }
 
-    /// Disconnects the subscribers of a topic. Redis has no other way to tell them that they miss messages.
+    /// Disconnects the subscribers of a topic. The Redis protocol has no other way to signal missed
+    /// messages.
     fn disconnect_subscribers(&mut self, user: UserId, topic: &Topic, reason: &str) {
         let subscribers = self.users[user].registry.topics(topic.kind).get(&topic.name);
         for id in subscribers.into_iter().flat_map(|subscribers| &subscribers.listening) {
@@ -183,7 +191,7 @@ impl Gate {
         }
     }
 
-    /// The lines of `INFO` about the subscriptions at this gate.
+    /// The `INFO` lines about this gate's subscriptions.
     pub(super) fn pubsub_info(&self) -> String {
         let count =
             |kind| self.users.iter().map(|user| user.registry.topics(kind).len()).sum::<usize>();
@@ -194,7 +202,7 @@ impl Gate {
     }
 }
 
-/// The error for a client whose subscription or wait the leader has refused.
+/// The error for a client whose subscription or blocking wait the leader has rejected.
 fn rejection_reply(rejection: LinkRejection) -> Reply {
     match rejection {
         LinkRejection::PermissionDenied => Reply::Error(NOT_PERMITTED.into()),

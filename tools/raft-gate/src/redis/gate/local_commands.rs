@@ -1,8 +1,8 @@
-//! The commands about the connection and the server, such as `HELLO` and `CLIENT`. The gate carries
-//! them out itself, and answers as Redis does.
+//! Connection and server commands, such as `HELLO` and `CLIENT`. The gate executes them locally,
+//! and replies as Redis does.
 //!
-//! `place` is the index in `Gate::clients` of the client that has sent the command, and `words` are the
-//! arguments after its name. Subcommands have the names that Redis gives them, such as `client|kill`.
+//! `slot` is the index in `Gate::clients` of the client that sent the command, and `args` holds the
+//! arguments after the command name. Subcommands are named as in Redis, for example `client|kill`.
 
 use std::collections::HashSet;
 
@@ -22,16 +22,17 @@ use crate::redis::command::{handle_command_query, help_reply, parse_subcommand};
 use crate::redis::resp::RequestReader;
 use crate::redis::scripts::ScriptCache;
 
-/// The version in the reply to `HELLO`. redis-py refuses to cache below it. `INFO` has a
-/// [lower one](raft_commands::differential::table::ETCD_VERSION), by which programs choose their commands.
+/// The version in the reply to `HELLO`. redis-py doesn't allow client-side caching with a lower
+/// one. `INFO` reports a [lower version](raft_commands::differential::table::ETCD_VERSION), which
+/// applications use to choose their commands.
 const HELLO_VERSION: &str = "7.4.0";
 
-/// The reply to a command, or the mistake in it, which the client gets as an error.
+/// The reply to a command, or an argument error to send to the client.
 type ReplyResult = Result<Reply, ArgError>;
 
 impl Gate {
-    /// Carries out a command of the gate itself. The client's earlier commands are done. Some need
-    /// the cluster, and then reply later.
+    /// Runs a command that the gate implements itself. The client's earlier commands have
+    /// completed. Some of these commands need the cluster, and reply later.
     pub(super) fn run_local_command(
         &mut self,
         slot: usize,
@@ -77,7 +78,8 @@ impl Gate {
         }
     }
 
-    /// Carries out a command that needs nothing of the cluster. `EXEC` also calls this for queued commands.
+    /// Executes a command that doesn't need the cluster. `EXEC` also calls this for queued
+    /// commands.
     pub(super) fn execute_immediately(
         &mut self,
         slot: usize,
@@ -133,7 +135,7 @@ impl Gate {
         Ok(reply)
     }
 
-    /// Carries out `HELLO [version [AUTH user token] [SETNAME name]]`.
+    /// Executes `HELLO [version [AUTH user token] [SETNAME name]]`.
     fn handle_hello(
         &mut self,
         slot: usize,
@@ -171,7 +173,7 @@ impl Gate {
         }
     }
 
-    /// Carries out the subcommands of `CLIENT`.
+    /// Executes a subcommand of `CLIENT`.
     fn handle_client_command(&mut self, slot: usize, args: &mut Args<'_>) -> ReplyResult {
         let subcommand = parse_subcommand("client", args)?;
         let client = &mut self.clients[slot];
@@ -210,7 +212,7 @@ impl Gate {
         Ok(Reply::OK)
     }
 
-    /// Carries out `CLIENT KILL filter value ...`, or its old form `CLIENT KILL address`.
+    /// Executes `CLIENT KILL filter value ...`, or the legacy form `CLIENT KILL address`.
     fn kill_clients(&mut self, slot: usize, args: &mut Args<'_>) -> ReplyResult {
         let caller_id = self.clients[slot].id;
         let is_legacy_form = args.len() == 1;
@@ -268,7 +270,7 @@ impl Gate {
         }
     }
 
-    /// Carries out `CLIENT LIST [TYPE type | ID id ...]`.
+    /// Executes `CLIENT LIST [TYPE type | ID id ...]`.
     fn list_clients(&self, slot: usize, args: &mut Args<'_>) -> ReplyResult {
         let mut matches_type = ANY_TYPE;
         let mut ids = None;
@@ -295,7 +297,7 @@ impl Gate {
         Ok(Reply::verbatim(lines.collect::<String>()))
     }
 
-    /// The subcommands of `SCRIPT` but `LOAD`.
+    /// Executes any subcommand of `SCRIPT` except `LOAD`.
     fn handle_script_command(&mut self, args: &mut Args<'_>) -> ReplyResult {
         match parse_subcommand("script", args)? {
             "script|exists" => {
@@ -305,7 +307,7 @@ impl Gate {
                 Ok(Reply::Array(replies.collect()))
             }
             "script|help" => Ok(help_reply("script")),
-            // `SCRIPT FLUSH`. Commands that are queued or under way have their own copies of scripts.
+            // `SCRIPT FLUSH`. Queued and in-flight commands hold their own copies of their scripts.
             _ if take_flush_mode(args) => {
                 self.scripts = ScriptCache::default();
                 Ok(Reply::OK)
@@ -328,7 +330,7 @@ fn type_filter(kind: &[u8]) -> Result<fn(&Client) -> bool, ArgError> {
     }
 }
 
-/// Carries out `CLIENT REPLY ON|OFF|SKIP`.
+/// Executes `CLIENT REPLY ON|OFF|SKIP`.
 fn set_reply_mode(client: &mut Client, args: &mut Args<'_>) -> ReplyResult {
     client.reply_mode = match &args.next()?.to_ascii_lowercase()[..] {
         b"on" => ReplyMode::On,
@@ -339,8 +341,8 @@ fn set_reply_mode(client: &mut Client, args: &mut Args<'_>) -> ReplyResult {
     Ok(Reply::OK)
 }
 
-/// Takes a name that can be part of a line of `CLIENT LIST`: printable ASCII without spaces. The error
-/// calls the name `label`.
+/// Parses a name that can appear in a `CLIENT LIST` line: printable ASCII without spaces. `label`
+/// identifies the name in the error message.
 fn parse_name(args: &mut Args<'_>, label: &str) -> Result<Bytes, ArgError> {
     let name = args.next()?;
     let is_printable = name.iter().all(|byte| (b'!'..=b'~').contains(byte));
@@ -352,10 +354,10 @@ fn parse_name(args: &mut Args<'_>, label: &str) -> Result<Bytes, ArgError> {
     }
 }
 
-/// The longest name of a client or its library.
+/// The maximum length of a client or library name.
 const MAX_NAME_BYTES: usize = 256;
 
-/// Carries out `CLIENT SETINFO LIB-NAME name` or `CLIENT SETINFO LIB-VER version`.
+/// Executes `CLIENT SETINFO LIB-NAME name` or `CLIENT SETINFO LIB-VER version`.
 fn set_library_info(client: &mut Client, args: &mut Args<'_>) -> Result<(), ArgError> {
     let option = quote_arg(&args.next()?);
     let field = match option.to_ascii_lowercase().as_str() {
@@ -368,13 +370,13 @@ fn set_library_info(client: &mut Client, args: &mut Args<'_>) -> Result<(), ArgE
 }
 
 impl Client {
-    /// Ends the connection after the reply to this command.
+    /// Closes the connection after the reply to the current command.
     fn quit(&mut self) {
         self.is_closing = true;
         self.input = RequestReader::default();
     }
 
-    /// Carries out a `HELLO`, and returns what the gate tells of itself.
+    /// Applies the options of `HELLO`, and returns the reply, which describes the server.
     pub(super) fn apply_hello(&mut self, hello: HelloOptions, role: &'static str) -> Reply {
         self.version = hello.version;
         if let Some(name) = hello.name {

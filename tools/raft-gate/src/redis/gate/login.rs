@@ -15,27 +15,28 @@ use crate::audit;
 /// The name that clients send if they have only a password.
 const DEFAULT_USER_NAME: &[u8] = b"default";
 
-/// What a client has sent to log in.
+/// The credentials with which a client is logging in.
 #[derive(Debug)]
 pub(super) struct PendingLogin {
     /// The name of the user, if the client has sent one.
     name: Option<Bytes>,
     token: TokenHash,
-    /// Proves to the nodes that the gate acts for this user. `None` if it can't be a token.
+    /// Proves to the nodes that the gate acts for this user. `None` if the password is not a
+    /// well-formed token.
     auth: Option<ClientAuth>,
-    /// What the client wants besides.
+    /// The options to apply on success, if the client logs in with `HELLO`.
     hello: Option<HelloOptions>,
 }
 
-/// What `HELLO` changes.
+/// The connection settings that `HELLO` changes.
 #[derive(Debug)]
 pub(super) struct HelloOptions {
     pub(super) version: RespVersion,
-    /// The name that the client gives itself, if it does.
+    /// The connection name from `SETNAME`, if given.
     pub(super) name: Option<Bytes>,
 }
 
-/// Clients that log in, and their tokens, in the same order.
+/// The clients that are logging in, and a query with their tokens in the same order.
 #[derive(Debug)]
 pub(crate) struct LoginBatch {
     clients: Vec<ClientId>,
@@ -44,7 +45,7 @@ pub(crate) struct LoginBatch {
 }
 
 impl Gate {
-    /// Begins to log a client in.
+    /// Starts a client's login.
     pub(super) fn start_login(
         &mut self,
         slot: usize,
@@ -68,7 +69,8 @@ impl Gate {
         Ok(Disposition::Started)
     }
 
-    /// Takes the waiting logins as one question for the cluster, unless another check is in flight.
+    /// Takes the pending logins as one query for the cluster, unless another login batch is in
+    /// flight.
     pub(super) fn poll_logins(&mut self) -> Option<WorkItem> {
         if self.is_login_in_flight {
             return None;
@@ -93,7 +95,7 @@ impl Gate {
         Some(WorkItem::Logins(LoginBatch { clients, query: UserQuery { tokens }, deadline }))
     }
 
-    /// The cluster has told whose tokens these are.
+    /// Handles the cluster's response, which names the owner of each token.
     pub(super) fn handle_login_response(&mut self, logins: LoginBatch, response: &[u8]) {
         match UserQueryResponse::decode(response) {
             Ok(users) if users.owners.len() == logins.clients.len() => {
@@ -113,7 +115,7 @@ impl Gate {
         }
     }
 
-    /// Ends the login of a client, given the user who has its token.
+    /// Completes a client's login. `owner` is the user to whom its token belongs.
     fn finish_login(&mut self, id: ClientId, owner: Option<String>, permissions_enabled: bool) {
         let Some(login) = self.client_mut(id).and_then(|client| client.state.take_login()) else {
             return;
@@ -143,7 +145,7 @@ impl Gate {
         self.finish_command(id, &reply);
     }
 
-    /// Notes that a client has logged in, and returns its reply.
+    /// Marks a client as logged in, and returns its reply.
     fn accept_login(&mut self, slot: usize, hello: Option<HelloOptions>) -> Reply {
         let role = self.hello_role();
         let client = &mut self.clients[slot];
@@ -151,7 +153,7 @@ impl Gate {
         hello.map_or(Reply::OK, |hello| client.apply_hello(hello, role))
     }
 
-    /// Lets a client act as this user from now on.
+    /// Makes a client act as `user` from now on.
     fn switch_user(&mut self, slot: usize, user: UserId) {
         // Subscriptions were authorized for the previous user, so they end. The client is disconnected,
         // because it would otherwise wait for messages in vain.
@@ -167,7 +169,7 @@ impl Gate {
         self.users.log_out(previous_user);
     }
 
-    /// Puts a connection into the state of a new one, as `RESET` asks.
+    /// Executes `RESET`, which restores a connection's initial state.
     pub(super) fn reset_connection(&mut self, slot: usize) {
         self.unsubscribe_all(slot);
         self.switch_user(slot, UserId::GATE);
@@ -183,7 +185,7 @@ impl Gate {
     }
 }
 
-/// The reply to a login that fails, in the words of Redis.
+/// The reply to a failed login, worded as in Redis.
 fn login_error(needs_token: bool) -> Reply {
     if needs_token {
         Reply::Error("WRONGPASS invalid username-password pair or user is disabled.".into())
@@ -195,7 +197,7 @@ fn login_error(needs_token: bool) -> Reply {
     }
 }
 
-/// The reply to a `HELLO` without `AUTH` of a client that must log in, in the words of Redis.
+/// The reply to `HELLO` without `AUTH` from a client that must log in, worded as in Redis.
 pub(super) const HELLO_NEEDS_LOGIN: &str = "\
     NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO AUTH \
     <user> <pass> option can be used to authenticate the client and select the RESP protocol version \

@@ -1,22 +1,24 @@
-//! What `INFO` and `CONFIG` say of the cluster's memory.
+//! The cluster's memory usage, as reported by `INFO` and `CONFIG`.
 //!
-//! The gate keeps the leader's last figures. So an election doesn't reset an alert, and a transaction can show them.
+//! The gate caches the leader's latest stats, so that an election doesn't reset an alert, and so
+//! that they are available inside a transaction.
 
 use raft_commands::redis::Reply;
 use raft_ops::daemon;
 
 use super::Gate;
 
-/// The cluster refuses data when the first figure reaches the second.
+/// The cluster rejects new data once `used_bytes` reaches `max_bytes`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ClusterMemory {
     used_bytes: u64,
-    /// 0 is no limit.
+    /// 0 means no limit.
     max_bytes: u64,
 }
 
 impl Gate {
-    /// Takes the figures from a reply to `RAFT.KEYSPACE`. An error has none, nor has the reply of an older node.
+    /// Records the memory stats from a reply to `RAFT.KEYSPACE`. Errors and replies from older
+    /// nodes contain none.
     pub(super) fn record_cluster_memory(&mut self, keyspace_reply: &Reply) {
         if let Reply::Array(items) = keyspace_reply
             && let Some(Reply::Array(stats)) = items.last()
@@ -34,10 +36,10 @@ impl Gate {
         self.cluster_memory.map_or(0, |memory| memory.max_bytes)
     }
 
-    /// The section `Memory` of `INFO`.
+    /// The `Memory` section of `INFO`.
     pub(super) fn memory_info(&self, dataset_bytes: Option<i64>) -> String {
         let gate_rss = daemon::resident_bytes().unwrap_or(0);
-        // Dashboards fail without this figure.
+        // Dashboards fail without this field.
         let used = self.cluster_memory.map_or(gate_rss, |memory| memory.used_bytes);
         let max = self.max_memory();
         let dataset = dataset_bytes.map(|bytes| format!("used_memory_dataset:{bytes}\r\n"));
@@ -51,7 +53,7 @@ impl Gate {
     }
 }
 
-/// A number of bytes as Redis writes it for people.
+/// Formats a byte count like the `_human` fields of Redis.
 fn format_bytes(bytes: u64) -> String {
     let mebibytes = bytes >> 20;
     let (unit, suffix) = match mebibytes {

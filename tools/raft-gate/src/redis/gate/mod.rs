@@ -1,18 +1,20 @@
-//! The gate without sockets or clocks: it takes the requests of clients, and makes [`WorkItem`] for the cluster.
+//! The sans-I/O state machine of the gate's Redis proxy. It has no sockets or clocks: it parses
+//! client requests and produces a [`WorkItem`] for each request to the cluster.
 //!
 //! The event loop drives a command through these steps:
 //!
-//! 1. [`Gate::receive`] reads a client's bytes, and [`Gate::serve`] begins its requests. The gate answers
-//!    some itself. The others join a [batch], with the commands of other clients of the same user.
-//! 2. [`Gate::poll_write`] or [`Gate::poll_read`] hands the batch to a connection to the cluster.
-//! 3. [`Gate::handle_response`] takes the result, writes each reply into its client's output, and lists the client
-//!    in `woken`, so that the event loop serves it again.
+//! 1. [`Gate::receive`] reads a client's bytes, and [`Gate::serve`] starts its requests. The gate
+//!    handles some locally. The remaining requests join a [batch], along with commands from other
+//!    clients of the same user.
+//! 2. [`Gate::poll_write`] or [`Gate::poll_read`] hands the batch to a cluster connection.
+//! 3. [`Gate::handle_response`] takes the result, writes each reply to its client's output buffer,
+//!    and adds the client to `woken`, so that the event loop serves it again.
 //!
-//! The commands of a client take effect in their order, because it has commands in only one batch at a time.
-//! Its next ones begin when that batch is answered.
+//! A client's commands take effect in order, because the client has commands in only one batch at a
+//! time. Its next commands start once that batch has completed.
 //!
-//! Throughout this module, a client's *place* is its index in `Gate::clients`, and a *change* is a command
-//! that needs an entry of the log. To *hold* bytes is to keep them in memory.
+//! Throughout this module, a client's *slot* is its index in `Gate::clients`, and a *write* is a
+//! command that needs a log entry.
 
 mod batch;
 mod blocking;
@@ -81,51 +83,52 @@ use crate::cluster::{ClusterHealth, ClusterInfo};
 use crate::etcd::EtcdMetrics;
 use crate::redis::scripts::ScriptCache;
 
-/// Each gate numbers its clients from a random start, so that the id from another gate, or from before a restart,
-/// names nobody here. Ids stay below 2^53, and so exact in JavaScript.
+/// The range from which the first client id is drawn at random, so that an id from another gate, or
+/// from before a restart, matches no client here. Ids stay below 2^53, so JavaScript represents
+/// them exactly.
 const INITIAL_CLIENT_SERIAL_RANGE: Range<u64> = 1..1 << 52;
 
-/// What doesn't change while the gate runs.
+/// The settings that are fixed while the gate runs.
 #[derive(Clone, Debug)]
 pub(crate) struct GateSettings {
-    /// How long a command may take.
+    /// The command timeout.
     pub(crate) timeout: Duration,
-    /// The longest value that the cluster accepts, if it is known.
+    /// The maximum value size that the cluster accepts, if known.
     pub(crate) max_value_bytes: Option<u64>,
-    /// The most memory that all clients together may take.
+    /// The memory budget that all clients share, in bytes.
     pub(crate) max_client_memory: usize,
     /// Whether `FLUSHDB` and `FLUSHALL` may be used.
     pub(crate) allows_flush: bool,
     /// Whether only clients that have logged in are served.
     pub(crate) requires_login: bool,
-    /// How the gate itself connects to the cluster.
+    /// The credentials with which the gate itself connects to the cluster.
     pub(crate) auth: ClientAuth,
-    /// Where clients connect.
+    /// The port on which the gate accepts Redis clients.
     pub(crate) port: u16,
     pub(crate) sentinel: SentinelSettings,
     /// The metrics of the etcd side, if the gate serves etcd clients.
     pub(crate) etcd_metrics: Option<Arc<EtcdMetrics>>,
 }
 
-/// The clock of one turn.
+/// The monotonic and wall-clock time of one event loop iteration.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ClockReading {
     pub(crate) time: Time,
-    /// The wall clock, in milliseconds since 1970.
+    /// The wall-clock time, in milliseconds since the Unix epoch.
     pub(crate) unix_millis: i64,
 }
 
-/// Something to ask the cluster.
+/// A request to send to the cluster.
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "nearly all work is a batch")]
 pub(crate) enum WorkItem {
     Batch(Batch),
-    /// Who the clients are that log in.
+    /// A lookup of the tokens with which clients are logging in.
     Logins(LoginBatch),
 }
 
 impl WorkItem {
-    /// When the oldest command of this work times out.
+    /// When the oldest command of this item times out.
     pub(crate) const fn deadline(&self) -> Time {
         match self {
             WorkItem::Batch(batch) => batch.deadline,
@@ -142,57 +145,56 @@ impl WorkItem {
     }
 }
 
-/// All that the gate knows of its Redis clients. The files of this folder add its methods, by subject.
+/// The state of all Redis clients of the gate. Its methods are grouped by subject in the
+/// submodules.
 #[derive(Debug)]
 pub(crate) struct Gate {
     settings: GateSettings,
     parameters: ConfigParameters,
     health: Arc<ClusterHealth>,
-    /// The hosts that have most recently asked `SENTINEL` for a master.
+    /// The hosts that most recently queried `SENTINEL` for a master.
     sentinel_hosts: LruCache<IpAddr, ()>,
-    /// The gates with a Sentinel port that reach the leader, the master first.
+    /// The gates that have a Sentinel port and can reach the leader. The first one is the master.
     roster: Vec<GateInfo>,
-    /// Whether no leader has confirmed that list within the timeout.
+    /// Whether no leader has confirmed `roster` within the timeout.
     is_roster_stale: bool,
     /// How many of the clients are on the Sentinel port.
     sentinel_connections: usize,
-    /// Whether all nodes are known to have [`REPORTS_LEVEL`].
+    /// Whether all nodes are known to support the feature level [`REPORTS_LEVEL`].
     nodes_support_reports: bool,
-    /// How many voters are a majority, once that is known.
+    /// The number of voters that form a majority, once known.
     quorum_size: Option<usize>,
-    /// The clients whose `WAIT` needs that number.
+    /// The clients whose `WAIT` is deferred until `quorum_size` is known.
     deferred_waits: BTreeSet<ClientId>,
     pub(crate) clients: Slab<Client>,
-    /// The number of the next connection.
     next_client_serial: u64,
     pub(crate) users: UserTable,
-    /// The clients whose login waits to be sent, each with its deadline, the oldest first.
+    /// The clients whose logins have not been sent yet, with their deadlines, oldest first.
     pending_logins: VecDeque<(ClientId, Time)>,
-    /// Whether a check of logins is in flight. Later logins wait for it, so that a client that guesses
+    /// Whether a login batch is in flight. Later logins wait for it, so that a client that guesses
     /// passwords can't flood the cluster.
     is_login_in_flight: bool,
     /// The timers of the clients that are blocked or wait for a subscription, earliest first.
     timers: BTreeSet<ClientTimer>,
     /// Whether the gate is shutting down. Commands such as `BLPOP` then no longer block.
     is_stopping: bool,
-    /// The number of the next batch. A client finds the batch with its earlier commands by that number.
     next_batch_id: u64,
     scripts: ScriptCache,
-    /// The keys for which the numeric cursors of `SCAN` stand.
+    /// Maps numeric `SCAN` cursors to keys.
     cursors: CursorCache,
-    /// The clients that have new output, or can go on. The event loop empties this list.
+    /// The clients that have new output or can make progress. The event loop drains this list.
     pub(crate) woken: Vec<ClientId>,
     /// The clients that may have unsent invalidations.
     clients_to_invalidate: BTreeSet<ClientId>,
-    /// About how much memory all clients take: the sum of their `Client::memory_bytes`.
+    /// The approximate memory usage of all clients: the sum of their `Client::memory_bytes`.
     client_memory: usize,
     pub(crate) counters: GateCounters,
     statistics: Statistics,
-    /// `None` until a leader has told it.
+    /// `None` until a leader has reported its memory usage.
     cluster_memory: Option<memory::ClusterMemory>,
     slow_log: SlowLog,
     started_at: Time,
-    /// The clock of the present turn.
+    /// The time of the current event loop iteration.
     now: ClockReading,
     /// The source of the seeds with which nodes execute commands such as `SPOP`.
     rng: StdRng,
@@ -239,19 +241,20 @@ impl Gate {
         Gate { health, ..self }
     }
 
-    /// Takes over what the probes of the cluster have found.
+    /// Records the results of the cluster probes.
     pub(crate) fn update_cluster_info(&mut self, cluster: &ClusterInfo) {
         self.nodes_support_reports |= cluster.has_level(REPORTS_LEVEL);
         self.quorum_size = cluster.quorum_size();
     }
 
-    /// Lets a simulation be repeated: seeds the random numbers, and keeps the nodes from timing commands.
+    /// Makes a simulation deterministic: seeds the RNG, and stops the nodes from timing commands.
     pub(super) fn with_seed(self, seed: u64) -> Gate {
         let parameters = self.parameters.without_slow_log();
         Gate { rng: StdRng::seed_from_u64(seed), next_client_serial: 1, parameters, ..self }
     }
 
-    /// Names something that the gate keeps for clients. After the last one has gone, that is a leak.
+    /// Describes any one resource that the gate holds for clients. Once the last client has
+    /// disconnected, such a resource is a leak.
     pub(super) fn find_client_resource(&self) -> Option<&'static str> {
         let resources = [
             (!self.clients.is_empty(), "a connection"),
@@ -281,7 +284,8 @@ impl Gate {
         let client = self.clients.remove(slot);
         self.client_memory -= client.memory_bytes;
         self.sentinel_connections -= usize::from(client.is_on_sentinel_port);
-        // The client had commands under way. An unsent batch that now serves nobody is dropped.
+        // The client had commands in progress. Drop any unsent batch that has no connected client
+        // left.
         if !client.is_idle() {
             let clients = &self.clients;
             let is_connected =
@@ -291,13 +295,13 @@ impl Gate {
         self.users.log_out(client.user);
     }
 
-    /// How long a command may take.
+    /// The command timeout.
     pub(crate) const fn timeout(&self) -> Duration {
         self.settings.timeout
     }
 
-    /// Takes the user's next batch of changes that is due. `in_flight` counts the user's batches of a kind
-    /// that are in flight.
+    /// Takes the user's next write batch that is ready to be sent. `in_flight` returns the number
+    /// of the user's in-flight batches of a given kind.
     pub(crate) fn poll_write(
         &mut self,
         user: UserId,
@@ -316,7 +320,7 @@ impl Gate {
         }
     }
 
-    /// Takes the user's oldest batch of reads. For the gate's own user, waiting logins come first.
+    /// Takes the user's oldest read batch. For the gate's own user, pending logins come first.
     pub(crate) fn poll_read(&mut self, user: UserId) -> Option<WorkItem> {
         let logins = if user == UserId::GATE { self.poll_logins() } else { None };
         let work = match logins {
@@ -342,7 +346,8 @@ impl Gate {
         WorkItem::Batch(batch)
     }
 
-    /// Fails the logins and batches that have timed out before they were sent, and fires the due timers.
+    /// Fails the logins and batches that timed out before they were sent, and fires the expired
+    /// timers.
     pub(crate) fn handle_timeouts(&mut self, now: ClockReading) {
         self.now = now;
         while let Some(&(id, deadline)) = self.pending_logins.front()
@@ -364,7 +369,7 @@ impl Gate {
         self.woken.extend(std::mem::take(&mut self.deferred_waits));
     }
 
-    /// When [`Gate::handle_timeouts`] or [`Gate::poll_write`] has something to do.
+    /// When [`Gate::handle_timeouts`] or [`Gate::poll_write`] next needs to be called.
     pub(crate) fn next_deadline(&self) -> Option<Time> {
         let batches = self.users.iter().filter_map(|user| user.outbox.deadline());
         let timer = self.timers.first().map(|timer| timer.deadline);
@@ -382,20 +387,19 @@ impl Gate {
         self.clients.get_mut(id.slot).filter(|client| client.id == id)
     }
 
-    /// Returns an unused number for a new batch.
     fn allocate_batch_id(&mut self) -> u64 {
         self.next_batch_id += 1;
         self.next_batch_id - 1
     }
 }
 
-/// The reply if the cluster can't do anything at the moment, and nothing was done. Redis clients
-/// repeat such a command by themselves.
+/// The reply if the cluster is unavailable and the command had no effect. Redis clients retry such
+/// a command automatically.
 fn not_ready_reply() -> Reply {
     Reply::Error("LOADING the cluster isn't ready; nothing was done, try again".into())
 }
 
-/// The reply to a command that the cluster has refused, or whose outcome is unknown.
+/// The reply to a command that the cluster has rejected, or whose outcome is unknown.
 fn error_reply(error: &ClientError, user: UserId) -> Reply {
     match error.cause() {
         Some(RejectionCause::UnknownUser) => return Reply::Error(NOT_LOGGED_IN.into()),
@@ -407,7 +411,7 @@ fn error_reply(error: &ClientError, user: UserId) -> Reply {
     }
     match error {
         ClientError::Refused(rejection) => match &rejection.reason {
-            // No client repeats a command after this code.
+            // No client retries a command after this error code.
             _ if error.may_have_crashed_node() => ErrorCode::NotReady.reply(rejection),
             RejectionReason::Node { code, text } if !code.retry_safe() => Reply::error(text),
             RejectionReason::TooLarge { .. } => Reply::error(rejection),
@@ -424,7 +428,7 @@ fn error_reply(error: &ClientError, user: UserId) -> Reply {
     }
 }
 
-/// The reply to a client that must log in first, in the words of Redis.
+/// The reply to a client that must log in first, worded as in Redis.
 const NOT_LOGGED_IN: &str = "NOAUTH Authentication required.";
 
 /// The reply to `RAFT.ONCE` in another user's session.

@@ -1,8 +1,9 @@
-//! `RAFT.ONCE`: a command that another process can repeat, and that still takes effect once.
+//! `RAFT.ONCE`: wraps a command so that it takes effect only once, even if another process retries
+//! it.
 //!
-//! The client names a session and a sequence number. The cluster stores the answer under these, and
-//! repeats it when they come again. A request has only one number, so the command goes in a batch of its
-//! own. A client's *place* is its index in `Gate::clients`.
+//! The client supplies a session name and a sequence number. The cluster caches the response under
+//! that pair, and returns it again for a retry. A request carries only one sequence number, so the
+//! command gets its own batch. A client's *slot* is its index in `Gate::clients`.
 
 use bytes::Bytes;
 use raft_commands::redis::{ArgError, Args, Reply};
@@ -20,7 +21,7 @@ const UNSUPPORTED_COMMAND: ArgError =
     ArgError::Other("RAFT.ONCE takes commands that use keys, scripts, and EXEC after MULTI");
 
 impl Gate {
-    /// Begins `RAFT.ONCE session number command [arg ...]`.
+    /// Starts `RAFT.ONCE session seq command [arg ...]`.
     pub(super) fn start_once(
         &mut self,
         slot: usize,
@@ -29,13 +30,13 @@ impl Gate {
     ) -> HandlerResult {
         let id = self.clients[slot].id;
         let session_seq = parse_session_seq(args)?;
-        // `command` keeps the inner command's name, while `args` goes on to its arguments.
+        // `command` includes the inner command's name, while `args` advances to its arguments.
         let command = args.remaining();
         let spec = find(&args.next()?).ok_or(UNSUPPORTED_COMMAND)?;
         if !spec.accepts_arg_count(command.len()) {
             return Err(ArgError::WrongArity(spec.name));
         }
-        // Some simple commands become a transaction of the store. The leader executes all others.
+        // Some simple commands become a store transaction. The leader executes all others.
         if let Some(sequenced) = SequencedCommand::parse(spec.name, args)? {
             if let SequencedCommand::Direct(direct) = &sequenced {
                 direct.check_value_size(self.settings.max_value_bytes)?;
@@ -70,7 +71,7 @@ impl Gate {
         Ok(Disposition::Started)
     }
 
-    /// Queues an empty batch that no other command can join. `session_seq` has the session's name and the number.
+    /// Queues an empty batch that no other command can join.
     fn new_once_batch(
         &mut self,
         slot: usize,
@@ -97,9 +98,9 @@ fn parse_session_seq(args: &mut Args<'_>) -> Result<(Bytes, u64), ArgError> {
     }
 }
 
-/// The reply to a repeated command that compares a value, if its first attempt went through a gate of
-/// version 0.5 or earlier. Those gates sent such a command as a transaction of the store, so the session
-/// remembers a transaction's `responses` where this gate expects the outcome of a call.
+/// The reply to a retried command that compares a value, if its first attempt went through a gate
+/// of version 0.5 or earlier. Those gates sent such a command as a store transaction, so the
+/// session has cached a transaction's `responses` where this gate expects the outcome of a call.
 pub(super) fn legacy_cached_reply(batch: &Batch, responses: &[Response<'_>]) -> Option<Reply> {
     let call = batch.calls.calls.first().filter(|call| !call.is_transaction)?;
     let (name, args) = call.commands[0].split_first()?;
@@ -107,7 +108,7 @@ pub(super) fn legacy_cached_reply(batch: &Batch, responses: &[Response<'_>]) -> 
     ExpectedResponse::for_comparison(find(name)?.name, &mut args)?.build_reply(responses)
 }
 
-/// The reply if a client has used this number for another command.
+/// The reply if a client has already used this sequence number for a different command.
 pub(super) fn reused_seq_error(seq: u64) -> Reply {
     let text = "of this session belongs to another command; nothing was done";
     Reply::error(format_args!("number {seq} {text}"))

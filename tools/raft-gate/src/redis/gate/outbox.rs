@@ -1,12 +1,12 @@
-//! The batches of one user that aren't sent yet: which batch a command joins, and when a batch leaves.
+//! One user's unsent batches: which batch a command joins, and when a batch is sent.
 //!
-//! A client's command joins a batch with [`Gate::join_batch`]. Its further commands can only join the same
-//! batch, which keeps them in order. The batch leaves when a connection to the cluster is idle. But a small
-//! batch of *changes*, commands that need a log entry, waits a little while another one is in flight, so that
-//! more commands share its entry.
+//! A client's command joins a batch through [`Gate::join_batch`]. Its later commands can only join
+//! the same batch, which keeps them in order. The batch is sent when a cluster connection is idle.
+//! However, a small write batch *lingers* briefly while another one is in flight, so that more
+//! commands share its log entry.
 //!
-//! A *direct* batch is a transaction of the store, and takes only simple writes. In an *executed* batch the
-//! leader runs any commands. A client's *place* is its index in `Gate::clients`.
+//! A *direct* batch is a store transaction, and accepts only simple writes. In an *executed* batch,
+//! the leader runs arbitrary commands. A client's *slot* is its index in `Gate::clients`.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -25,18 +25,20 @@ const TARGET_IN_FLIGHT: usize = 1;
 /// so the leader executes the second batch while the first one commits.
 const SCRIPT_TARGET_IN_FLIGHT: usize = 2;
 
-/// It waits no longer than this, unless [`MAX_SMALL_BATCHES`] are in flight. Otherwise, with slow links or disks, each
-/// command would wait for two commits: that of the batch before it, and its own.
+/// A batch lingers no longer than this, unless [`MAX_SMALL_BATCHES`] are in flight. Without this
+/// limit, on slow networks or disks each command would wait for two commits: the previous batch's
+/// and its own.
 const LINGER_TIME: Duration = Duration::from_millis(2);
 const MAX_SMALL_BATCHES: usize = 8;
 
-/// A batch of [`BatchKind::Info`] gets `timeout / INFO_TIMEOUT_DIVISOR`, since its commands can do without it.
+/// A [`BatchKind::Info`] batch times out after `timeout / INFO_TIMEOUT_DIVISOR`, since its commands
+/// can proceed without a response.
 const INFO_TIMEOUT_DIVISOR: u32 = 4;
 
-/// The batches of one user that aren't sent yet, oldest first.
+/// One user's unsent batches, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
-    /// The batches that need an entry of the log.
+    /// The batches that need a log entry.
     pub(super) writes: VecDeque<Batch>,
     pub(super) reads: VecDeque<Batch>,
 }
@@ -49,11 +51,13 @@ impl Outbox {
         }
     }
 
-    /// Takes the oldest batch of changes that should be sent now. `in_flight` counts the batches of a kind
-    /// that are in flight. While there are any, a batch that can still grow waits for more commands.
+    /// Takes the oldest write batch that should be sent now. `in_flight` returns the number of
+    /// in-flight batches of a given kind. While there are any, a batch that can still grow waits
+    /// for more commands.
     ///
-    /// Changes also wait for the `unconfirmed` subscriptions that came before them. Celery subscribes to a
-    /// result and sends its job on another connection at once, and a new leader might get the job first.
+    /// Writes also wait for the `unconfirmed` subscriptions that preceded them. Celery subscribes
+    /// to a result and immediately sends its job on another connection, and a new leader might
+    /// receive the job first.
     pub(super) fn poll_write(
         &mut self,
         in_flight: impl Fn(BatchKind) -> usize,
@@ -89,8 +93,8 @@ impl Outbox {
         self.writes.remove(index)
     }
 
-    /// Lets each batch of changes wait for the subscriptions up to this number, unless it has a number
-    /// already.
+    /// Makes each write batch wait for the subscription changes up to `seq`, unless the batch
+    /// already waits for a confirmation.
     fn hold_until_confirmed(&mut self, seq: u64) {
         for batch in &mut self.writes {
             if batch.awaited_confirmation.is_none() {
@@ -107,8 +111,8 @@ impl Outbox {
         self.reads.retain(|batch| batch.clients().any(&is_connected));
     }
 
-    /// Takes back the retry of a client's blocking command, which is its only call. Returns false if that
-    /// was sent already.
+    /// Withdraws the retry of a client's blocking command, which is the client's only call. Returns
+    /// false if the retry was already sent.
     pub(super) fn withdraw(&mut self, id: ClientId) -> bool {
         let mut was_removed = false;
         for batch in &mut self.writes {
@@ -135,7 +139,7 @@ impl Outbox {
             .min()
     }
 
-    /// Takes a batch whose deadline has come.
+    /// Removes and returns a batch whose deadline has passed.
     pub(super) fn pop_expired(&mut self, now: Time) -> Option<Batch> {
         for queue in [&mut self.writes, &mut self.reads] {
             if let Some(index) = queue.iter().position(|batch| batch.deadline <= now) {
@@ -154,8 +158,9 @@ impl Gate {
         writes.iter_mut().rev().chain(reads.iter_mut().rev()).find(|batch| batch.id == batch_id)
     }
 
-    /// Chooses the kind of batch for a command whose `preferred` kind would do if it came alone. An executed batch
-    /// takes all commands, so the rest of a pipeline that mixes kinds goes there, in one round trip.
+    /// Chooses the batch kind for a command that would use `preferred` on its own. An executed
+    /// batch accepts all commands, so the rest of a pipeline of mixed kinds goes there, in one
+    /// round trip.
     pub(super) fn choose_batch_kind(&mut self, slot: usize, preferred: BatchKind) -> BatchKind {
         let client = &self.clients[slot];
         // The client's last command had to wait for another kind of batch, and more commands follow.
@@ -165,8 +170,9 @@ impl Gate {
         if is_executed { BatchKind::Executed } else { preferred }
     }
 
-    /// The batch to which a client adds its next command: that with its earlier commands, or if it has none,
-    /// the last one of this kind in which the command `fits`. `None` if the client must wait.
+    /// Returns the batch for a client's next command: the batch with its earlier commands or, if
+    /// there are none, the last batch of this kind if the command `fits`, or else a new one.
+    /// Returns `None` if the client must wait.
     pub(super) fn join_batch(
         &mut self,
         slot: usize,
@@ -186,7 +192,8 @@ impl Gate {
         client.needs_other_batch_kind = false;
         let user = client.user;
         let has_more_input = client.input.buffered() > 0;
-        // A change names only its entry. So for `NOLOOP`, all writes of that entry must be the client's own.
+        // A change notification identifies only the log entry. So for `NOLOOP`, all writes in that
+        // entry must be the client's own.
         if client.skips_own_writes() && matches!(kind, BatchKind::Direct | BatchKind::Executed) {
             let batch = self.new_batch(slot, kind, now);
             batch.is_exclusive = true;
@@ -196,7 +203,7 @@ impl Gate {
         let last_open = queue
             .iter()
             .rposition(|batch| batch.kind == kind && !batch.is_closed && !batch.is_exclusive);
-        // A client with a pipeline needs room for its next commands, too.
+        // A pipelining client needs space for its next commands too.
         let can_join = |batch: &Batch| fits(batch) && !(has_more_input && batch.is_half_full());
         let Some(index) = last_open.filter(|index| can_join(&queue[*index])) else {
             return Some(self.new_batch(slot, kind, now));
@@ -206,7 +213,7 @@ impl Gate {
         Some(batch)
     }
 
-    /// Begins a batch with the next command of this client.
+    /// Starts a new batch for this client's next command.
     pub(super) fn new_batch(
         &mut self,
         slot: usize,

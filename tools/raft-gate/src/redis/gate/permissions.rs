@@ -1,11 +1,12 @@
-//! Permissions for the commands that the gate answers itself, and audit events for denied requests.
+//! Permission checks for the commands that the gate handles locally, and audit events for denied
+//! requests.
 //!
-//! `SCRIPT FLUSH`, `SLOWLOG GET` and `RESET`, and `CONFIG SET` and `RESETSTAT` need an admin.
-//! `CLIENT KILL`, `LIST` and `UNBLOCK` reach all connections for an admin,
-//! and for other users only their own. Only the nodes know a user's roles, which may change at any time.
-//! So before each of these commands the gate asks them, with the internal command `RAFT.ADMIN`.
+//! `SCRIPT FLUSH`, `SLOWLOG GET` and `RESET`, and `CONFIG SET` and `RESETSTAT` require an admin.
+//! `CLIENT KILL`, `LIST` and `UNBLOCK` apply to all connections for an admin, and otherwise only to
+//! the user's own. Only the nodes know a user's roles, which may change at any time. So before each
+//! of these commands, the gate queries the nodes with the internal command `RAFT.ADMIN`.
 //!
-//! A client's *place* is its index in `Gate::clients`.
+//! A client's *slot* is its index in `Gate::clients`.
 
 use bytes::Bytes;
 use raft_commands::redis::{Args, DENIAL_REASON, ErrorCode, NOT_PERMITTED, Reply};
@@ -21,11 +22,11 @@ use super::{ClockReading, FOREIGN_SESSION, Gate};
 use crate::audit;
 use crate::redis::command::find;
 
-/// The reply to `SCRIPT FLUSH` of a user who isn't an admin, in the words of Redis.
+/// The reply to `SCRIPT FLUSH` from a user who isn't an admin, worded as in Redis.
 const SCRIPT_FLUSH_DENIED: &str =
     "NOPERM this user has no permissions to run the 'script|flush' command";
 
-/// The same for the other commands that need an admin.
+/// The corresponding reply for the other admin-only commands.
 const ADMIN_REQUIRED: &str =
     "NOPERM this user has no permissions to run this command: it needs `admin`";
 
@@ -35,14 +36,14 @@ const NOT_LOGGED_IN_REASON: &str = "a Redis client hasn't logged in";
 /// The reply to `RAFT.ADMIN` if the user is an admin.
 const USER_IS_ADMIN: Reply = Reply::Integer(1);
 
-/// Whether the result of a command depends on whether the user is an admin. The caller has checked the
-/// number of `args`, so a subcommand is there.
+/// Whether the result of a command depends on the user being an admin. The caller has checked the
+/// arity, so a subcommand is present.
 pub(super) fn needs_admin_check(name: &str, args: &[Bytes]) -> bool {
     let subcommands: &[&str] = match name {
         "client" => &["kill", "list", "unblock"],
         "script" => &["flush"],
         "slowlog" => &["get", "reset"],
-        // The nodes check the user themselves when they set their parameter.
+        // The nodes check the user's permissions themselves when they set `notify-keyspace-events`.
         "config" if !mentions_notifications(args) => &["set", "resetstat"],
         _ => return false,
     };
@@ -50,7 +51,8 @@ pub(super) fn needs_admin_check(name: &str, args: &[Bytes]) -> bool {
 }
 
 impl Gate {
-    /// Asks the nodes whether the client's user is an admin. The command in `args` waits for the reply.
+    /// Queries the nodes whether the client's user is an admin. The command in `args` waits for the
+    /// reply.
     pub(super) fn start_admin_check(
         &mut self,
         slot: usize,
@@ -69,11 +71,11 @@ impl Gate {
         self.submit(slot, BatchKind::Info, job, now)
     }
 
-    /// Resumes the command in `args` after the reply to `RAFT.ADMIN`: runs it, or queues it if the client
-    /// is inside `MULTI`. Returns the reply for the client.
+    /// Resumes the command in `args` after the reply to `RAFT.ADMIN`: runs it, or queues it if the
+    /// client is inside `MULTI`. Returns the reply for the client.
     ///
-    /// If `admin_reply` is an error, the user counts as no admin. So while the cluster is down, a client
-    /// can still list and kill the connections of its own user.
+    /// If `admin_reply` is an error, the user is treated as a non-admin. So while the cluster is
+    /// down, a client can still list and kill the connections of its own user.
     pub(super) fn resume_after_admin_check(
         &mut self,
         slot: usize,
@@ -110,7 +112,7 @@ impl Gate {
         reply
     }
 
-    /// Whether the client at `slot` may list, kill or unblock the `other` connection.
+    /// Whether the client in `slot` may list, kill or unblock the `other` connection.
     pub(super) fn can_manage(&self, slot: usize, other: &Client) -> bool {
         let caller = &self.clients[slot];
         !other.is_on_sentinel_port && (caller.is_admin || self.have_same_user(caller, other))
@@ -145,8 +147,9 @@ impl Gate {
         audit::record_denial(AuditKind::Request, user.unwrap_or_default(), &client.address, reason);
     }
 
-    /// Records an audit event if `error` says that the nodes don't know the client's user. Pass only errors
-    /// that the gate has made from a failure: a script could forge a `NOAUTH` reply.
+    /// Records an audit event if `error` means that the nodes don't know the client's user. Pass
+    /// only errors that the gate has built from a failed request, since a script could forge a
+    /// `NOAUTH` reply.
     pub(super) fn audit_unknown_user(&mut self, id: ClientId, error: &Reply) {
         if error.error_code() != Some(ErrorCode::NoAuth) || self.client_mut(id).is_none() {
             return;

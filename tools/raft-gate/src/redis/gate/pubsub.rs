@@ -1,16 +1,18 @@
-//! Subscribers. A change of subscriptions takes effect when the leader confirms it. The leader sends
-//! confirmations and messages in order, so a client gets exactly the messages that were published between
-//! the confirmations of its `SUBSCRIBE` and its `UNSUBSCRIBE`.
+//! Pub/sub subscriptions. A subscription change takes effect when the leader confirms it. The
+//! leader sends confirmations and messages in order, so a client receives exactly the messages that
+//! were published between the confirmations of its `SUBSCRIBE` and its `UNSUBSCRIBE`.
 //!
 //! A *topic* is a channel, a pattern, a shard channel, or the keys of `CLIENT TRACKING`. A command
 //! that changes topics takes these steps:
 //!
-//! 1. [`Gate::start_subscription_change`] enters the client as joining or leaving in its user's *registry*, which the gate
-//!    sends to the leader. The client's next commands wait.
-//! 2. When the leader has answered, [`Gate::confirm_subscription_change`] makes the change and replies. If the leader refuses, or
-//!    doesn't answer in time, [`Gate::abort_subscription_change`] ends the command.
+//! 1. [`Gate::start_subscription_change`] marks the client as joining or leaving in its user's
+//!    *registry*, which the gate sends to the leader. The client's next commands wait.
+//! 2. When the leader responds, [`Gate::confirm_subscription_change`] applies the change and
+//!    replies. If the leader rejects it or doesn't respond in time,
+//!    [`Gate::abort_subscription_change`] ends the command.
 //!
-//! [`Gate::deliver_message`] delivers the messages. A client's *place* is its index in `Gate::clients`.
+//! [`Gate::deliver_message`] delivers published messages. A client's *slot* is its index in
+//! `Gate::clients`.
 
 use std::collections::BTreeSet;
 
@@ -32,20 +34,21 @@ const SUBSCRIPTION_COMMANDS: [[&str; 2]; TopicKind::PUBSUB.len()] =
 /// The subscriptions of one client.
 #[derive(Debug, Default)]
 pub(super) struct Subscriber {
-    /// The names of its confirmed topics, indexed by `TopicKind`.
+    /// The names of the confirmed topics, indexed by `TopicKind`.
     names: [BTreeSet<Bytes>; TopicKind::ALL.len()],
-    /// About how much memory they take. It is 0 only if there are none.
+    /// The approximate memory usage of `names`. It is 0 only if there are no topics.
     bytes: usize,
-    /// Its command that waits for the leader's confirmation.
+    /// The change that is waiting for the leader's confirmation.
     pending_change: Option<Box<SubscriptionChange>>,
-    /// Encoded messages that are held back until the client's commands under way are answered.
+    /// Encoded messages that are held back until the client's in-flight commands have completed.
     delayed_messages: BytesMut,
 }
 
 /// A command that waits for the leader's confirmation.
 #[derive(Debug)]
 struct SubscriptionChange {
-    /// The registry's number for that confirmation. `None` if the command changes nothing, and needs none.
+    /// The sequence number of the confirmation in the registry. `None` if the command changes
+    /// nothing, and so needs no confirmation.
     confirmation_seq: Option<u64>,
     action: SubscriptionAction,
     topics: Vec<Topic>,
@@ -54,7 +57,7 @@ struct SubscriptionChange {
 
 #[derive(Clone, Copy, Debug)]
 enum SubscriptionPurpose {
-    /// A command of pub/sub, with topics of this kind.
+    /// A pub/sub command, with topics of this kind.
     Messages(TopicKind),
     /// `CLIENT TRACKING ON`.
     Tracking(TrackingOptions),
@@ -96,7 +99,7 @@ impl Subscriber {
         &self.names[kind as usize]
     }
 
-    /// Whether it listens to channels or patterns.
+    /// Whether the client subscribes to any channel or pattern.
     pub(super) fn is_subscribed(&self) -> bool {
         TopicKind::PUBSUB.into_iter().any(|kind| self.count(kind) > 0)
     }
@@ -165,14 +168,14 @@ impl Client {
         }
     }
 
-    /// Whether messages are held back until the client's commands are answered. As in Redis, a client that
-    /// publishes to its own channel must get the reply to `PUBLISH` before the message. Messages don't wait
-    /// for a blocked command or a change of subscriptions.
+    /// Whether messages are held back until the client's commands have completed. As in Redis, a
+    /// client that publishes to its own channel must get the reply to `PUBLISH` before the message.
+    /// Messages don't wait for a blocked command or a subscription change.
     const fn should_delay_messages(&self) -> bool {
         !self.is_idle() && self.blocked.is_none() && self.subscriber.pending_change.is_none()
     }
 
-    /// Sends the messages that have waited for its commands, if these are done.
+    /// Sends the delayed messages if the client's commands have completed.
     pub(super) fn release_messages(&mut self) {
         if !self.subscriber.delayed_messages.is_empty() && !self.should_delay_messages() {
             self.output.append(&std::mem::take(&mut self.subscriber.delayed_messages));
@@ -192,7 +195,7 @@ impl Client {
         self.output.len() + self.subscriber.delayed_messages.len()
     }
 
-    /// Disconnects it if there is no room for another message.
+    /// Disconnects the client if there is no buffer space for another message.
     fn kill_if_over_limit(&mut self, max_output: usize, is_over_budget: bool) {
         if self.unread_bytes() >= max_output {
             self.kill("it doesn't read its messages");
@@ -211,7 +214,7 @@ impl Client {
 }
 
 impl Gate {
-    /// Begins a command that changes subscriptions. The client's earlier commands are done.
+    /// Starts a command that changes subscriptions. The client's earlier commands have completed.
     pub(super) fn start_subscription_change(
         &mut self,
         slot: usize,
@@ -232,7 +235,7 @@ impl Gate {
         Ok(Disposition::Started)
     }
 
-    /// Begins the subscriptions of `CLIENT TRACKING ON`.
+    /// Starts the subscriptions for `CLIENT TRACKING ON`.
     pub(super) fn subscribe_to_keys(
         &mut self,
         slot: usize,
@@ -260,10 +263,11 @@ impl Gate {
         let id = *id;
         let registry = &mut self.users[*user].registry;
         let mut needs_confirmation = false;
-        // Only the topics that the client doesn't have yet, or still has, concern the leader.
+        // The leader only needs to know about topics whose subscription state actually changes.
         let changed_topics =
             topics.iter().filter(|topic| subscriber.has_topic(topic) != is_subscribe);
-        // Sentinel's topics don't, so they need no permission, and get no published messages.
+        // Sentinel topics are never sent to the leader, so they need no permission and receive no
+        // published messages.
         let is_sentinel_topic =
             |topic| *is_on_sentinel_port || self.settings.sentinel.is_reserved_topic(topic);
         for topic in changed_topics.filter(|topic| !is_sentinel_topic(topic)) {
@@ -287,7 +291,7 @@ impl Gate {
         }
     }
 
-    /// Carries out the change of subscriptions that a client waits for.
+    /// Applies a client's pending subscription change, and replies.
     pub(super) fn confirm_subscription_change(&mut self, id: ClientId) {
         let Some(change) = self.take_pending_change(id.slot) else { return };
         let client = &mut self.clients[id.slot];
@@ -329,8 +333,8 @@ impl Gate {
         self.wake(id);
     }
 
-    /// Ends a change of subscriptions that no leader has confirmed. Subscribing fails with `error`.
-    /// Unsubscribing succeeds all the same, since the gate only has to stop passing messages on.
+    /// Ends a subscription change that no leader has confirmed. Subscribing fails with `error`.
+    /// Unsubscribing succeeds regardless, since the gate only has to stop forwarding messages.
     pub(super) fn abort_subscription_change(&mut self, id: ClientId, error: &Reply) {
         let pending = self.clients[id.slot].subscriber.pending_change.as_ref();
         if pending.is_some_and(|change| change.action == SubscriptionAction::Unsubscribe) {
@@ -357,7 +361,8 @@ impl Gate {
         Some(change)
     }
 
-    /// Ends all subscriptions of a client and its tracking, without telling it. Returns whether it had any.
+    /// Removes all of a client's subscriptions and stops its tracking, without notifying it.
+    /// Returns whether it had any subscriptions.
     pub(super) fn unsubscribe_all(&mut self, slot: usize) -> bool {
         let pending_topics =
             self.take_pending_change(slot).into_iter().flat_map(|change| change.topics);
@@ -368,7 +373,7 @@ impl Gate {
         subscriber.bytes > 0
     }
 
-    /// Carries out `CLIENT TRACKING OFF`. That needs no confirmation.
+    /// Executes `CLIENT TRACKING OFF`, which needs no confirmation.
     pub(super) fn stop_tracking(&mut self, slot: usize) {
         let client = &mut self.clients[slot];
         client.tracker = None;
@@ -396,7 +401,7 @@ impl Gate {
         }
     }
 
-    /// Sends one client a message that answers none of its requests.
+    /// Sends an out-of-band message to one client.
     pub(super) fn push_message(&mut self, id: ClientId, message: &Reply) {
         let max_output = self.max_output();
         let is_over_budget = self.client_memory > self.settings.max_client_memory;
@@ -412,7 +417,7 @@ impl Gate {
         self.wake(id);
     }
 
-    /// Gives a message to its subscribers among the clients of this user.
+    /// Delivers a published message to its subscribers among this user's clients.
     pub(super) fn deliver_message(&mut self, user: UserId, channel: &Bytes, message: &Bytes) {
         // In the log, a shard channel has a prefix, which clients don't see.
         let (kind, name) = Topic::parse_logged_channel(channel);
@@ -449,8 +454,8 @@ impl Gate {
                     bytes
                 });
                 client.add_message(bytes);
-                // The memory is counted now, not at the next weighing: one message can go to thousands of
-                // clients, and exceed the budget within this loop.
+                // Account for the memory now, not at the next measurement: one message can go to
+                // thousands of clients, and exceed the budget within this loop.
                 client.memory_bytes += bytes.len();
                 self.client_memory += bytes.len();
             }

@@ -1,7 +1,8 @@
-//! Which clients of one user have read which keys, and may have them in their caches.
+//! The `CLIENT TRACKING` table: which clients of one user have read which keys, and so may have
+//! cached them.
 //!
-//! The answer to a read and the notice of a change come over different connections, in either order. But both name an
-//! entry of the log, so the table can tell which was first.
+//! Read responses and change notifications arrive over different connections, in either order. Both
+//! carry a log index, so the table can tell which came first.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hasher};
@@ -14,35 +15,35 @@ use super::clients::ClientId;
 /// The length of [`ReadTable::last_changes`].
 const HASH_BUCKETS: usize = 4096;
 
-/// What a key takes beside its name and its readers.
+/// The memory overhead per key, excluding the key bytes and the readers.
 const KEY_OVERHEAD_BYTES: usize = 112;
 
 #[derive(Debug, Default)]
 pub(super) struct ReadTable {
-    /// The readers of each name, by the number of their connection. As in Redis, one that has left stays until
-    /// the key changes or is evicted.
+    /// The readers of each key, sorted by client serial number. As in Redis, a disconnected reader
+    /// stays until the key changes or is evicted.
     readers: BTreeMap<Bytes, Vec<KeyReader>>,
-    /// The number of all readers.
+    /// The total number of readers over all keys.
     pub(super) reader_count: usize,
     key_bytes: usize,
-    /// For each hash of a name, the last entry that has changed such a key. A collision only costs a needless
-    /// invalidation. It is empty until the first change.
+    /// For each hash bucket, the log index of the last change to a key in that bucket. A collision
+    /// only causes a spurious invalidation. Empty until the first change.
     last_changes: Vec<Index>,
-    /// Up to this entry, any key may have changed.
+    /// Any key may have changed up to this log index.
     pub(super) flushed_through: Index,
-    /// Evictions go round the table, and continue at this name.
+    /// Eviction cycles through the table, and resumes at this key.
     last_evicted: Bytes,
 }
 
 #[derive(Debug)]
 struct KeyReader {
     client: ClientId,
-    /// What it has read includes the changes up to this entry.
+    /// The client's read reflects all changes up to this log index.
     read_at: Index,
 }
 
 impl ReadTable {
-    /// Notes that all caches were flushed in the place of the changes up to this entry.
+    /// Records that all caches were flushed, which covers all changes up to log index `through`.
     pub(super) fn flush(&mut self, through: Index) {
         let flushed_through = self.flushed_through.max(through);
         *self = ReadTable { flushed_through, ..ReadTable::default() };
@@ -52,20 +53,20 @@ impl ReadTable {
         self.readers.len()
     }
 
-    /// About how much memory it takes.
+    /// The table's approximate memory usage.
     pub(super) fn memory_bytes(&self) -> usize {
         self.key_bytes
             + self.key_count() * KEY_OVERHEAD_BYTES
             + self.reader_count * size_of::<KeyReader>()
     }
 
-    /// Whether a change of this key after the entry `index` may have been noticed already.
+    /// Whether a change to `key` after log index `index` may already have been reported.
     pub(super) fn may_have_changed(&self, key: &[u8], index: Index) -> bool {
         let last_change = self.last_changes.get(bucket_index(key)).copied().unwrap_or_default();
         last_change.max(self.flushed_through) > index
     }
 
-    /// Notes that a client has read a key as it was after the entry `read_at`.
+    /// Records that a client has read `key` as of log index `read_at`.
     pub(super) fn record_read(&mut self, key: &[u8], client: ClientId, read_at: Index) {
         let reader = KeyReader { client, read_at };
         let Some(readers) = self.readers.get_mut(key) else {
@@ -74,7 +75,7 @@ impl ReadTable {
             self.reader_count += 1;
             return;
         };
-        // An earlier read of this client stays: it may have cached another part of the key.
+        // Keep an earlier read by the same client, which may have cached another part of the value.
         if let Err(position) =
             readers.binary_search_by_key(&client.serial, |other| other.client.serial)
         {
@@ -83,14 +84,15 @@ impl ReadTable {
         }
     }
 
-    /// Notes that this entry has changed a key. Takes the clients that have read it before.
+    /// Records that `key` changed at log index `index`. Removes and returns the clients that read
+    /// it earlier.
     pub(super) fn take_stale_readers(&mut self, key: &[u8], index: Index) -> Vec<ClientId> {
         self.last_changes.resize(HASH_BUCKETS, Index::ZERO);
         self.last_changes[bucket_index(key)] = index;
         self.take_readers(key, |reader| reader.read_at < index)
     }
 
-    /// Removes a key, and returns its name and its readers.
+    /// Evicts one key, and returns it with its readers.
     pub(super) fn evict(&mut self) -> Option<(Bytes, Vec<ClientId>)> {
         let tail = self.readers.range(self.last_evicted.clone()..);
         let (key, _) = tail.chain(&self.readers).next()?;

@@ -1,14 +1,16 @@
-//! What the leader must know of one user's blocked and subscribed clients, and how much of it was sent.
+//! The registry of one user's blocked and subscribed clients, and the progress of sending it to the
+//! leader.
 //!
 //! A *topic* is a channel, a pattern, a shard channel or tracked keys. A *waiter* is a client that is blocked in a command
 //! such as `BLPOP`, and its *ticket* identifies it.
 //!
-//! The gate sends the registry over a *link*, a connection to the leader, in *updates*. One update is in
-//! flight at a time. A new leader knows nothing, so each new link first restores the whole registry.
-//! After that, each edit queues an [`Item`] for the next update.
+//! The gate sends the registry in *updates* over a *link*, a connection to the leader. One update
+//! is in flight at a time. A new leader has none of this state, so each new link first restores the
+//! whole registry. After that, each edit queues an [`UpdateItem`] for the next update.
 //!
-//! `SUBSCRIBE` and `UNSUBSCRIBE` may reply only when the leader knows of them. So each gets a *confirmation*
-//! number, which is queued after its topics. The answer to the update with that number confirms the command.
+//! `SUBSCRIBE` and `UNSUBSCRIBE` may reply only once the leader knows of them. So each gets a
+//! *confirmation* sequence number, which is queued after its topics. The response to the update
+//! that covers this number confirms the command.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -22,7 +24,8 @@ use raft_wire::Consistency;
 
 use super::ClientId;
 
-/// Opens a link without a replay of earlier messages. The leader takes any future entry to mean "now".
+/// Opens a link without replaying earlier messages. The leader treats any future log index as
+/// "now".
 const FROM_NOW: Index = Index(u64::MAX);
 
 #[derive(Debug, Default)]
@@ -31,24 +34,24 @@ pub(super) struct LinkRegistry {
     topics: [BTreeMap<Bytes, TopicSubscribers>; TopicKind::ALL.len()],
     /// The blocked clients that the leader is to wake.
     waiters: BTreeMap<WaitTicket, (ClientId, Waiter)>,
-    /// The clients that wait for the leader to confirm a change of subscriptions, by the change's number.
+    /// The clients that wait for the leader to confirm a subscription change, by sequence number.
     unconfirmed: BTreeMap<u64, ClientId>,
-    /// The number of the latest change of subscriptions. Numbers begin with 1.
+    /// The sequence number of the latest subscription change. Numbering starts at 1.
     last_seq: u64,
     /// All published messages up to this log entry were received. The next link continues after it.
     pub(super) received_through: Index,
-    /// Whether the event loop has a link for it, open or not.
+    /// Whether the event loop has a link for this registry, open or not.
     pub(super) has_link: bool,
     /// `None` unless the link is open.
     progress: Option<SyncProgress>,
 }
 
-/// The confirmation numbers that are outstanding.
+/// The range of outstanding confirmation sequence numbers.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct UnconfirmedRange {
     /// The lowest number that a client still waits for.
     pub(super) first: u64,
-    /// The highest number that was given out.
+    /// The highest number assigned so far.
     pub(super) last: u64,
 }
 
@@ -63,25 +66,26 @@ pub(super) struct TopicSubscribers {
     pub(super) leaving: BTreeSet<ClientId>,
 }
 
-/// How far the leader of the open link has been informed.
+/// How much of the registry has been sent over the open link.
 #[derive(Debug)]
 struct SyncProgress {
     unsent: VecDeque<UpdateItem>,
     /// Whether the link is still sending what the previous leader knew.
     is_restoring: bool,
-    /// The highest confirmation number that was sent. The answer to the latest update confirms all up to it.
+    /// The highest confirmation sequence number sent. The response to the latest update confirms
+    /// all numbers up to it.
     sent_seq: u64,
 }
 
-/// Something to tell the leader. An item only names a topic or waiter, whose state is looked up when the
-/// item is sent.
+/// A queued part of an update. An item only identifies a topic or waiter, whose state is looked up
+/// when the item is sent.
 #[derive(Debug)]
 enum UpdateItem {
     Topic(Topic),
     Waiter(WaitTicket),
     /// The items before this one restore what the previous leader knew.
     EndOfRestore,
-    /// The items before this one have the changes up to this number.
+    /// The items before this one contain the subscription changes up to this sequence number.
     Confirm(u64),
 }
 
@@ -101,9 +105,11 @@ impl LinkRegistry {
         TopicKind::TRACKING.into_iter().any(|kind| !self.topics(kind).is_empty())
     }
 
-    /// Whether the link has delivered what it had missed. Call this only after the latest update was answered.
+    /// Whether the link has delivered all missed notifications. Call this only after the latest
+    /// update was acknowledged.
     pub(super) fn has_caught_up(&self) -> bool {
-        // Each link first repeats the latest confirmation, whose answer follows all missed notices.
+        // Each link first resends the latest confirmation, whose response follows all missed
+        // notifications.
         self.progress.as_ref().is_some_and(|progress| progress.sent_seq > 0)
     }
 
@@ -113,7 +119,8 @@ impl LinkRegistry {
         })
     }
 
-    /// Changes the members of a topic. The leader knows only their count, so it is told if that differs now.
+    /// Modifies the subscribers of a topic. The leader knows only their count, so it is notified
+    /// only if the count changes.
     pub(super) fn edit_subscribers(
         &mut self,
         topic: &Topic,
@@ -152,7 +159,7 @@ impl LinkRegistry {
         by_name.into_iter().chain(by_pattern)
     }
 
-    /// Asks for the confirmation of all changes so far, and returns its number.
+    /// Requests a confirmation of all changes so far, and returns its sequence number.
     pub(super) fn request_confirmation(&mut self, client: ClientId) -> u64 {
         self.last_seq += 1;
         self.unconfirmed.insert(self.last_seq, client);
@@ -171,7 +178,8 @@ impl LinkRegistry {
         self.unconfirmed.remove(&seq);
     }
 
-    /// Takes the next client that is confirmed now. Call this only after the latest update was answered.
+    /// Takes the next client whose change is confirmed. Call this only after the latest update was
+    /// acknowledged.
     pub(super) fn pop_confirmed(&mut self) -> Option<ClientId> {
         let sent_seq = self.progress.as_ref()?.sent_seq;
         let oldest = self.unconfirmed.first_entry()?;
@@ -184,13 +192,14 @@ impl LinkRegistry {
         self.waiters.insert(waiter.ticket, (client, waiter));
     }
 
-    /// Removes a waiter that the leader has woken or refused, without telling the leader. It reserves an
-    /// element for a woken client until the gate reports that the client waits again or is forgotten.
+    /// Removes a waiter that the leader has woken or rejected, without notifying the leader. The
+    /// leader reserves an element for a woken client until the gate reports that the client is
+    /// waiting again or has been removed.
     pub(super) fn take_waiter(&mut self, ticket: WaitTicket) -> Option<ClientId> {
         self.waiters.remove(&ticket).map(|(client, _)| client)
     }
 
-    /// Removes a waiter whose command has ended, and tells the leader.
+    /// Removes a waiter whose command has finished, and notifies the leader.
     pub(super) fn remove_waiter(&mut self, ticket: WaitTicket) {
         self.waiters.remove(&ticket);
         self.enqueue(UpdateItem::Waiter(ticket));
@@ -221,8 +230,9 @@ impl LinkRegistry {
         self.progress = None;
     }
 
-    /// Takes the next update for the open link, with as many unsent items as fit. The consistency says
-    /// whether the node must make sure that it still leads before it answers.
+    /// Takes the next update for the open link, with as many unsent items as fit. The consistency
+    /// level determines whether the node must verify that it is still the leader before it
+    /// responds.
     pub(super) fn poll_update(&mut self) -> Option<(LinkUpdate, Consistency)> {
         // `progress` is taken out while the loop borrows the rest of the registry, and put back at the end.
         let mut progress = self.progress.take_if(|progress| !progress.unsent.is_empty())?;
@@ -268,7 +278,8 @@ impl LinkRegistry {
         Some((update, consistency))
     }
 
-    /// Queues an item for the open link. Without one there is no need: the next link restores everything.
+    /// Queues an item if the link is open. Otherwise there is no need, since the next link restores
+    /// everything.
     fn enqueue(&mut self, item: UpdateItem) {
         if let Some(progress) = &mut self.progress {
             progress.unsent.push_back(item);

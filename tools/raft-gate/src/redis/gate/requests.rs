@@ -1,11 +1,13 @@
-//! Begins a client's request: checks it, and then answers it, queues it after `MULTI`, or adds it to a batch.
+//! Starts a client's request: validates it, and then replies to it, queues it after `MULTI`, or
+//! adds it to a batch.
 //!
-//! A client may pipeline requests, and must get the replies in their order. So while it has commands under
-//! way, a further request either joins their batch, if that isn't sent yet, or is given back to the caller,
-//! who begins it again later. A client is *free* if it has nothing under way.
+//! A client may pipeline requests, and must get the replies in order. So while it has commands in
+//! progress, a further request either joins their batch, if that hasn't been sent yet, or is
+//! returned to the caller, which retries it later. A client is *idle* if it has nothing in
+//! progress.
 //!
-//! A client's *place* is its index in `Gate::clients`. An `CommandSpec` is a command's row in the table of
-//! commands.
+//! A client's *slot* is its index in `Gate::clients`. A command's `spec` is its row in the command
+//! table.
 
 use std::mem::take;
 
@@ -21,19 +23,19 @@ use super::{ClockReading, Gate, NOT_LOGGED_IN};
 use crate::redis::command::{DirectCommand, find};
 use crate::redis::resp::{MAX_ARGS, MAX_REQUEST_BYTES, Request};
 
-/// The error is a request that must wait until the commands before it are done.
+/// `Err` hands back a request that must wait until the earlier commands have completed.
 type StartResult = Result<(), Request>;
 
-/// The result of a command's handler. The error is a mistake in the command, which the client is told.
+/// The result of a command handler. The error is sent to the client.
 pub(super) type HandlerResult = Result<Disposition, ArgError>;
 
-/// How a request goes on.
+/// What a command handler has done with a request.
 pub(super) enum Disposition {
-    /// The reply is known.
+    /// The reply is available immediately.
     Reply(Reply),
-    /// The cluster was asked, or the reply was given already.
+    /// The request is on its way to the cluster, or its reply has already been sent.
     Started,
-    /// It must wait until the commands before it are done.
+    /// The request must wait until the earlier commands have completed.
     Deferred,
 }
 
@@ -44,7 +46,7 @@ impl From<Reply> for Disposition {
 }
 
 impl Gate {
-    /// Begins a request, or gives it back if the client's earlier commands must be done first.
+    /// Starts a request, or returns it if the client's earlier commands must complete first.
     pub(super) fn start_request(
         &mut self,
         slot: usize,
@@ -66,7 +68,7 @@ impl Gate {
         result
     }
 
-    /// `spec` is the request's command, if it names a known one.
+    /// `spec` describes the request's command, if the command is known.
     fn try_start_request(
         &mut self,
         slot: usize,
@@ -119,8 +121,9 @@ impl Gate {
         Ok(())
     }
 
-    /// Puts a known reply into the batch with the client's earlier commands, so that it follows theirs.
-    /// Gives the request back if that batch was sent, or if the request will end the connection.
+    /// Adds a local reply to the batch with the client's earlier commands, so that it follows their
+    /// replies. Returns the request if that batch was already sent, or if the request will close
+    /// the connection.
     fn queue_local_reply(&mut self, slot: usize, request: Request, reply: Reply) -> StartResult {
         let id = self.clients[slot].id;
         match self.unsent_batch(slot) {
@@ -132,7 +135,7 @@ impl Gate {
         }
     }
 
-    /// Counts the memory of a request that is now under way. It always returns `Ok`.
+    /// Accounts for the memory of a request that is now in flight. Always returns `Ok`.
     fn record_in_flight(&mut self, slot: usize, request_bytes: usize) -> StartResult {
         let client = &mut self.clients[slot];
         client.uses_cluster = true;
@@ -140,15 +143,16 @@ impl Gate {
         Ok(())
     }
 
-    /// If the client is inside `MULTI`, makes its `EXEC` fail, because one of the commands was refused.
+    /// If the client is inside `MULTI`, makes its `EXEC` fail, because one of the commands was
+    /// rejected.
     pub(super) fn poison_transaction(&mut self, slot: usize) {
         if let Some(transaction) = &mut self.clients[slot].transaction {
             transaction.is_poisoned = true;
         }
     }
 
-    /// Checks whether a command may run now, and if so, begins it. `args` has its name and its arguments.
-    /// A command that has begun may have taken them.
+    /// Checks whether a command may run now, and if so, starts it. `args` holds the command name
+    /// and its arguments. Starting the command may consume them.
     fn process_command(
         &mut self,
         slot: usize,
@@ -172,7 +176,8 @@ impl Gate {
         if let Some(reply) = client.subscriber_mode_reply(spec.name, &args[1..]) {
             return Ok(reply.into());
         }
-        // This comes before the queueing below: the command is queued or run when the nodes have answered.
+        // This precedes the queueing below: the command is queued or run once the nodes have
+        // responded.
         if needs_admin_check(spec.name, args) {
             return Ok(self.start_admin_check(slot, args, now));
         }
@@ -183,8 +188,8 @@ impl Gate {
         if client.transaction.is_some() && !is_exec && !is_immediate(spec.name) {
             return self.queue_command(slot, spec, args);
         }
-        // An earlier command of the pipeline has failed, so none may follow it to the cluster. A broken
-        // transaction sends nothing, and gets its own error.
+        // An earlier command of the pipeline has failed, so no later one may be sent to the
+        // cluster. A poisoned transaction sends nothing, and gets its own error.
         if let Some(rejection) = client.pipeline.rejection_reply()
             && (is_exec || needs_cluster(spec, args))
             && !client.transaction.as_ref().is_some_and(|transaction| transaction.is_poisoned)
@@ -209,7 +214,7 @@ impl Gate {
         outcome
     }
 
-    /// Chooses who answers a command: the store, the leader's executor, or the gate itself.
+    /// Routes a command to the store, the leader's executor, or the gate itself.
     fn dispatch(
         &mut self,
         slot: usize,
@@ -220,7 +225,7 @@ impl Gate {
         let client = &self.clients[slot];
         let is_idle = client.is_idle();
         let args = &mut Args::new(&argv[1..], client.database);
-        // `SET`, `INCR`, `DEL` and `EXPIRE` become steps of a transaction of the store, unless the rest of
+        // `SET`, `INCR`, `DEL` and `EXPIRE` become steps of a store transaction, unless the rest of
         // the pipeline goes to the executor anyway.
         if let Some(command) = DirectCommand::parse(spec.name, args)?
             && client.direct_disabled_until <= now.time
@@ -233,19 +238,22 @@ impl Gate {
             "exec" => self.handle_exec(slot, now),
             "discard" => self.handle_discard(slot),
             "watch" => self.handle_watch(slot, &argv[1..], now),
-            // These needn't wait for the client's earlier commands. `begin` puts their replies in order.
+            // These commands needn't wait for the client's earlier ones. `start_request` keeps
+            // their replies in order.
             "ping" | "echo" | "select" => {
                 self.execute_immediately(slot, spec.name, args, now).map(Disposition::Reply)
             }
-            // Nor does this, which rueidis puts before each read of its pipelines.
+            // The same goes for `CLIENT CACHING`, which rueidis sends before each read in its
+            // pipelines.
             "client" if argv[1].eq_ignore_ascii_case(b"caching") => {
                 self.execute_immediately(slot, spec.name, args, now).map(Disposition::Reply)
             }
-            // `RAFT.ONCE` needs a batch of its own, so it is among the commands of the gate below.
+            // `RAFT.ONCE` needs its own batch, so it is handled with the local commands below.
             _ if needs_cluster(spec, argv) && spec.name != "raft.once" => {
                 self.start_call(slot, spec, argv, now)
             }
-            // The gate's other commands may change the connection, so its earlier ones must be done.
+            // The other local commands may change the connection state, so the earlier commands
+            // must have completed.
             _ if !is_idle => Ok(Disposition::Deferred),
             name => self.run_local_command(slot, name, args, now),
         }
@@ -269,7 +277,7 @@ impl Gate {
         };
         let source = match command.append_to(now.unix_millis, &mut batch.transaction) {
             Ok(steps) => ReplySource::Steps { steps, database, args: take(args) },
-            // A value that is longer than any entry.
+            // The value is too large for any log entry.
             Err(error) => ReplySource::Local(Reply::error(error)),
         };
         batch.add_steps(id, source, size);
@@ -280,9 +288,10 @@ impl Gate {
     }
 }
 
-/// Whether only the cluster can carry out a command.
+/// Whether only the cluster can execute a command.
 fn needs_cluster(spec: &CommandSpec, args: &[Bytes]) -> bool {
-    // Nodes execute these inside transactions and scripts. Elsewhere the gate answers them itself.
+    // Nodes execute these commands inside transactions and scripts. Elsewhere the gate handles them
+    // locally.
     let is_local = matches!(spec.name, "ping" | "echo" | "select" | "time" | "unwatch");
     (is_call(spec, args) && !is_local) || matches!(spec.name, "watch" | "raft.once")
 }
@@ -307,7 +316,7 @@ fn too_large_error() -> Reply {
     Reply::error(format_args!("{text} {MAX_REQUEST_BYTES} bytes and {MAX_ARGS} words"))
 }
 
-/// Whether a command takes effect at once, also after `MULTI`.
+/// Whether a command takes effect immediately, even after `MULTI`.
 fn is_immediate(name: &str) -> bool {
     matches!(name, "discard" | "multi" | "watch" | "quit" | "reset")
 }

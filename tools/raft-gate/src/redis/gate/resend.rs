@@ -1,11 +1,13 @@
-//! Batches that go to the cluster in several parts. The handler of the cluster's answer calls this.
+//! Resends the commands of a batch that the cluster rejected or only partly executed. Called by the
+//! response handler.
 //!
-//! A *direct* batch is one transaction of the store, so if the cluster refuses one command, it refuses all.
-//! They are then sent again as calls, which the leader judges one by one. The refused client's next writes are
-//! calls from the start, so they cost nobody a second round trip.
+//! A *direct* batch is a single store transaction, so if the cluster rejects one command, it
+//! rejects them all. The commands are then resent as calls, which the leader checks individually.
+//! The rejected client's next writes are sent as calls from the start, so that they cost nobody a
+//! second round trip.
 //!
-//! Any other batch has *calls*, which the leader executes. It may stop after the first ones, for example when
-//! their replies are long. The others are the *rest*, and are sent again.
+//! Any other batch consists of *calls*, Redis commands that the leader executes. The leader may
+//! stop partway, for example when the replies are large. The remaining calls are then resent.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -20,18 +22,19 @@ use super::clients::{Client, ClientId, ClientState};
 use super::users::UserId;
 use super::{ClockReading, Gate};
 
-/// The message for a command whose time was used up by those before it in its batch.
+/// The message for a command whose timeout was used up by earlier commands in its batch.
 const TIMED_OUT_IN_BATCH: &str = "timed out behind slow scripts or commands; nothing was done";
 
-/// A call is sent again only if `timeout / MIN_TIME_DIVISOR` is left. With less time, a script would
-/// probably time out with an unknown outcome, whereas a call that isn't sent certainly has no effect.
+/// A call is resent only if at least `timeout / MIN_TIME_DIVISOR` remains. With less time, a script
+/// would probably time out with an unknown outcome, whereas an unsent call is certain to have no
+/// effect.
 const MIN_TIME_DIVISOR: u32 = 8;
 
-/// For how long a refusal keeps a client out of direct batches. A success doesn't end that: a cache reads between
-/// its writes.
+/// How long a rejection keeps a client out of direct batches. A successful command doesn't lift the
+/// exclusion, because a cache reads between its writes.
 const DIRECT_EXCLUSION_TIME: Duration = Duration::from_secs(10);
 
-/// What the rest of a batch inherits from it.
+/// The properties that resent commands inherit from their original batch.
 #[derive(Clone, Copy)]
 pub(super) struct ResendContext {
     pub(super) user: UserId,
@@ -39,19 +42,21 @@ pub(super) struct ResendContext {
     pub(super) deadline: Time,
 }
 
-/// Whether a single command may have caused the refusal of its batch, so that the others could succeed.
+/// Whether a single command may have caused the rejection of its batch, so that the other commands
+/// could succeed.
 pub(super) fn may_be_command_specific(error: &ClientError) -> bool {
     let ClientError::Refused(rejection) = error else { return false };
     let is_too_large =
         matches!(rejection.reason, RejectionReason::Node { code: RejectionCode::TooLarge, .. });
     let is_denied = error.is_permission_denied() && !error.is_unknown_user();
-    // A node without room for more data still accepts the deletions in the batch.
+    // A node that has no capacity for more data still accepts the deletions in the batch.
     let is_out_of_space = error.cause().is_some_and(RejectionCause::is_out_of_space);
     is_too_large || is_denied || is_out_of_space
 }
 
 impl Client {
-    /// Keeps the client out of direct batches if this reply is a refusal that would fail a whole one.
+    /// Keeps the client out of direct batches if `reply` is a rejection that would fail a whole
+    /// direct batch.
     pub(super) fn record_rejection(&mut self, reply: &Reply, now: Time) {
         if reply.is_key_denied() || reply.error_code() == Some(ErrorCode::OutOfMemory) {
             self.direct_disabled_until = now + DIRECT_EXCLUSION_TIME;
@@ -60,19 +65,19 @@ impl Client {
 }
 
 impl Gate {
-    /// Sends the commands of a refused direct batch again, for the leader to execute.
+    /// Resends the commands of a rejected direct batch, for the leader to execute.
     pub(super) fn resend_as_calls(&mut self, batch: Batch, now: ClockReading) {
         let context =
             ResendContext { user: batch.user, kind: BatchKind::Executed, deadline: batch.deadline };
         self.resend_remaining(context, batch.into_commands().collect(), &BTreeSet::new(), now);
     }
 
-    /// Sends the calls again that the leader hasn't executed. The calls of clients that it has `served_clients`
-    /// already come last, so that one long pipeline doesn't hold up the others. The calls of a client with
-    /// too many unread replies are set aside: otherwise the gate might buffer the values of a thousand keys
+    /// Resends the calls that the leader hasn't executed. The calls of `served_clients` come last,
+    /// so that one long pipeline doesn't delay other clients. The calls of a client with too many
+    /// unread replies are held back; otherwise the gate might buffer the values of a thousand keys
     /// for a client that reads none.
     ///
-    /// Only a reply renews a client's deadline, so none waits for longer than the timeout.
+    /// Only a reply extends a client's deadline, so no client waits longer than the timeout.
     pub(super) fn resend_remaining(
         &mut self,
         context: ResendContext,
@@ -84,31 +89,31 @@ impl Gate {
         // The sort is stable, so the calls of each client stay in order.
         remaining.sort_by_key(|(id, _)| served_clients.contains(id));
         let mut batch = Batch::new(self.allocate_batch_id(), user, kind, now.time + self.timeout());
-        // Nobody joins, since that would mean waiting for all of these.
+        // No other command may join, since it would have to wait for all of these calls.
         batch.is_closed = true;
         let max_output = self.max_output();
         let timeout = self.timeout();
         let min_useful_deadline = now.time + timeout / MIN_TIME_DIVISOR;
-        // The clients that have a call left, which their later replies must follow.
+        // The clients that still have a pending call, which their later replies must follow.
         let mut pending_clients = BTreeSet::new();
-        // The clients whose call was refused for lack of time. None of their later ones may run.
+        // The clients whose call was rejected for lack of time. None of their later calls may run.
         let mut timed_out_clients = BTreeSet::new();
         for (id, command) in remaining {
             let Some(client) = self.client_mut(id) else { continue };
-            // The command is the attempt of a blocked client, such as a `BLPOP`, whose wait was ended
-            // meanwhile. So it isn't repeated.
+            // The command is an attempt of a blocking command, such as `BLPOP`, whose client has
+            // been unblocked in the meantime. So it isn't resent.
             if let Some(reply) = client.take_final_reply() {
                 self.end_wait(id, &reply);
                 continue;
             }
             let deadline = context.deadline.max(client.last_reply_at + timeout);
             match (command, &mut client.state) {
-                // No earlier call of the client is left, so its known reply can go out now.
+                // The client has no earlier pending call, so its local reply can be sent now.
                 (BatchCommand::LocalReply(reply), _) if !pending_clients.contains(&id) => {
                     self.finish_command(id, &reply);
                     continue;
                 }
-                // Too little time is left, so the call is refused.
+                // Too little time remains, so the call is rejected.
                 (BatchCommand::Job(job), _)
                     if deadline < min_useful_deadline || timed_out_clients.contains(&id) =>
                 {
@@ -116,7 +121,8 @@ impl Gate {
                     self.finish_call(id, job, ErrorCode::Loading.reply(TIMED_OUT_IN_BATCH), now);
                     continue;
                 }
-                // The client must read first. `send_unread` continues with these commands.
+                // The client must read its replies first. `resume_throttled` sends these commands
+                // later.
                 (command, ClientState::Throttled { commands, .. }) => commands.push(command),
                 (command, state) if client.output.len() >= max_output => {
                     *state = ClientState::Throttled { kind, commands: vec![command] };
@@ -134,8 +140,8 @@ impl Gate {
         }
     }
 
-    /// Sends the commands that `send_rest` has set aside, if the client has read enough of its replies by
-    /// now. `slot` is the client's index in `Gate::clients`.
+    /// Sends the commands that `resend_remaining` has held back, once the client has read enough of
+    /// its replies. `slot` is the client's index in `Gate::clients`.
     pub(super) fn resume_throttled(&mut self, slot: usize, now: ClockReading) {
         let has_output_capacity = self.clients[slot].output.len() < self.max_output();
         let client = &mut self.clients[slot];

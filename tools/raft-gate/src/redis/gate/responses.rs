@@ -1,9 +1,9 @@
-//! Turns the cluster's answer to a batch into the replies to its clients.
+//! Converts the cluster's response to a batch into replies to the batch's clients.
 //!
-//! The event loop calls [`Gate::handle_response`]. A *direct* batch is a transaction of the store, and gets an
-//! answer for each step. Any other batch has *calls*, Redis commands that the leader executes, and gets
-//! an outcome for each. If the batch has failed, its commands get an error. Replies leave through
-//! [`Gate::finish_command`].
+//! The event loop calls [`Gate::handle_response`]. A *direct* batch is a store transaction, and
+//! gets one response per step. Any other batch consists of *calls*, Redis commands that the leader
+//! executes, and gets one outcome per call. If the batch fails, its commands get an error. Replies
+//! are sent through [`Gate::finish_command`].
 
 use std::collections::BTreeSet;
 
@@ -27,14 +27,15 @@ pub(super) fn is_script_log_enabled() -> bool {
     log::log_enabled!(log::Level::Debug)
 }
 
-/// Logs a line of a script, which has the form `level text`.
+/// Logs a line of script output, which has the form `level text`.
 fn log_script_line(line: &[u8]) {
     let line = String::from_utf8_lossy(line);
     let (level, text) = line.split_once(' ').unwrap_or_default();
     log::debug!(level, text = text.trim_end(); "script_log");
 }
 
-/// Whether a full disk has caused a refusal. Nodes use the same code if they only lack room for more data.
+/// Whether a rejection was caused by a full disk. Nodes use the same code when they merely have no
+/// capacity for more data.
 fn is_disk_full(error: &ClientError) -> bool {
     let ClientError::Refused(rejection) = error else { return false };
     matches!(rejection.reason, RejectionReason::Node { code: RejectionCode::DiskFull, .. })
@@ -42,7 +43,7 @@ fn is_disk_full(error: &ClientError) -> bool {
 }
 
 impl Gate {
-    /// Handles the cluster's answer to a piece of work, and replies to its clients.
+    /// Handles the cluster's response to a work item, and replies to its clients.
     pub(crate) fn handle_response(
         &mut self,
         work: WorkItem,
@@ -51,11 +52,11 @@ impl Gate {
     ) {
         self.now = now;
         match (work, result) {
-            // A batch of changes was applied.
+            // A write batch was applied.
             (WorkItem::Batch(batch), Ok(ReplyBody::Done { answer: response, at: entry_id })) => {
                 self.reply_or_hold(batch, response, entry_id.index)
             }
-            // A batch of reads was answered.
+            // A read batch was executed.
             (
                 WorkItem::Batch(batch),
                 Ok(ReplyBody::Answer { answer: response, read_index, .. }),
@@ -72,8 +73,8 @@ impl Gate {
             }
             (work, Err(error)) => {
                 let reply = error_reply(&error, work.user());
-                // Blocking commands such as `BLPOP` are usually retried after a refusal. But only an operator
-                // can make room on the disks, so here they get the error.
+                // Blocking commands such as `BLPOP` are usually retried after a rejection. But only
+                // an operator can free disk space, so in this case they get the error.
                 if let WorkItem::Batch(batch) = &work
                     && is_disk_full(&error)
                 {
@@ -86,7 +87,7 @@ impl Gate {
         self.send_invalidations();
     }
 
-    /// Replies to the commands of a batch that was applied at the entry `index`.
+    /// Replies to the commands of a batch that was applied at log index `index`.
     pub(super) fn reply_to_writes(&mut self, batch: Batch, response: &Bytes, index: Index) {
         if let Some(id) = self.sole_writer(&batch) {
             self.drop_own_invalidations(id, index);
@@ -116,8 +117,8 @@ impl Gate {
         }
     }
 
-    /// Answers the commands of a failed batch with `error`. Those that the gate has answered itself keep
-    /// their replies.
+    /// Replies to the commands of a failed batch with `error`. Commands that the gate has handled
+    /// locally keep their replies.
     pub(super) fn fail_batch(&mut self, batch: Batch, error: &Reply, now: ClockReading) {
         if batch.kind != BatchKind::Direct {
             for (id, command) in batch.into_commands() {
@@ -136,13 +137,14 @@ impl Gate {
         }
     }
 
-    /// Replies to a client, unless it has disconnected, and lets its next commands begin.
+    /// Replies to a client, unless it has disconnected, and lets its next commands start.
     pub(super) fn finish_command(&mut self, id: ClientId, reply: &Reply) {
         self.counters.errors += u64::from(matches!(reply, Reply::Error(_)));
         let now = self.now.time;
         let Some(client) = self.client_mut(id) else { return };
-        // The cluster doesn't answer, so each later command of the pipeline would wait for its timeout, too.
-        // The client would give up and send everything again. So the rest is refused at once.
+        // The cluster isn't responding, so each later command of the pipeline would also wait for
+        // its timeout. The client would give up and resend everything, so reject the rest of the
+        // pipeline immediately.
         if reply.error_code() == Some(ErrorCode::Unknown) {
             client.reject_rest_of_pipeline(not_ready_reply());
             client.has_unknown_outcome = true;
@@ -155,15 +157,15 @@ impl Gate {
         self.wake(id);
     }
 
-    /// Lets the event loop look at a connection: it can go on, or takes more memory.
+    /// Schedules a connection in the event loop, because it can make progress or uses more memory.
     pub(super) fn wake(&mut self, id: ClientId) {
         if self.woken.last() != Some(&id) {
             self.woken.push(id);
         }
     }
 
-    /// Replies to the commands of a direct batch that was applied. `response` has one answer for each step
-    /// of the transaction, and each command takes as many of them as it has added steps.
+    /// Replies to the commands of an applied direct batch. `response` holds one response per
+    /// transaction step, and each command consumes the responses to the steps that it added.
     fn reply_to_direct_batch(&mut self, batch: Batch, response: &Bytes, now: ClockReading) {
         let Ok(Response::Transacted { answers: responses, .. }) = Response::decode(response) else {
             return self.handle_mismatched_response(batch, response, now);
@@ -186,8 +188,8 @@ impl Gate {
         }
     }
 
-    /// Replies to the calls that the leader has executed at entry `index`. It may have stopped before the
-    /// end of the batch: then the remaining calls are sent again.
+    /// Replies to the calls that the leader has executed at log index `index`. If the leader
+    /// stopped before the end of the batch, the remaining calls are resent.
     fn reply_to_calls(&mut self, batch: Batch, response: &Bytes, index: Index, now: ClockReading) {
         let sent_calls = batch.calls.calls.len();
         // The leader executes at least one call.
@@ -208,7 +210,7 @@ impl Gate {
         let context =
             ResendContext { user: batch.user, kind: batch.kind, deadline: batch.deadline };
         let mut commands = batch.into_commands();
-        // The clients that have got a reply. Only needed if the rest must be sent again.
+        // The clients that have received a reply. Only needed if calls must be resent.
         let mut served_clients = BTreeSet::new();
         while let Some((id, command)) = commands.next() {
             let job = match command {
@@ -225,14 +227,14 @@ impl Gate {
                     self.repeat_broadcasts(context.user, &job.call, read_at);
                     self.finish_call(id, job, reply, now);
                 }
-                // A blocking command has found nothing.
+                // A blocking command found no data.
                 Some(CallOutcome::Wait(wait)) if job.blocking_since().is_some() => {
-                    // Blocked clients are served in the order of their tickets: by entry, and then by the
-                    // position of the call in it, counted from 1.
+                    // Blocked clients are served in ticket order: by log index, and then by the
+                    // 1-based position of the call in the entry.
                     let position = call_index as u32 + 1;
                     self.block(id, job, wait, WaitTicket(index, position));
                 }
-                // After `RAFT.ONCE`, a command never waits.
+                // A command wrapped in `RAFT.ONCE` never blocks.
                 Some(CallOutcome::Wait(_)) => self.finish_command(id, &Reply::NullArray),
                 // The leader has stopped before this call.
                 None => {
@@ -247,7 +249,8 @@ impl Gate {
         }
     }
 
-    /// Takes what the node has reported of a call: its time, and the keys that it has read.
+    /// Records what the node has reported about a call: its execution time and the keys that it
+    /// read.
     fn record_call_report(
         &mut self,
         id: ClientId,
@@ -263,8 +266,9 @@ impl Gate {
         }
     }
 
-    /// Handles an answer that doesn't fit the batch. That happens if a client reuses a number of
-    /// `RAFT.ONCE`: the cluster then executes nothing, and repeats its answer to the earlier command.
+    /// Handles a response that doesn't match the batch. This happens if a client reuses a
+    /// `RAFT.ONCE` sequence number: the cluster then executes nothing, and returns the cached
+    /// response to the earlier command.
     fn handle_mismatched_response(&mut self, batch: Batch, response: &Bytes, now: ClockReading) {
         // The command may be the same after all, if an older gate has sent it in another form.
         if let Ok(Response::Transacted { answers: responses, .. }) = Response::decode(response)
@@ -272,7 +276,7 @@ impl Gate {
         {
             return self.finish_command(batch.items[0].client, &reply);
         }
-        // A well-formed answer to calls, or to a command of the store, belongs to another command.
+        // A well-formed response to calls or to a store command belongs to a different command.
         let has_outcomes =
             CallOutcome::decode_all(response).is_ok_and(|outcomes| !outcomes.is_empty());
         let is_for_other_command = has_outcomes

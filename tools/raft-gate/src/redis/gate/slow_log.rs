@@ -1,7 +1,9 @@
-//! `SLOWLOG`: the latest commands of this gate's clients that the leader took long to execute.
+//! `SLOWLOG`: the most recent commands from this gate's clients that were slow to execute on the
+//! leader.
 //!
-//! The time for which a command waits doesn't count. Otherwise one slow script, or a slow disk, would fill the log
-//! with the commands that were merely held up. Commands that the leader needn't execute count as taking no time.
+//! Queueing time doesn't count. Otherwise one slow script, or a slow disk, would fill the log with
+//! commands that were merely delayed. Commands that the leader needn't execute count as taking no
+//! time.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -13,7 +15,7 @@ use super::Gate;
 use super::clients::ClientId;
 use crate::redis::command::{find, help_reply, parse_subcommand};
 
-/// As in Redis, a logged command is cut to so many words of so many bytes.
+/// As in Redis, a logged command is truncated to these limits on argument count and length.
 const MAX_LOGGED_ARGS: usize = 32;
 const MAX_LOGGED_ARG_BYTES: usize = 128;
 
@@ -28,7 +30,7 @@ pub(super) struct SlowLog {
 }
 
 impl SlowLog {
-    /// Carries out a subcommand of `SLOWLOG`.
+    /// Executes a subcommand of `SLOWLOG`.
     pub(super) fn handle_command(&mut self, args: &mut Args<'_>) -> Result<Reply, ArgError> {
         Ok(match parse_subcommand("slowlog", args)? {
             "slowlog|get" => {
@@ -74,7 +76,7 @@ impl Gate {
     }
 
     fn log_slow_command(&mut self, id: ClientId, name: &[u8], args: &[Bytes], duration: Duration) {
-        // A client that has timed out may have left.
+        // A client that has timed out may have disconnected.
         let client =
             self.client_mut(id).map(|client| (client.address.clone(), client.name.clone()));
         let (address, client_name) = client.unwrap_or_default();
@@ -104,7 +106,7 @@ fn parse_count(args: &mut Args<'_>) -> Result<usize, ArgError> {
 }
 
 fn truncate_command(name: &[u8], args: &[Bytes]) -> Reply {
-    // The name takes one word, and the remark about the rest another.
+    // The command name and the truncation marker each count as one argument.
     let retained = if args.len() < MAX_LOGGED_ARGS { args.len() } else { MAX_LOGGED_ARGS - 2 };
     let (retained, omitted) = args.split_at(retained);
     let mut items = vec![truncate_arg(name)];

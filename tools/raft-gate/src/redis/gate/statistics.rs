@@ -1,7 +1,7 @@
-//! The counts of commands, errors, hits and expired keys in `INFO`.
+//! The command, error, keyspace hit and expiry statistics of `INFO`.
 //!
-//! Each request gets one reply, and a client gets its replies in order. So a client has a queue of its
-//! [`PendingRequest`] requests, and each reply is counted for the oldest of them.
+//! Each request gets one reply, and a client gets its replies in order. So each client has a queue
+//! of [`PendingRequest`]s, and each reply is attributed to the oldest one.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,14 +15,16 @@ use raft_model::{Term, Time};
 use super::{Gate, GateCounters};
 use crate::redis::command::{has_subcommands, qualified_name};
 
-/// Scripts can make up codes of errors. Those beyond these limits count as [`OTHER_ERRORS`].
+/// Scripts can return arbitrary error codes. Codes beyond these limits are counted as
+/// [`OTHER_ERRORS`].
 const MAX_ERROR_CODES: usize = 128;
 const MAX_CODE_BYTES: usize = 32;
 const OTHER_ERRORS: &str = "ERRORSTATS_OVERFLOW";
 
 #[derive(Debug, Default)]
 pub(super) struct Statistics {
-    /// The commands in the order of their first use. Programs use few, so a linear search is fastest.
+    /// The commands in order of first use. Applications use few distinct commands, so a linear
+    /// search is fastest.
     rows: Vec<CommandRow>,
     errors: BTreeMap<String, u64>,
     hits: u64,
@@ -42,21 +44,21 @@ struct CommandRow {
 #[derive(PartialEq, Eq, Debug, Default)]
 struct CommandCounts {
     calls: u64,
-    /// From the beginning of each call until its reply.
+    /// The sum of the times from the start of each call to its reply.
     total_time: Duration,
-    /// The requests that weren't carried out. They aren't among the calls.
+    /// The requests that weren't executed. They are not included in `calls`.
     rejected: u64,
-    /// The calls that have answered an error.
+    /// The calls that returned an error.
     failed: u64,
 }
 
-/// A request that has begun.
+/// A request that has started and has no reply yet.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct PendingRequest {
-    /// Its position in [`Statistics::rows`]; `None` if it is no known command.
+    /// The command's index in [`Statistics::rows`]; `None` for an unknown command.
     row: Option<u16>,
     has_wrong_arity: bool,
-    /// `None` for a command such as `BLPOP`, whose client wants to wait.
+    /// `None` for a blocking command such as `BLPOP`, whose waiting time is intentional.
     started_at: Option<Time>,
 }
 
@@ -90,7 +92,7 @@ impl Statistics {
 
     fn count_error(&mut self, reply: &Reply) {
         let code = reply.split_error().map_or("ERR", |(code, _)| code);
-        // The code becomes a part of a line of `INFO`.
+        // The code is embedded in an `INFO` line.
         let is_valid = (1..=MAX_CODE_BYTES).contains(&code.len())
             && code.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
         let has_capacity = self.errors.len() < MAX_ERROR_CODES
@@ -113,7 +115,7 @@ impl Statistics {
             self.reported_expiries.max(Some((report.term, report.expired_keys)));
     }
 
-    /// The lines about keys in the section `Stats`.
+    /// The key-related lines of the `Stats` section.
     pub(super) fn key_stats_info(&self) -> String {
         let Statistics { hits, misses, expired_keys, .. } = self;
         format!(
@@ -122,7 +124,7 @@ impl Statistics {
         )
     }
 
-    /// The section `Commandstats`.
+    /// The `Commandstats` section.
     pub(super) fn command_stats_info(&self) -> String {
         let mut lines = String::new();
         for CommandRow { name, counts, .. } in
@@ -139,7 +141,7 @@ impl Statistics {
         lines
     }
 
-    /// The section `Errorstats`.
+    /// The `Errorstats` section.
     pub(super) fn error_stats_info(&self) -> String {
         self.errors
             .iter()
@@ -149,7 +151,8 @@ impl Statistics {
 }
 
 impl Gate {
-    /// Counts the reply to the oldest unanswered request of the client at this index of `Gate::clients`.
+    /// Counts the reply to the oldest pending request of the client at index `slot` of
+    /// `Gate::clients`.
     pub(super) fn count_reply(&mut self, slot: usize, reply: &Reply) {
         let is_error = matches!(reply, Reply::Error(_));
         if is_error {
@@ -169,9 +172,9 @@ impl Gate {
         }
     }
 
-    /// Carries out `CONFIG RESETSTAT`.
+    /// Executes `CONFIG RESETSTAT`.
     pub(super) fn reset_statistics(&mut self) {
-        // The rows keep their positions, since unanswered requests refer to them.
+        // The rows keep their positions, since pending requests refer to them.
         let mut rows = std::mem::take(&mut self.statistics.rows);
         for row in &mut rows {
             row.counts = CommandCounts::default();
@@ -182,7 +185,7 @@ impl Gate {
     }
 }
 
-/// Whether an error says that its command wasn't carried out at all.
+/// Whether an error means that its command wasn't executed at all.
 fn is_rejection(error: &Reply) -> bool {
     use ErrorCode::{Loading, NoAuth, NoPermission, NotReady, OutOfMemory};
     matches!(error.error_code(), Some(Loading | NoAuth | NoPermission | NotReady | OutOfMemory))

@@ -1,9 +1,10 @@
-//! `CLIENT TRACKING`, `CACHING`, `GETREDIR` and `TRACKINGINFO`: the commands of a client that has a cache.
+//! The client-side caching commands: `CLIENT TRACKING`, `CACHING`, `GETREDIR` and `TRACKINGINFO`.
 //!
-//! Such a client subscribes to changed keys, as others subscribe to channels (`pubsub.rs`). So it hears `OK` only
-//! when the leader has confirmed that. `invalidations.rs` then tells it what to drop from its cache.
+//! A tracking client subscribes to key changes in the same way that other clients subscribe to
+//! channels (`pubsub.rs`). So it receives `OK` only once the leader has confirmed the subscription.
+//! `invalidations.rs` then sends it the keys to drop from its cache.
 //!
-//! A client's *place* is its index in `Gate::clients`.
+//! A client's *slot* is its index in `Gate::clients`.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -26,9 +27,9 @@ use crate::redis::command::find;
 #[derive(Debug, Default)]
 pub(super) struct TrackingState {
     pub(super) options: TrackingOptions,
-    /// Whether `CLIENT CACHING` has made an exception for its next command or transaction.
+    /// Whether `CLIENT CACHING` has overridden the default for the next command or transaction.
     has_caching_override: bool,
-    /// Whether an invalidation has found that the connection of `REDIRECT` has ended.
+    /// Whether an invalidation has found the `REDIRECT` connection closed.
     pub(super) is_redirect_broken: bool,
     pub(super) unsent: InvalidationQueue,
 }
@@ -36,23 +37,23 @@ pub(super) struct TrackingState {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct TrackingOptions {
     pub(super) mode: TrackingMode,
-    /// The connection that gets the invalidations, if it is another one.
+    /// The connection that receives the invalidations instead of this one, if any.
     pub(super) redirect: Option<ClientId>,
-    /// `NOLOOP`: the client isn't told of its own writes.
+    /// `NOLOOP`: the client isn't notified of its own writes.
     pub(super) skips_own_writes: bool,
 }
 
 /// Which keys are tracked.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) enum TrackingMode {
-    /// All that the client reads.
+    /// All keys that the client reads.
     #[default]
     AllReads,
-    /// Those that it reads after `CLIENT CACHING YES`.
+    /// The keys that the client reads after `CLIENT CACHING YES`.
     OptIn,
-    /// Those that it reads, except after `CLIENT CACHING NO`.
+    /// The keys that the client reads, except after `CLIENT CACHING NO`.
     OptOut,
-    /// All with one of its prefixes, whether it has read them or not.
+    /// All keys that match one of the client's prefixes, whether or not it has read them.
     Broadcast,
 }
 
@@ -64,7 +65,7 @@ pub(super) struct TrackingRequest {
 }
 
 impl Gate {
-    /// Begins `CLIENT TRACKING ON|OFF [option ...]`. The client's earlier commands are done.
+    /// Starts `CLIENT TRACKING ON|OFF [option ...]`. The client's earlier commands have completed.
     pub(super) fn handle_client_tracking(
         &mut self,
         slot: usize,
@@ -86,7 +87,8 @@ impl Gate {
             self.subscribe_to_keys(slot, options, topics);
             return Ok(Disposition::Started);
         }
-        // An older leader would end the link at such a topic. This command fails while there can be one.
+        // An older leader would close the link on receiving a key topic. So first probe with a
+        // command that fails as long as there can be such a leader.
         let continuation =
             Continuation::EnableTracking(Box::new(TrackingRequest { options, topics }));
         let job = CallJob::new(client.database, vec![NOTIFICATIONS_COMMAND.into()], continuation);
@@ -116,7 +118,8 @@ impl Gate {
                 b"optin" => options.set_mode(TrackingMode::OptIn)?,
                 b"optout" => options.set_mode(TrackingMode::OptOut)?,
                 b"noloop" => options.skips_own_writes = true,
-                // The word is copied, because the original would keep the whole input buffer alive.
+                // The argument is copied, because the original would keep the whole input buffer
+                // alive.
                 b"prefix" => prefixes.push(Bytes::copy_from_slice(&args.next()?)),
                 b"redirect" if options.redirect.is_some() => {
                     return Err(ArgError::Other(
@@ -132,7 +135,8 @@ impl Gate {
         Ok((options, prefixes))
     }
 
-    /// The connection with this id. It must be of the same user, since it will learn the names of keys.
+    /// Finds the connection with this client id. It must belong to the same user, since it will
+    /// learn key names.
     fn find_redirect_target(&self, slot: usize, serial: i64) -> Result<ClientId, ArgError> {
         let mut clients = self.clients.iter().map(|(_, client)| client);
         let target = clients.find(|client| client.id.serial == serial.cast_unsigned());
@@ -142,7 +146,7 @@ impl Gate {
         }
     }
 
-    /// The lines of `INFO` about the tracked keys.
+    /// The `INFO` lines about tracked keys.
     pub(super) fn tracking_stats_info(&self) -> String {
         let mut keys = 0;
         let mut items = 0;
@@ -173,7 +177,7 @@ impl TrackingOptions {
 }
 
 impl Client {
-    /// Which keys are tracked for it; `None` if its tracking is off.
+    /// Which keys are tracked for the client; `None` if tracking is off.
     pub(super) fn tracking_mode(&self) -> Option<TrackingMode> {
         self.tracker.as_ref().map(|tracker| tracker.options.mode)
     }
@@ -182,7 +186,7 @@ impl Client {
         self.tracker.as_ref().is_some_and(|tracker| tracker.options.skips_own_writes)
     }
 
-    /// Turns its tracking on, or changes the options. The leader has confirmed its topics.
+    /// Turns tracking on, or changes its options. The leader has confirmed the client's topics.
     pub(super) fn start_tracking(&mut self, options: TrackingOptions) {
         let tracker = self.tracker.get_or_insert_default();
         tracker.options = options;
@@ -193,7 +197,8 @@ impl Client {
     /// Whether the keys that this job reads must be tracked.
     pub(super) fn should_track_reads(&self, job: &CallJob) -> bool {
         let Some(tracker) = &self.tracker else { return false };
-        // If a write is repeated after an election, its missing report would cost the client its whole cache.
+        // If a write is retried after an election, its missing report would flush the client's
+        // whole cache.
         if !job.call.commands.iter().any(|args| find_cacheable(&args[0]).is_some()) {
             return false;
         }
@@ -207,7 +212,7 @@ impl Client {
         }
     }
 
-    /// Carries out `CLIENT CACHING YES|NO`.
+    /// Executes `CLIENT CACHING YES|NO`.
     pub(super) fn set_caching_override(&mut self, args: &mut Args<'_>) -> Result<(), ArgError> {
         let Some(tracker) = &mut self.tracker else {
             return Err(ArgError::Other(
@@ -273,7 +278,7 @@ impl Client {
         ])
     }
 
-    /// Refuses the changes of the selection for which Redis demands `CLIENT TRACKING OFF` first.
+    /// Rejects the mode changes for which Redis requires `CLIENT TRACKING OFF` first.
     fn check_mode_change(&self, new: TrackingMode) -> Result<(), ArgError> {
         let Some(old) = self.tracking_mode().filter(|old| *old != new) else { return Ok(()) };
         let setting = match (old, new) {
@@ -287,7 +292,7 @@ impl Client {
         )))
     }
 
-    /// The topics to which it must subscribe.
+    /// The topics to which the client must subscribe for this mode and these prefixes.
     fn tracking_topics(
         &self,
         mode: TrackingMode,
@@ -324,8 +329,8 @@ pub(super) fn find_cacheable(name: &[u8]) -> Option<&'static CommandSpec> {
     find(name).filter(|spec| !spec.is_write() || matches!(spec.name, "evalsha" | "xread"))
 }
 
-/// One of `prefixes` that begins with `name`, or with which `name` begins. They don't overlap each other, so
-/// only the two neighbours of `name` can.
+/// Finds a prefix that starts with `name`, or that `name` starts with. The `prefixes` don't overlap
+/// each other, so only the two neighbours of `name` can match.
 pub(super) fn find_overlapping_prefix<'a>(
     name: &[u8],
     prefixes: &'a BTreeSet<Bytes>,

@@ -1,13 +1,13 @@
 //! `MULTI`, `EXEC` and `WATCH`.
 //!
-//! The gate queues a client's commands after `MULTI`. `EXEC` sends them as one *call*, which the leader
-//! executes at once. Commands of the gate itself, such as `CLIENT`, stay behind: they run when the call's
-//! reply has come, and their replies are inserted into it.
+//! The gate queues a client's commands after `MULTI`. `EXEC` sends them as one *call*, which the
+//! leader executes atomically. Local commands, such as `CLIENT`, stay on the gate: they run when
+//! the call's reply arrives, and their replies are inserted into it.
 //!
-//! Nodes keep nothing for `WATCH`. The gate reads the versions of the keys, and sends them with the call. The
-//! leader aborts the transaction if one of them differs.
+//! Nodes keep no state for `WATCH`. The gate reads the versions of the keys, and sends them with
+//! the call. The leader aborts the transaction if any version differs.
 //!
-//! A client's *place* is its index in `Gate::clients`.
+//! A client's *slot* is its index in `Gate::clients`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,45 +25,46 @@ use super::requests::{Disposition, HandlerResult};
 use super::{ClockReading, Gate};
 use crate::redis::command::effective_mode;
 
-/// The most bytes of the words and scripts between `MULTI` and `EXEC`. A single command may have as many.
+/// The maximum total size of the arguments and scripts between `MULTI` and `EXEC`. A single command
+/// has the same limit.
 const MAX_PAYLOAD_BYTES: usize = 16 << 20;
 
-/// The most memory that the queued commands take. A short command takes about ten times its length.
+/// The memory limit for queued commands. A short command uses about ten times its length.
 const MAX_QUEUE_BYTES: usize = 64 << 20;
 
-/// The most memory that watched keys take.
+/// The memory limit for a connection's watched keys.
 const MAX_WATCHED_BYTES: usize = 8 << 20;
 
-/// The most commands of the gate itself in a transaction. Some of them have long replies.
+/// The maximum number of local commands in a transaction. Some of them have large replies.
 const MAX_LOCAL_COMMANDS: usize = 32;
 
-/// The commands after `MULTI`.
+/// The commands queued after `MULTI`.
 #[derive(Debug, Default)]
 pub(super) struct TransactionQueue {
     /// The commands that nodes execute.
     commands: Vec<Vec<Bytes>>,
-    /// The commands that the gate carries out itself.
+    /// The commands that the gate executes locally.
     local_commands: Vec<LocalCommand>,
     /// The scripts that the commands need, by digest.
     scripts: BTreeMap<Bytes, Script>,
-    /// Whether a command may write, so that the transaction needs an entry.
+    /// Whether any command may write, so that the transaction needs a log entry.
     has_write: bool,
-    /// Whether a command is `SELECT`.
     has_select: bool,
     /// Whether a command names a script that the gate doesn't have.
     has_unknown_script: bool,
-    /// The length of the words and scripts.
+    /// The total size of the arguments and scripts.
     payload_bytes: usize,
-    /// About how much memory it takes.
+    /// The queue's approximate memory usage.
     pub(super) bytes: usize,
-    /// Whether one of them was refused, so that none will be carried out.
+    /// Whether a command was rejected, so that none will be executed.
     pub(super) is_poisoned: bool,
 }
 
-/// A command of a transaction that the gate carries out itself, after the nodes have executed the others.
+/// A command of a transaction that the gate executes locally, after the nodes have executed the
+/// other commands.
 #[derive(Debug)]
 pub(super) struct LocalCommand {
-    /// Its position in the transaction, and so in the reply to `EXEC`.
+    /// The position in the transaction, and therefore in the reply to `EXEC`.
     position: usize,
     name: &'static str,
     args: Vec<Bytes>,
@@ -73,23 +74,23 @@ pub(super) struct LocalCommand {
 #[derive(Debug, Default)]
 pub(super) struct WatchedKeys {
     pub(super) keys: BTreeMap<Bytes, KeyVersion>,
-    /// About how much memory they take.
+    /// The approximate memory usage of `keys`.
     pub(super) bytes: usize,
 }
 
-/// A key as `WATCH` has found it.
+/// The version of a key at the time of `WATCH`.
 #[derive(Debug)]
 pub(super) struct KeyVersion {
-    /// The entry of its last change.
+    /// The log index of the key's last modification.
     mod_index: Index,
     expires_at: LogTime,
 }
 
-/// What `EXEC` makes of a transaction.
+/// The result of closing a transaction with `EXEC`.
 pub(super) enum PreparedTransaction {
-    /// This call carries it out.
+    /// This call executes the transaction.
     Ready(CallJob),
-    /// It can't be carried out, and the client gets this reply.
+    /// The transaction can't be executed, and the client gets this reply.
     Aborted(Reply),
 }
 
@@ -125,7 +126,7 @@ impl Gate {
         Ok(Reply::OK.into())
     }
 
-    /// Adds a command to the transaction that is being gathered.
+    /// Adds a command to the client's open transaction.
     pub(super) fn queue_command(
         &mut self,
         slot: usize,
@@ -150,10 +151,11 @@ impl Gate {
         if !is_call && !is_local {
             return Err(ArgError::Formatted(format!("{name} can't be used in a transaction")));
         }
-        // The words are copied, because the originals would keep the whole input buffer alive.
+        // The arguments are copied, because the originals would keep the whole input buffer alive.
         let mut args: Vec<Bytes> = args.iter().map(|arg| Bytes::copy_from_slice(arg)).collect();
         let mut scripts = Vec::new();
-        // `prepare` replaces a script's text by its digest, and returns false for a digest that is unknown.
+        // `prepare_command` replaces a script's text with its digest, and returns false for an
+        // unknown digest.
         let has_script =
             if is_call { self.prepare_command(spec, &mut args, &mut scripts)? } else { true };
         let queue = self.clients[slot].transaction.as_mut().expect("MULTI was called");
@@ -166,7 +168,8 @@ impl Gate {
             }
         }
         queue.payload_bytes += payload_bytes;
-        // `LocalCommand` is the larger form of a queued command, so its size serves as the overhead of both.
+        // `LocalCommand` is the larger of the two forms of a queued command, so its size serves as
+        // the overhead of both.
         queue.bytes += payload_bytes + size_of::<LocalCommand>() + args.len() * size_of::<Bytes>();
         queue.has_unknown_script |= !has_script;
         queue.has_write |= effective_mode(spec, &args) != CommandMode::Read;
@@ -177,7 +180,7 @@ impl Gate {
             queue.local_commands.push(LocalCommand { position: queue.len(), name, args });
         }
         if queue.is_too_long() {
-            // This frees the memory. The caller marks the queue as broken, as after any mistake.
+            // This frees the memory. The caller poisons the transaction, as after any error.
             *queue = TransactionQueue::default();
             return Err(ArgError::Other("the transaction is too long"));
         }
@@ -191,8 +194,8 @@ impl Gate {
         Ok(Reply::OK.into())
     }
 
-    /// Begins `WATCH` for the keys in `args`: asks the nodes for their versions. [`Client::finish_watch`] takes
-    /// the reply.
+    /// Starts `WATCH` for the keys in `args` by querying the nodes for their versions.
+    /// [`Client::finish_watch`] handles the reply.
     pub(super) fn handle_watch(
         &mut self,
         slot: usize,
@@ -209,7 +212,7 @@ impl Gate {
         // The same keys under their names in the store, which include the database.
         let mut new_keys = Vec::new();
         for arg in args {
-            // The word is copied, because the original would keep the whole input buffer alive.
+            // The argument is copied, because the original would keep the whole input buffer alive.
             let key = database.lookup_key(&Bytes::copy_from_slice(arg));
             if watched.keys.contains_key(&key) {
                 continue;
@@ -234,7 +237,7 @@ impl Gate {
         Ok(self.submit(slot, BatchKind::Read, job, now))
     }
 
-    /// Begins `EXEC`: adds the transaction to a batch, as one call.
+    /// Starts `EXEC`: adds the transaction to a batch, as one call.
     pub(super) fn handle_exec(&mut self, slot: usize, now: ClockReading) -> HandlerResult {
         let client = &self.clients[slot];
         let queue = client.transaction.as_ref().ok_or(ArgError::Other("EXEC without MULTI"))?;
@@ -277,7 +280,7 @@ impl Gate {
             return Ok(PreparedTransaction::Aborted(Reply::Error(text.into())));
         }
         if queue.has_unknown_script {
-            // Clients look for the error in the place of their command.
+            // Clients look for the error at the position of their command.
             return Ok(PreparedTransaction::Aborted(Reply::Array(vec![NO_SCRIPT; queue.len()])));
         }
         client.in_flight_bytes += queue.bytes + watches.bytes;
@@ -301,8 +304,8 @@ impl Gate {
         }))
     }
 
-    /// Does the gate's part of a transaction: applies each successful `SELECT` to the connection, runs the
-    /// gate's `local_commands` commands, and inserts their replies into `reply`.
+    /// Performs the gate's part of a transaction: applies each successful `SELECT` to the
+    /// connection, runs the `local_commands`, and inserts their replies into `reply`.
     pub(super) fn complete_exec(
         &mut self,
         slot: usize,

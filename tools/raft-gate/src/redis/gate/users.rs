@@ -1,4 +1,4 @@
-//! The users of the cluster for whom the gate acts.
+//! The cluster users on whose behalf the gate sends requests, and the per-user state.
 
 use std::collections::HashMap;
 use std::ops::{Index, IndexMut};
@@ -13,7 +13,7 @@ use super::caches::CacheState;
 use super::outbox::Outbox;
 use super::registry::LinkRegistry;
 
-/// A user for whom the gate acts. Its place may be used again, but never its number.
+/// Identifies a user for whom the gate acts. `slot` may be reused, but `serial` never is.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(crate) struct UserId {
     slot: usize,
@@ -29,13 +29,13 @@ impl UserId {
     }
 }
 
-/// A user for whom the gate acts, with one of its tokens. What its clients ask for goes to the cluster
-/// apart from that of all others, over connections that were opened with this token. So the nodes
-/// decide what they may do.
+/// A user for whom the gate acts, with one of its tokens. The requests of its clients are sent
+/// separately from those of other users, over connections that were opened with this token. So it
+/// is the nodes that enforce the user's permissions.
 #[derive(Debug)]
 pub(crate) struct User {
     pub(super) id: UserId,
-    /// The name that clients are told.
+    /// The name that is reported to clients.
     pub(crate) name: String,
     /// Proves to the nodes that the gate acts for this user.
     pub(crate) auth: ClientAuth,
@@ -46,7 +46,7 @@ pub(crate) struct User {
     pub(super) caches: CacheState,
 }
 
-/// The gate's own user, and those as which clients have logged in.
+/// The gate's own user, and the users that clients have logged in as.
 #[derive(Debug)]
 pub(crate) struct UserTable {
     entries: Slab<User>,
@@ -80,7 +80,7 @@ impl UserTable {
         id
     }
 
-    /// Lets one more client act as the user with this token.
+    /// Registers one more client for the user with this token.
     pub(super) fn log_in(&mut self, name: String, auth: ClientAuth, token: TokenHash) -> UserId {
         let existing = self.by_token.get(&token).copied();
         let id = existing.unwrap_or_else(|| self.add(name, auth, Some(token)));
@@ -89,7 +89,7 @@ impl UserTable {
         id
     }
 
-    /// A client no longer acts as this user. Nothing is left of the user after its last client.
+    /// Unregisters a client from this user. The user is removed along with its last client.
     pub(super) fn log_out(&mut self, id: UserId) {
         if id == UserId::GATE {
             return;
@@ -115,13 +115,13 @@ impl UserTable {
         self.entries.iter().map(|(_, user)| user)
     }
 
-    /// Takes a batch whose deadline has come.
+    /// Removes and returns any user's batch whose deadline has passed.
     pub(super) fn pop_expired_batch(&mut self, now: Time) -> Option<Batch> {
         self.entries.iter_mut().find_map(|(_, user)| user.outbox.pop_expired(now))
     }
 
-    /// The users as which clients have logged in and for whom something waits to be sent, in the order
-    /// of their turns: those after `last_served` come first.
+    /// The logged-in users that have unsent batches, in round-robin order starting after
+    /// `last_served`.
     pub(crate) fn with_unsent_batches(&self, last_served: UserId) -> Vec<UserId> {
         let has_unsent = |user: &&User| user.outbox.deadline().is_some() && user.id != UserId::GATE;
         let mut ids: Vec<UserId> = self.iter().filter(has_unsent).map(|user| user.id).collect();
@@ -134,7 +134,7 @@ impl UserTable {
 impl Index<UserId> for UserTable {
     type Output = User;
 
-    /// A client keeps its user, so it always finds it.
+    /// A client keeps its user alive, so looking up a client's user never panics.
     fn index(&self, id: UserId) -> &User {
         let user = &self.entries[id.slot];
         assert_eq!(user.id, id, "the place was used again");

@@ -1,15 +1,15 @@
-//! Bytes that come at the end and are taken from the beginning.
+//! A FIFO byte buffer for the input and output of a connection.
 
 use std::ops::{Deref, DerefMut};
 
 use bytes::{Buf, BytesMut};
 
-/// Bytes that come at the end and are taken from the beginning. [`BytesMut`] keeps the memory of those
-/// that were taken for as long as there are others; this frees it.
+/// A FIFO byte buffer. [`BytesMut`] retains the memory of consumed bytes as long as any bytes
+/// remain; this wrapper can free it.
 #[derive(Debug, Default)]
 pub(crate) struct ByteQueue {
     bytes: BytesMut,
-    /// How many bytes were taken whose memory may still be kept.
+    /// The number of consumed bytes whose memory may still be retained.
     consumed: usize,
 }
 
@@ -17,7 +17,7 @@ impl ByteQueue {
     /// Adds bytes at the end.
     pub(crate) fn append(&mut self, data: &[u8]) {
         if self.bytes.capacity() - self.len() < data.len() {
-            // While parts that were taken are in use, `BytesMut` would copy everything for each addition.
+            // While split-off parts are in use, `BytesMut` would copy everything on each append.
             let mut bytes = BytesMut::with_capacity(self.len() / 4 * 5 + data.len());
             bytes.extend_from_slice(&self.bytes);
             *self = ByteQueue { bytes, consumed: 0 };
@@ -25,25 +25,25 @@ impl ByteQueue {
         self.bytes.extend_from_slice(data);
     }
 
-    /// About how much memory it takes.
+    /// The buffer's approximate memory usage.
     pub(crate) fn memory_bytes(&self) -> usize {
         self.consumed + self.bytes.capacity()
     }
 
-    /// Drops the first bytes.
+    /// Discards the first `count` bytes.
     pub(crate) fn consume(&mut self, count: usize) {
         self.bytes.advance(count);
         self.consumed += count;
     }
 
-    /// Takes out the first bytes.
+    /// Removes and returns the first `count` bytes.
     pub(crate) fn take_front(&mut self, count: usize) -> BytesMut {
         self.consumed += count;
         self.bytes.split_to(count)
     }
 
-    /// Frees the memory of the bytes that were taken, unless there are fewer of them than would have to
-    /// be copied. So all calls together copy no more than what has passed through.
+    /// Frees the memory of the consumed bytes, unless that would copy more bytes than it frees. So
+    /// the total amount copied never exceeds the amount that has passed through the buffer.
     pub(crate) fn compact(&mut self) {
         if self.consumed >= self.len() {
             self.bytes = BytesMut::from(&self.bytes[..]);

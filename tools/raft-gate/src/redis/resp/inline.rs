@@ -1,12 +1,12 @@
-//! Requests that a person types: words on one line, with quotes as in a shell.
+//! Parses inline requests, as a person types them: arguments on one line, with shell-like quoting.
 
 use bytes::Bytes;
 
-/// Splits a line into words. `None` if a quote isn't closed, or if something follows a closing one
-/// without a space.
+/// Splits a line into arguments. Returns `None` if a quote isn't closed, or if anything but
+/// whitespace directly follows a closing quote.
 ///
-/// Within double quotes, a backslash stands before a quote, a backslash, `n`, `r`, `t`, `a`, `b` or
-/// `x` and two hexadecimal digits. Within single quotes, it only stands before a single quote.
+/// Within double quotes, a backslash escapes a quote, a backslash, `n`, `r`, `t`, `a`, `b`, or `x`
+/// followed by two hexadecimal digits. Within single quotes, it only escapes a single quote.
 pub(super) fn split_args(line: &[u8]) -> Option<Vec<Bytes>> {
     let mut rest = line.trim_ascii_start();
     let mut args = Vec::new();
@@ -18,7 +18,7 @@ pub(super) fn split_args(line: &[u8]) -> Option<Vec<Bytes>> {
     Some(args)
 }
 
-/// The first word, and what follows it.
+/// Returns the first argument and the remaining input.
 fn parse_arg(mut rest: &[u8]) -> Option<(Vec<u8>, &[u8])> {
     let mut arg = Vec::new();
     loop {

@@ -1,4 +1,4 @@
-//! The protocol of Redis: requests that clients send.
+//! Parses client requests in RESP, the Redis protocol.
 
 mod buffer;
 mod inline;

@@ -1,4 +1,4 @@
-//! Reads requests from the bytes of a connection.
+//! An incremental parser for the RESP requests of one connection.
 
 use std::io::{self, Read};
 
@@ -7,24 +7,25 @@ use bytes::Bytes;
 use super::buffer::ByteQueue;
 use super::inline;
 
-/// The longest argument that Redis allows. A client that announces more has made a mistake.
+/// The maximum argument length that Redis allows. Declaring a longer one is a protocol error.
 const MAX_ARGUMENT_BYTES: i64 = 512 << 20;
 
-/// The longest line: an inline request, or the length of an argument.
+/// The maximum length of a line: an inline request, or a length header.
 const MAX_LINE_BYTES: usize = 64 << 10;
 
-/// The most bytes of a request that are kept. No node accepts a longer command.
+/// The maximum size of a request that is buffered. No node accepts a larger command.
 pub(crate) const MAX_REQUEST_BYTES: usize = 16 << 20;
 
-/// The most words of a request that are kept. More would keep other clients waiting for too long.
+/// The maximum number of arguments in a request. More would keep other clients waiting for too
+/// long.
 pub(crate) const MAX_ARGS: usize = 1 << 17;
 
-/// The room for the places of arguments that an idle connection keeps.
+/// The capacity for argument ranges that an idle connection retains.
 const IDLE_ARG_CAPACITY: usize = 16;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Request {
-    /// The command and its arguments, at least one word.
+    /// The command name and its arguments. Never empty.
     Command(Vec<Bytes>),
     /// A request of more than [`MAX_REQUEST_BYTES`] or [`MAX_ARGS`]. It was dropped as it arrived.
     TooLarge,
@@ -33,7 +34,7 @@ pub(crate) enum Request {
 }
 
 impl Request {
-    /// About how much memory it takes.
+    /// The request's approximate memory usage.
     pub(crate) fn memory_bytes(&self) -> usize {
         match self {
             Request::Command(args) => args.iter().map(|arg| arg.len() + size_of::<Bytes>()).sum(),
@@ -42,7 +43,7 @@ impl Request {
     }
 }
 
-/// Why a connection can't be read any further. The texts are those of Redis.
+/// Why a connection's input can't be parsed any further. The messages are worded as in Redis.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub(crate) enum ProtocolError {
     #[error("invalid multibulk length")]
@@ -59,36 +60,35 @@ pub(crate) enum ProtocolError {
     InlineTooLong,
     #[error("unbalanced quotes in request")]
     UnbalancedQuotes,
-    /// A web page may have made a browser send this, so no line after it is carried out.
+    /// A web page may have made a browser send this, so no later line is executed.
     #[error("this is an HTTP request, and not one of a Redis client")]
     HttpRequest,
 }
 
-/// The input of a connection, cut into requests. What was parsed of an incomplete request isn't
-/// parsed again when more of it arrives.
+/// Splits the input of a connection into requests. The parsed part of an incomplete request isn't
+/// parsed again when more input arrives.
 #[derive(Debug, Default)]
 pub(crate) struct RequestReader {
     input: ByteQueue,
-    /// How many bytes have arrived altogether.
+    /// The total number of bytes received.
     received_bytes: u64,
-    /// How much of the input belongs to complete arguments of the present request.
+    /// The length of the input prefix that holds the complete arguments of the current request.
     parsed_len: usize,
-    /// How much of the line after them was searched for its end.
+    /// How much of the line after that prefix has been scanned for a newline.
     scanned_len: usize,
-    /// Where these arguments lie in the input.
+    /// The start and end offsets of the complete arguments in `input`.
     arg_ranges: Vec<(usize, usize)>,
-    /// How many arguments are still to come.
     remaining_args: i64,
-    /// How many bytes to drop: the rest of an argument that isn't kept.
+    /// The remaining length of an argument that is being discarded.
     bytes_to_discard: usize,
-    /// Whether the present request is longer than is kept.
+    /// Whether the current request exceeds the size limits.
     is_too_large: bool,
 }
 
 /// How a read from a socket ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum ReadStatus {
-    /// There may be more.
+    /// More data may be available.
     MaybeMore,
     /// The socket would block.
     WouldBlock,
@@ -97,8 +97,8 @@ pub(crate) enum ReadStatus {
 }
 
 impl RequestReader {
-    /// Reads once from the socket, as much as fits into `scratch`. Only what has arrived takes memory
-    /// of its own.
+    /// Reads once from the socket, as much as fits into `scratch`. The reader allocates memory only
+    /// for the bytes that have actually arrived.
     pub(crate) fn fill(
         &mut self,
         socket: &mut impl Read,
@@ -121,38 +121,37 @@ impl RequestReader {
         }
     }
 
-    /// How many bytes wait to be parsed, or for the rest of their request.
+    /// The number of buffered bytes, which are unparsed or belong to an incomplete request.
     pub(crate) fn buffered(&self) -> usize {
         self.input.len()
     }
 
-    /// How many bytes have arrived before those that wait.
+    /// The stream offset of the first buffered byte.
     pub(crate) fn position(&self) -> u64 {
         self.received_bytes - self.input.len() as u64
     }
 
-    /// Whether a request was begun and isn't complete.
+    /// Whether a request has been partly parsed.
     pub(crate) const fn is_in_request(&self) -> bool {
         self.remaining_args > 0
     }
 
-    /// Whether all that has arrived was returned as requests.
+    /// Whether all received bytes have been returned as requests.
     pub(crate) fn is_empty(&self) -> bool {
         self.input.is_empty() && !self.is_in_request()
     }
 
-    /// How many bytes fit into the memory of the input.
     #[cfg(test)]
     pub(super) fn capacity(&self) -> usize {
         self.input.capacity()
     }
 
-    /// About how much memory the input takes.
+    /// The reader's approximate memory usage.
     pub(crate) fn memory_bytes(&self) -> usize {
         self.input.memory_bytes() + self.arg_ranges.len() * size_of::<(usize, usize)>()
     }
 
-    /// Frees memory that earlier requests have left.
+    /// Frees the memory left over from earlier requests.
     pub(crate) fn compact(&mut self) {
         self.input.compact();
         if self.arg_ranges.is_empty() {
@@ -188,7 +187,7 @@ impl RequestReader {
             let Some(line) = self.find_line(too_long_error)? else { return Ok(None) };
             let text = &self.input[..line.end];
             if is_array {
-                // Redis ignores a request without words, and one with less than none.
+                // Redis ignores an array whose length is zero or negative.
                 let count = parse_length(&text[1..]).filter(|count| *count <= i32::MAX.into());
                 self.remaining_args = count.ok_or(ProtocolError::InvalidArrayLength)?;
                 self.skip(line.next_start);
@@ -235,7 +234,8 @@ impl RequestReader {
         Ok(true)
     }
 
-    /// Drops what has arrived of an argument that isn't kept. Returns whether that was all.
+    /// Drops the buffered part of an argument that is being discarded. Returns whether the argument
+    /// is complete.
     fn discard_argument(&mut self) -> bool {
         let count = self.bytes_to_discard.min(self.input.len());
         self.skip(count);
@@ -249,7 +249,7 @@ impl RequestReader {
         self.parsed_len = 0;
     }
 
-    /// Ends the present request, and returns it unless it has no words.
+    /// Completes the current request, and returns it unless it has no arguments.
     fn finish_request(&mut self) -> Option<Request> {
         if std::mem::take(&mut self.is_too_large) {
             return Some(Request::TooLarge);
@@ -280,20 +280,20 @@ impl RequestReader {
 }
 
 struct LineBounds {
-    /// Where its text ends.
+    /// The offset at which the line's text ends.
     end: usize,
-    /// Where the next line begins.
+    /// The offset at which the next line starts.
     next_start: usize,
 }
 
-/// Reads the decimal number of a length.
+/// Parses the decimal number in a length header.
 fn parse_length(digits: &[u8]) -> Option<i64> {
     let has_no_plus = !digits.starts_with(b"+");
     std::str::from_utf8(digits).ok().filter(|_| has_no_plus)?.parse().ok()
 }
 
-/// Whether a line that begins with this word is one of HTTP. A browser sends one of these lines
-/// before any that a web page can choose.
+/// Whether a line that starts with `word` belongs to an HTTP request. A browser sends one of these
+/// lines before any line that a web page can control.
 fn is_http(word: &[u8]) -> bool {
     word.eq_ignore_ascii_case(b"POST") || word.eq_ignore_ascii_case(b"Host:")
 }

@@ -1,4 +1,4 @@
-//! Requests as they arrive: whole, in pieces, wrong, or far too large.
+//! Tests of the request parser with complete, fragmented, malformed and oversized input.
 
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -42,7 +42,7 @@ fn parses_array_and_inline_requests() {
 #[test]
 fn empty_requests_are_ignored() {
     assert_eq!(parse_all(b"\r\n\n  \n*0\r\n*-1\r\nPING\r\n"), [command(&["PING"])]);
-    // However many there are.
+    // This holds for any number of empty requests.
     let blank_lines = [&b"\n".repeat(1 << 20)[..], b"PING\n"].concat();
     assert_eq!(parse_all(&blank_lines), [command(&["PING"])]);
 }
@@ -92,7 +92,7 @@ fn protocol_error_stops_parsing() {
 fn oversized_request_is_discarded_as_it_arrives() {
     let chunk = [b'x'; 1 << 16];
     let mut reader = RequestReader::default();
-    // The first argument would be kept by itself.
+    // The first argument alone is within the limit.
     let first_arg_len = MAX_REQUEST_BYTES - (1 << 16);
     assert_eq!(feed(&mut reader, format!("*4\r\n${first_arg_len}\r\n").as_bytes()), []);
     for _ in 0..first_arg_len / chunk.len() {
@@ -121,7 +121,7 @@ fn argument_count_is_limited() {
     assert_eq!(parse_all(&request(MAX_ARGS + 1)), [Request::TooLarge, command(&["PING"])]);
 }
 
-/// Searching or copying again what has arrived before would take hours.
+/// This test would take hours if the parser rescanned or recopied earlier input.
 #[test]
 fn parsing_cost_is_independent_of_fragmentation() {
     let value = b"v".repeat(MAX_REQUEST_BYTES - 100);
@@ -151,7 +151,7 @@ fn large_buffer_is_freed_when_few_bytes_remain() {
     assert!(reader.capacity() < 100, "{} bytes for one", reader.capacity());
 }
 
-/// Streams that are mostly requests, with mistakes in between.
+/// Byte streams that consist mostly of valid requests, with malformed input in between.
 fn arb_stream() -> impl Strategy<Value = Vec<u8>> {
     let parts = prop_oneof![
         8 => prop::collection::vec(prop::collection::vec(any::<u8>(), 0..9), 0..4).prop_map(encode_array),
@@ -178,9 +178,9 @@ fn arbitrary_input_parses_identically_for_any_fragmentation() {
         for length in lengths.iter().cycle() {
             let (chunk, tail) = rest.split_at(rest.len().min(*length));
             requests.extend(feed(&mut reader, chunk));
-            // What is kept is what has arrived, and never what a length announces.
+            // Memory usage depends on the bytes received, never on a declared length.
             prop_assert!(reader.capacity() <= 64 + 4 * bytes.len());
-            // The gate ends the connection.
+            // After a malformed request, the gate closes the connection.
             if tail.is_empty() || matches!(requests.last(), Some(Request::Malformed(_))) {
                 break;
             }

@@ -1,19 +1,20 @@
-//! One connection to the cluster. It carries one piece of [`WorkItem`] at a time: a batch of clients' commands,
-//! or a check of logins.
+//! One connection to the cluster. It carries one [`WorkItem`] at a time: a batch of client
+//! commands, or a batch of logins.
 //!
-//! The event loop passes work to [`Upstream::start_work`], and then reports what happens with `dialed`, `ready`
-//! and `handle_timeout`. Each of these four methods returns the work with its result once that has ended, and
-//! `None` until then. The client library's [`Dispatcher`] finds the leader, and retries each request.
+//! The event loop passes work to [`Upstream::start_work`], and then reports events with
+//! `on_dial_result`, `on_ready` and `handle_timeout`. Each of these four methods returns the work
+//! with its result once it has completed, and `None` until then. The client library's
+//! [`Dispatcher`] finds the leader, and retries each request.
 //!
-//! A batch of changes (commands that need a log entry) is sent with a session and a sequence number, so that
-//! it takes effect once despite retries. Other requests may have to prepare that, one after the other:
+//! A write batch is sent with a session and a sequence number, so that it takes effect only once
+//! despite retries. This may require a series of preparatory requests:
 //!
 //! | Work | Requests, by their [`RequestPurpose`] |
 //! |---|---|
-//! | reads, logins | `WorkItem` |
-//! | changes, while the connection's own session is usable | `WorkItem` |
-//! | changes otherwise | `ReadLogTime`, `OpenSession`, `WorkItem` |
-//! | a command of `RAFT.ONCE`, whose client chooses session and number | `ReadClientSession`, `WorkItem` |
+//! | reads, logins | `SendWork` |
+//! | writes, while the connection's own session is usable | `SendWork` |
+//! | writes otherwise | `ReadLogTime`, `OpenSession`, `SendWork` |
+//! | `RAFT.ONCE`, with the client's session and sequence number | `ReadClientSession`, `SendWork` |
 //!
 //! The encoding of a batch depends on the cluster's feature level. Until the gate knows that, `FindLeader` and
 //! `ReadLevel` precede these requests.
@@ -40,52 +41,53 @@ use crate::redis::gate::{Batch, BatchKind, WorkItem};
 /// The cluster does that after an hour, unless it was bootstrapped with another timeout.
 const MAX_SESSION_IDLE: Duration = Duration::from_secs(600);
 
-/// The shortest timeout of a request, even if its work has used up its time while it was queued.
+/// The minimum timeout of a request, even if its work used up its time in the queue.
 const MIN_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// The pause before a new cluster is asked for its feature level again.
+/// The delay before a new cluster is queried for its feature level again.
 const LEVEL_RETRY_DELAY: Duration = Duration::from_millis(5);
 
-/// Which work a connection carries. That never changes.
+/// The kind of work that a connection carries, which is fixed at its creation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum TrafficClass {
     /// Batches that need a log entry.
     Writes,
-    /// Batches that only read, and checks of logins.
+    /// Read-only batches and login batches.
     Reads,
 }
 
-/// A piece of work that has ended, with the cluster's reply or the reason why there is none.
+/// A completed work item, with the cluster's reply or an error.
 pub(crate) type CompletedWork = (WorkItem, Result<ReplyBody, ClientError>);
 
 /// A connection to the cluster, and the work that it carries.
 #[derive(Debug)]
 pub(crate) struct Upstream<T: Transport = Dialer> {
     pub(super) traffic: TrafficClass,
-    /// The connection's position in the pool. The result of a dial carries it, and so finds its way back.
+    /// The connection's index in the pool, by which a dial result is routed back to it.
     pool_index: usize,
-    /// Identifies the connection's socket in the events of mio.
+    /// Identifies the connection's socket in mio events.
     token: Token,
-    /// The configured timeout of a command, which error messages name. The work has a deadline of its own.
+    /// The configured command timeout, for error messages. Each work item has its own deadline.
     timeout: Duration,
     /// Owns the socket. It has one request while there is work, and none otherwise.
     pub(super) dispatcher: Dispatcher<T::Socket, RequestPurpose>,
-    /// When the latest work began. The pool goes by this when it reassigns or closes idle connections.
+    /// When the latest work started. The pool uses this to reassign or close idle connections.
     pub(super) last_used: Time,
     /// Counts the dials. A socket that an earlier dial delivers late is dropped.
     dial_attempt: u64,
-    /// Set by `begin`, and taken by `end_work`. `None` while the connection is idle.
+    /// Set by `start_work`, and taken by `finish_work`. `None` while the connection is idle.
     work: Option<WorkItem>,
-    /// How far `work` has come. Each `submit` sets it, and it has no meaning without work.
+    /// The progress of `work`. Set by each `submit`, and meaningless while the connection is idle.
     phase: WorkPhase,
-    /// A connection for reads never opens it.
+    /// Never opened on a read connection.
     session: UpstreamSession,
 }
 
-/// Which request of a piece of work the dispatcher has.
+/// Which request of a work item the dispatcher is handling.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum WorkPhase {
-    /// None until this time, because the leader is about to apply the cluster's first feature level.
+    /// No request until this time, because the leader is about to apply the cluster's first feature
+    /// level.
     AwaitingLevel { until: Time },
     /// A request that prepares the work. Nothing of the work itself was sent.
     Preparing,
@@ -96,7 +98,7 @@ enum WorkPhase {
 /// What a request is for. The dispatcher returns this tag with the outcome, and it decides the next step.
 #[derive(Debug)]
 pub(super) enum RequestPurpose {
-    /// A read that only the leader answers. The next request goes to the same node.
+    /// A read that only the leader serves. The next request goes to the same node.
     FindLeader,
     /// Reads that node's status, for the feature level.
     ReadLevel,
@@ -104,24 +106,25 @@ pub(super) enum RequestPurpose {
     ReadLogTime,
     /// Opens this session, which then becomes the connection's own.
     OpenSession(Session),
-    /// Reads what the cluster remembers of the session that a client has named in `RAFT.ONCE`.
+    /// Reads the state of the session that a client has named in `RAFT.ONCE`.
     ReadClientSession,
     /// Carries the work itself.
     SendWork,
 }
 
-/// The session in which a connection numbers its batches. It is replaced when it may have been evicted.
+/// The session in which a connection sequences its write batches. It is replaced when it may have
+/// been evicted.
 #[derive(Debug)]
 struct UpstreamSession {
     /// The random first part of the name, which sets it apart from other connections and gates.
     name_prefix: String,
-    /// The second part of the name. It rises with each replacement: if a name were reused, the cluster
-    /// could mistake a new batch for the retry of an old one with the same sequence number.
+    /// The second part of the name, incremented with each replacement. If a name were reused, the
+    /// cluster could mistake a new batch for the retry of an old one with the same sequence number.
     generation: u64,
     /// Gives each batch the session's next sequence number.
     sequencer: Sequencer,
-    /// When the session was opened, or last numbered a batch. `None` before the first opening, and after
-    /// the cluster has reported the session's end.
+    /// When the session was opened or last used for a batch. `None` before it is first opened, and
+    /// after the cluster has reported that it has ended.
     last_used: Option<Time>,
 }
 
@@ -144,7 +147,8 @@ impl UpstreamSession {
         self.last_used.is_some_and(|last_used| now.since(last_used) < MAX_SESSION_IDLE)
     }
 
-    /// Stops using the present session, which the cluster evicts by itself, and takes the next name.
+    /// Abandons the current session, which the cluster eventually evicts, and switches to the next
+    /// name.
     fn retire(&mut self) {
         self.sequencer.take_session();
         self.generation += 1;
@@ -178,7 +182,7 @@ impl<T: Transport> Upstream<T> {
         self.work.is_none()
     }
 
-    /// The batch that is under way.
+    /// The batch in flight.
     pub(super) const fn batch(&self) -> Option<&Batch> {
         if let Some(WorkItem::Batch(batch)) = &self.work { Some(batch) } else { None }
     }
@@ -203,14 +207,14 @@ impl<T: Transport> Upstream<T> {
         self.dispatcher.disconnect();
     }
 
-    /// The credentials and the name with which the gate closes the own session when it shuts down. `None`
-    /// if no session is open.
+    /// The credentials and name with which the gate closes this connection's session at shutdown.
+    /// `None` if no session is open.
     pub(crate) fn session_to_close(&self) -> Option<(ClientAuth, Vec<u8>)> {
         let is_open = self.session.last_used.is_some();
         is_open.then(|| (self.dispatcher.auth().clone(), self.session.name()))
     }
 
-    /// When [`Upstream::handle_timeout`] has something to do.
+    /// When [`Upstream::handle_timeout`] next needs to be called.
     pub(crate) fn deadline(&self) -> Option<Time> {
         match self.phase {
             WorkPhase::AwaitingLevel { until } => Some(until),
@@ -218,11 +222,12 @@ impl<T: Transport> Upstream<T> {
         }
     }
 
-    /// Lets `withdraw` remove commands from the batch under way, as long as that has certainly had no
-    /// effect. `withdraw` returns whether it has removed any.
+    /// Lets `withdraw` remove commands from the current batch, provided that the batch is known to
+    /// have had no effect. `withdraw` returns whether it removed any.
     ///
-    /// The event loop calls this before each step that may send the batch again. It withdraws the blocking
-    /// commands of clients that have left, so that a `BLPOP` doesn't pop an element for nobody.
+    /// The event loop calls this before each step that may resend the batch. It withdraws the
+    /// blocking commands of disconnected clients, so that a `BLPOP` doesn't pop an element for
+    /// nobody.
     pub(crate) fn revise_batch(&mut self, withdraw: impl FnOnce(&mut Batch) -> bool) {
         let Some(WorkItem::Batch(batch)) = &mut self.work else { return };
         let never_blocks = self.traffic == TrafficClass::Reads || batch.session_seq.is_some();
@@ -240,7 +245,8 @@ impl<T: Transport> Upstream<T> {
         }
     }
 
-    /// Begins a piece of work with its first request. Returns the work if it has failed at once.
+    /// Starts a work item by submitting its first request. Returns the work if it fails
+    /// immediately.
     pub(crate) fn start_work(
         &mut self,
         work: WorkItem,
@@ -252,7 +258,8 @@ impl<T: Transport> Upstream<T> {
         self.ensure_feature_level(io)
     }
 
-    /// Asks for the cluster's feature level if a batch needs it and has the time. Otherwise continues the work.
+    /// Queries the cluster's feature level if a batch needs it and hasn't timed out. Otherwise
+    /// continues the work.
     fn ensure_feature_level(&mut self, io: &IoContext<'_, T>) -> Option<CompletedWork> {
         let is_expired = self.work.as_ref().is_some_and(|work| work.deadline() <= io.now);
         if io.cluster.is_level_known() || self.batch().is_none() || is_expired {
@@ -277,14 +284,15 @@ impl<T: Transport> Upstream<T> {
         }
         if self.traffic == TrafficClass::Writes && !self.session.is_usable(io.now) {
             self.session.retire();
-            // This asks about a session that doesn't exist yet. Only the answer's log time is of interest.
+            // This queries a session that doesn't exist yet. Only the log time in the response
+            // matters.
             let request = Session::state_request(&self.session.name());
             return self.submit(request, RequestPurpose::ReadLogTime, io);
         }
         self.submit_work(io)
     }
 
-    /// Takes the result of a dial: a new socket, or an error.
+    /// Handles the result of a dial: a new socket, or an error.
     pub(crate) fn on_dial_result(
         &mut self,
         dial_result: DialResult<T::ConnectedSocket>,
@@ -315,7 +323,8 @@ impl<T: Transport> Upstream<T> {
         self.advance(io)
     }
 
-    /// Lets the dispatcher send or dial. If its request has ended, takes the next step of the work.
+    /// Lets the dispatcher send or dial. If its request has completed, takes the next step of the
+    /// work.
     fn advance(&mut self, io: &IoContext<'_, T>) -> Option<CompletedWork> {
         if let Some(dial) = self.dispatcher.send(io.now) {
             self.dial_attempt += 1;
@@ -326,7 +335,7 @@ impl<T: Transport> Upstream<T> {
             (RequestPurpose::FindLeader, Ok(_)) => {
                 self.submit(Ok(ClientRequest::status()), RequestPurpose::ReadLevel, io)
             }
-            // Nodes before version 0.3 don't know that read.
+            // Nodes before version 0.3 don't support that read.
             (RequestPurpose::FindLeader, Err(error)) if is_unsupported(&error) => {
                 self.submit(Ok(ClientRequest::status()), RequestPurpose::ReadLevel, io)
             }
@@ -365,7 +374,8 @@ impl<T: Transport> Upstream<T> {
         }
     }
 
-    /// Submits the work itself, unless it is a command of `RAFT.ONCE`. Changes need the own session open.
+    /// Submits the work itself, which must not be a `RAFT.ONCE` command. For writes, the
+    /// connection's session must be open.
     fn submit_work(&mut self, io: &IoContext<'_, T>) -> Option<CompletedWork> {
         let may_exceed_entry = io.cluster.has_level(LARGE_REDIS_BATCH_LEVEL);
         let request = match self.work.as_ref().expect("it has work") {
@@ -405,8 +415,9 @@ impl<T: Transport> Upstream<T> {
         self.advance(io)
     }
 
-    /// Returns the work with this result, and leaves the connection idle. But work that has failed only
-    /// because the own session has ended begins again in a new session, if that is safe.
+    /// Returns the work with this result, and leaves the connection idle. However, work that failed
+    /// only because the connection's session has ended is restarted in a new session, if that is
+    /// safe.
     fn finish_work(
         &mut self,
         result: Result<ReplyBody, ClientError>,
@@ -421,8 +432,9 @@ impl<T: Transport> Upstream<T> {
         {
             // The cluster has evicted the session, or was restored from an earlier backup.
             self.session.last_used = None;
-            // `tried` lists the attempts before the one with this answer. One of those may have taken effect
-            // while the session still existed, and a new session wouldn't recognise the repetition.
+            // The error lists the attempts before the one that got this response. Any of them may
+            // have taken effect while the session still existed, and a new session wouldn't detect
+            // the duplicate.
             let was_first_attempt = error.attempts().is_empty();
             let has_time = io.now < work.deadline();
             if was_first_attempt && has_time {
@@ -432,8 +444,9 @@ impl<T: Transport> Upstream<T> {
         Some((work, result))
     }
 
-    /// Builds the request for a command of `RAFT.ONCE`, with the session and the sequence number that its
-    /// client has chosen. `response` and `log_time` are the reply to [`RequestPurpose::ReadClientSession`].
+    /// Builds the request for a `RAFT.ONCE` command, with the session and sequence number that its
+    /// client has chosen. `response` and `log_time` come from the reply to
+    /// [`RequestPurpose::ReadClientSession`].
     fn build_once_request(
         &self,
         response: &[u8],
@@ -444,12 +457,13 @@ impl<T: Transport> Upstream<T> {
         else {
             panic!("{:?} has no number", self.work)
         };
-        // Without a state the session is unknown to the cluster. Then number 1 opens it, and others fail.
+        // No state means that the cluster doesn't know the session. Sequence number 1 then opens
+        // it, and any other fails.
         let state = match Response::decode(response) {
             Ok(Response::Session(state)) => state,
             _ => None,
         };
-        // `number_next` reads only the log time and the state. The other fields are placeholders.
+        // The sequencer reads only the log time and the state. The other fields are placeholders.
         let session_read =
             ReadResponse { read_index: Index::ZERO, log_time, heard_ago: None, answer: state };
         let mut sequencer = Sequencer::default();
@@ -458,8 +472,9 @@ impl<T: Transport> Upstream<T> {
         build_write_request(batch, &mut sequencer, may_exceed_entry)
     }
 
-    /// Turns the failure of a preparing request into that of the work. Even if the outcome of that request
-    /// is unknown, the work was never sent. So it counts as refused, and its clients may safely retry.
+    /// Converts the error of a preparatory request into the error of the work. Even if that
+    /// request's outcome is unknown, the work was never sent. So it counts as rejected, and its
+    /// clients may safely retry.
     fn reject_unsent_work(&self, error: ClientError) -> ClientError {
         match error {
             ClientError::Unknown(unknown) => {
@@ -471,8 +486,9 @@ impl<T: Transport> Upstream<T> {
     }
 }
 
-/// Builds the request for a batch of changes, with the next sequence number of `sequencer`. A direct batch
-/// is a transaction of the store. Any other has *calls*: Redis commands that the leader executes.
+/// Builds the request for a write batch, with the next sequence number from `sequencer`. A direct
+/// batch is a store transaction. Any other batch consists of *calls*: Redis commands that the
+/// leader executes.
 fn build_write_request(
     batch: &Batch,
     sequencer: &mut Sequencer,
@@ -498,8 +514,8 @@ fn encode_calls(batch: &Batch, may_exceed_entry: bool) -> Result<Vec<u8>, Client
     Err(ClientError::Refused(Box::new(RejectedError { reason, tried: Vec::new() })))
 }
 
-/// The failure of a direct batch whose transaction is invalid. Each step was checked when it was added, so
-/// the steps must be too many or too long together.
+/// The error for a direct batch whose transaction is invalid. Each step was validated when it was
+/// added, so the steps must be too numerous or too large in total.
 fn too_large_error(error: &DecodeError) -> ClientError {
     let text = format!("{error}; nothing was changed");
     let reason = RejectionReason::Node { code: RejectionCode::TooLarge, text };

@@ -1,4 +1,5 @@
-//! The real [`Transport`]. It opens each socket on a thread of its own, since looking up a name can block.
+//! The real [`Transport`]. It opens each socket on a separate thread, since name resolution can
+//! block.
 //!
 //! The thread puts its result into a channel and wakes the event loop, which calls [`Dialer::poll_result`].
 
@@ -29,7 +30,7 @@ impl Dialer {
         Dialer { waker: Arc::new(waker), sender, receiver }
     }
 
-    /// Takes a connection that is open, or that couldn't be opened.
+    /// Takes the result of a finished dial, if there is one.
     pub(crate) fn poll_result(&self) -> Option<DialResult<TcpStream>> {
         self.receiver.try_recv().ok()
     }
@@ -46,7 +47,7 @@ impl Transport for Dialer {
         let deadline = Instant::now() + timeout;
         let spawn_result = thread::Builder::new().name("connect".to_owned()).spawn(move || {
             let result = rules::dial(&address, deadline);
-            // Sending fails only if the event loop has ended, and then the socket isn't needed.
+            // Sending fails only if the event loop has exited, and then the socket isn't needed.
             let _ = sender.send(DialResult { upstream, attempt, result });
             let _ = waker.wake();
         });

@@ -1,9 +1,9 @@
 //! The *links*: one connection to the leader for each user whose clients block or subscribe.
 //!
-//! Over a link the gate sends *updates*, which register its blocked clients and subscriptions. The leader
-//! sends *notices*, which wake a client or deliver a message. This file only moves them: the [`Gate`] builds
-//! the updates and acts on the notices. The event loop calls [`LinkManager::read`] early in each turn, and
-//! [`LinkManager::write`] at its end.
+//! Over a link, the gate sends *updates*, which register its blocked clients and subscriptions. The
+//! leader sends *notifications*, which wake a client or deliver a message. This module only
+//! transports them: the [`Gate`] builds the updates and handles the notifications. The event loop
+//! calls [`LinkManager::read`] early in each iteration, and [`LinkManager::write`] at its end.
 //!
 //! ```text
 //!         clients need it               a leader accepts it
@@ -28,30 +28,32 @@ use super::dialer::Dialer;
 use super::transport::{DialResult, DispatcherFactory, IoContext, Transport};
 use crate::redis::gate::{Gate, UserId};
 
-/// A link's mio token is this plus its index in `LinkManager::links`, far above the tokens of clients. The dialer
-/// knows the link by the same number.
+/// A link's mio token is this value plus its index in `LinkManager::links`, far above the client
+/// tokens. The dialer identifies the link by the same number.
 pub(crate) const FIRST_LINK_TOKEN: usize = usize::MAX / 2;
 
-/// After this time without waiting or subscribed clients, a link is closed.
+/// A link is closed after this long without blocked or subscribed clients.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The least time between two searches for the leader.
+/// The minimum time between two searches for the leader.
 const SEARCH_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The leader may be silent for at least this long, whatever the election timeout is.
 const MIN_SILENCE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A leader that isn't silent has this long to answer an update. The answer may queue after many messages.
+/// How long a leader that isn't silent may take to acknowledge an update. The response may be
+/// queued behind many messages.
 const UPDATE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long notices are read from a link in one turn. The time is checked after each reply.
+/// The time budget for reading from one link per event loop iteration. It is checked after each
+/// reply.
 const READ_TIME_BUDGET: Duration = Duration::from_millis(2);
 
 /// The request id of every update. One id is enough, because only one update is in flight at a time.
 const UPDATE_ID: u64 = u64::MAX;
 
-/// The leader sends eight heartbeats within the silence that it allows. So after that silence divided by
-/// this, two heartbeats are missing.
+/// The leader sends eight heartbeats per `max_silence`, the period that it announces. So after
+/// `max_silence / PROBE_DELAY_DIVISOR`, two heartbeats have been missed.
 const PROBE_DELAY_DIVISOR: u32 = 4;
 
 /// The links of all users.
@@ -72,20 +74,20 @@ struct Link<T: Transport> {
     /// Finds the leader, and opens the link there. It then hands its connection over to [`LinkState::Open`].
     dispatcher: Dispatcher<T::Socket, ()>,
     state: LinkState<T>,
-    /// The value of `LinkManager::dial_attempts` at its latest dial. Sockets from earlier dials are dropped.
+    /// The value of `LinkManager::dial_attempts` at this link's latest dial. Sockets from earlier
+    /// dials are dropped.
     dial_attempt: u64,
-    /// When the next search may begin.
     next_search_at: Time,
-    /// When its user last had a blocked or subscribed client.
+    /// When the link's user last had a blocked or subscribed client.
     last_needed_at: Time,
-    /// Whether its socket may have something to read. An event of mio sets this, and so does a read that the
-    /// end of the turn has cut short, because no further event would follow.
+    /// Whether the socket may be readable. Set by a mio event, and also by a read that ran out of
+    /// its time budget, because no further event would follow.
     is_ready: bool,
 }
 
 #[derive(Debug)]
 enum LinkState<T: Transport> {
-    /// The link is new, or was lost. A search begins at `search_at` if clients need the link.
+    /// The link is new, or was lost. A search starts at `next_search_at` if clients need the link.
     Closed,
     /// The dispatcher carries the request that opens the link.
     Searching,
@@ -100,20 +102,20 @@ struct OpenLink<T: Transport> {
     last_received_at: Time,
     /// After this silence the link counts as lost.
     silence_timeout: Duration,
-    /// After this shorter silence the dispatcher's lookout asks the other nodes who leads.
+    /// After this shorter silence, the dispatcher probes the other nodes for a new leader.
     probe_delay: Duration,
-    /// When the lookout is consulted next. Each reply of the leader puts this off.
+    /// When to check for a new leader next. Each reply from the leader postpones this.
     next_probe_at: Time,
-    /// When the update in flight was sent; `None` if the last one is answered.
+    /// When the in-flight update was sent; `None` if the last update has been acknowledged.
     update_sent_at: Option<Time>,
 }
 
-/// Why the reading of a link has stopped.
+/// Why reading from a link has stopped.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum LinkReadOutcome {
     /// Nothing more has arrived.
     Drained,
-    /// The time of this turn is over.
+    /// The time budget for this iteration is used up.
     BudgetExhausted,
     /// The link can't be used any more.
     Lost,
@@ -134,14 +136,14 @@ impl<T: Transport> LinkManager<T> {
         LinkManager { links: Slab::new(), factory, handshake: handshake.clone(), dial_attempts: 0 }
     }
 
-    /// Notes that the socket with this token has become readable or writable.
+    /// Records that the socket with this token has become readable or writable.
     pub(crate) fn on_ready(&mut self, token: usize) {
         if let Some(link) = self.links.get_mut(token - FIRST_LINK_TOKEN) {
             link.is_ready = true;
         }
     }
 
-    /// Takes the result of a dial: a new socket, or an error.
+    /// Handles the result of a dial: a new socket, or an error.
     pub(crate) fn on_dial_result(
         &mut self,
         dial_result: DialResult<T::ConnectedSocket>,
@@ -155,10 +157,10 @@ impl<T: Transport> LinkManager<T> {
         }
     }
 
-    /// When [`LinkManager::read`] or [`LinkManager::write`] has something to do.
+    /// When [`LinkManager::read`] or [`LinkManager::write`] next needs to be called.
     pub(crate) fn deadline(&self, gate: &Gate) -> Option<Time> {
         let deadline = |link: &Link<T>| match &link.state {
-            // A time in the past makes the event loop go on at once.
+            // A time in the past makes the event loop continue immediately.
             _ if link.is_ready => Some(Time::ZERO),
             LinkState::Closed => gate.needs_link(link.user).then_some(link.next_search_at),
             LinkState::Searching => link.dispatcher.next_deadline(),
@@ -169,7 +171,7 @@ impl<T: Transport> LinkManager<T> {
         self.links.iter().filter_map(|(_, link)| deadline(link)).min()
     }
 
-    /// Gives the gate what the leader has sent, and notices if the leader is lost. Closes idle links.
+    /// Passes the leader's messages to the gate, detects a lost leader, and closes idle links.
     pub(crate) fn read(&mut self, gate: &mut Gate, now: Time) {
         gate.set_time(now);
         self.links.retain(|_, link| {
@@ -187,11 +189,12 @@ impl<T: Transport> LinkManager<T> {
         });
     }
 
-    /// Opens the links that are needed, and sends what the gate has for the leader.
+    /// Opens the links that are needed, and sends the gate's pending updates.
     pub(crate) fn write(&mut self, gate: &mut Gate, io: &IoContext<'_, T>) {
         self.add_missing_links(gate, io.now);
         for (index, link) in self.links.iter_mut() {
-            // The user's last client may have gone in this turn. The next `read` removes the link.
+            // The user's last client may have disconnected in this iteration. The next `read`
+            // removes the link.
             if !gate.has_user(link.user) {
                 continue;
             }
@@ -226,7 +229,8 @@ impl<T: Transport> LinkManager<T> {
 }
 
 impl<T: Transport> Link<T> {
-    /// Reads an open link, and closes it if its leader is lost. Otherwise lets the search go on.
+    /// Reads an open link, and closes it if its leader is lost. If the link isn't open, advances
+    /// the search.
     fn read(&mut self, gate: &mut Gate, now: Time) {
         let is_ready = std::mem::take(&mut self.is_ready);
         let LinkState::Open(link) = &mut self.state else {
@@ -248,7 +252,7 @@ impl<T: Transport> Link<T> {
                 .check_for_new_leader(&link.connection, now.since(link.last_received_at))
             {
                 Some(delay) => link.next_probe_at = now + delay,
-                // Another node leads.
+                // Another node is the leader.
                 None => return self.mark_lost(gate),
             }
         }
@@ -268,7 +272,7 @@ impl<T: Transport> Link<T> {
         }
     }
 
-    /// Begins to look for the leader, if the link is closed and needed.
+    /// Starts searching for the leader, if the link is closed and needed.
     fn start_search(&mut self, gate: &Gate, now: Time, timeout: Duration) {
         let is_due = matches!(self.state, LinkState::Closed) && self.next_search_at <= now;
         if is_due && gate.needs_link(self.user) {
@@ -279,8 +283,8 @@ impl<T: Transport> Link<T> {
         }
     }
 
-    /// Takes the outcome of the search, if it has ended. After a success the link is open, and otherwise
-    /// closed.
+    /// Handles the result of the search, if it has finished. The link is then open on success, and
+    /// closed otherwise.
     fn finish_search(&mut self, gate: &mut Gate, now: Time) {
         let Some(((), result)) = self.dispatcher.take_completed() else { return };
         self.state = LinkState::Closed;
@@ -289,7 +293,7 @@ impl<T: Transport> Link<T> {
                 self.state = LinkState::Open(Box::new(OpenLink::new(connection, &response, now)));
                 gate.on_link_opened(self.user);
             }
-            // The connection has ended right after the answer. The next search follows.
+            // The connection closed right after the response. Another search follows.
             (Ok(_), _) => {}
             (Err(error), _) => gate.on_link_failed(self.user, &error),
         }
@@ -303,7 +307,8 @@ impl<T: Transport> Link<T> {
 }
 
 impl<T: Transport> OpenLink<T> {
-    /// `response` is the leader's answer to the opening request: the milliseconds for which it may be silent.
+    /// `response` is the leader's response to the open request: the number of milliseconds for
+    /// which it may be silent.
     fn new(connection: Connection<T::Socket>, response: &[u8], now: Time) -> OpenLink<T> {
         let milliseconds = response.first_chunk().map_or(0, |bytes| u32::from_le_bytes(*bytes));
         let max_silence = Duration::from_millis(milliseconds.into());
@@ -322,15 +327,15 @@ impl<T: Transport> OpenLink<T> {
         now.since(self.last_received_at) >= self.silence_timeout
     }
 
-    /// Gives the gate the leader's notices and confirmations.
+    /// Passes the leader's notifications and acknowledgements to the gate.
     fn read(&mut self, user: UserId, gate: &mut Gate, now: Time) -> LinkReadOutcome {
         let mut reader = ReplyReader::until_blocked();
         let elapsed = T::start_stopwatch();
         loop {
             let reply = match reader.read(&mut self.connection) {
                 Ok(Some(reply)) => reply,
-                // The handshake no longer holds, for example because the gate's token has changed. The node
-                // still checks rights by the old token, so the link must connect again.
+                // The handshake is outdated, for example because the gate's token has changed. The
+                // node still checks permissions against the old token, so the link must reconnect.
                 Ok(None) if self.connection.is_outdated() => return LinkReadOutcome::Lost,
                 Ok(None) => return LinkReadOutcome::Drained,
                 Err(_) => return LinkReadOutcome::Lost,
@@ -349,7 +354,7 @@ impl<T: Transport> OpenLink<T> {
                     self.update_sent_at = None;
                     gate.on_update_acked(user);
                 }
-                // A refusal, for example because the node no longer leads.
+                // A rejection, for example because the node is no longer the leader.
                 _ => return LinkReadOutcome::Lost,
             }
             if elapsed() >= READ_TIME_BUDGET {

@@ -1,9 +1,9 @@
 //! The gate's connections to the cluster.
 //!
-//! An upstream connection carries one read or one batch of changes at a time, and follows the
-//! leader with the client library's dispatcher. Several work side by side, so that the next batch is in
-//! flight while the cluster syncs the one before. Each connection for changes has a session of its own:
-//! when a leader dies, the batch is sent again to the next one, and takes effect once.
+//! An upstream connection carries one read or write batch at a time, and follows the leader using
+//! the client library's dispatcher. Several connections work in parallel, so that the next batch is
+//! in flight while the cluster syncs the previous one. Each write connection has its own session:
+//! when a leader fails, the batch is resent to the next leader, and takes effect only once.
 //!
 //! Nodes grant permissions by connection, so each connection belongs to one user.
 //!

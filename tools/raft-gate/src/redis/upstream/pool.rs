@@ -1,17 +1,19 @@
 //! Decides which upstream connection carries which work.
 //!
-//! The pool has a fixed set of connections, which the event loop knows by their *number*, their index:
+//! The pool has a fixed set of connections, which the event loop identifies by index:
 //!
 //! ```text
-//! | own: changes | own: reads | shared: changes | shared: reads |
-//! 0                      OWN_UPSTREAMS                      UPSTREAMS
+//! | dedicated: writes | dedicated: reads | shared: writes | shared: reads |
+//! 0                             DEDICATED_UPSTREAMS                UPSTREAM_COUNT
 //! ```
 //!
-//! Nodes grant permissions by connection. The *own* connections have the gate's credentials, and serve the
-//! clients that haven't logged in. A *shared* one takes the credentials of whichever user needs it.
+//! Nodes grant permissions per connection. The *dedicated* connections use the gate's own
+//! credentials, and serve the clients that haven't logged in. A *shared* connection takes the
+//! credentials of whichever user needs it.
 //!
-//! In each turn the event loop calls [`UpstreamPool::next_work`] until that returns `None`, and begins each piece of
-//! work on its connection. It calls [`UpstreamPool::on_work_finished`] when a connection has finished.
+//! In each iteration, the event loop calls [`UpstreamPool::next_work`] until it returns `None`, and
+//! starts each work item on its connection. It calls [`UpstreamPool::on_work_finished`] when a
+//! connection has finished.
 
 use std::time::Duration;
 
@@ -25,24 +27,24 @@ use super::dialer::Dialer;
 use super::transport::{DispatcherFactory, Transport};
 use crate::redis::gate::{BatchKind, Gate, UserId, WorkItem};
 
-/// How many own connections carry batches of changes, and how many carry reads.
+/// The numbers of dedicated write and read connections.
 const DEDICATED_WRITERS: usize = 16;
 const DEDICATED_READERS: usize = 2;
 
-/// How many shared connections do so.
+/// The numbers of shared write and read connections.
 const SHARED_WRITERS: usize = 24;
 const SHARED_READERS: usize = 8;
 
-/// A batch with this many commands shows that clients send further ones all the time.
+/// A batch with this many commands indicates that clients are sending continuously.
 const BUSY_BATCH_COMMANDS: usize = 8;
 
-/// The most reads of one user that are under way at a time.
+/// The maximum number of in-flight reads per user.
 const MAX_READS_PER_USER: usize = DEDICATED_READERS;
 
 /// After this time without work, a shared connection closes its socket.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How many connections there are.
+/// The total number of connections.
 pub(crate) const UPSTREAM_COUNT: usize = DEDICATED_UPSTREAMS + SHARED_WRITERS + SHARED_READERS;
 const DEDICATED_UPSTREAMS: usize = DEDICATED_WRITERS + DEDICATED_READERS;
 
@@ -50,30 +52,32 @@ const DEDICATED_UPSTREAMS: usize = DEDICATED_WRITERS + DEDICATED_READERS;
 #[derive(Debug)]
 pub(crate) struct UpstreamPool<T: Transport = Dialer> {
     upstreams: Vec<Upstream<T>>,
-    /// The logged-in user whose work was begun last. The round robin continues after that user.
+    /// The logged-in user whose work was started last. The round robin continues after that user.
     last_served: UserId,
-    /// The node that has answered the last batch of changes; `None` if that batch has failed. If each
-    /// connection looked for the leader by itself, each would wait for a former one that is silent.
+    /// The node that responded to the last write batch; `None` if that batch failed. If each
+    /// connection searched for the leader independently, each would have to wait for an
+    /// unresponsive former leader.
     leader: Option<Endpoint>,
 }
 
-/// What the connections for changes, or those for reads, do for one user.
+/// One user's load on the write connections, or on the read connections.
 struct UserLoad {
-    /// The number of the connection that should begin the user's next work, if one is idle.
+    /// The index of the connection that should start the user's next work, if one is idle.
     idle_index: Option<usize>,
-    /// How many carry work of the user.
+    /// The number of connections that are carrying the user's work.
     busy_count: usize,
-    /// How many of those carry a transaction of the store.
+    /// The number of the user's store transactions in flight.
     direct_batches: usize,
-    /// How many carry changes that the leader executes.
+    /// The number of the user's leader-executed write batches in flight.
     executed_batches: usize,
     /// Whether more than half of the connections are busy, for any user.
     is_pool_busy: bool,
 }
 
 impl UserLoad {
-    /// How many batches of this kind count as under way. At a high load, one counts as too many: further small
-    /// batches would take the connections of other users, who would then have to log in again.
+    /// The number of batches of this kind that count as in flight. When the pool is busy, even one
+    /// counts as too many: further small batches would take over the connections of other users,
+    /// who would then have to log in again.
     fn in_flight(&self, kind: BatchKind) -> usize {
         let batches =
             if kind == BatchKind::Direct { self.direct_batches } else { self.executed_batches };
@@ -82,7 +86,8 @@ impl UserLoad {
 }
 
 impl UpstreamPool {
-    /// `auth` has the gate's own credentials. The mio tokens of the sockets count up from `first_token`.
+    /// `auth` holds the gate's own credentials. The mio tokens of the sockets count up from
+    /// `first_token`.
     pub(crate) fn new(
         options: &Options,
         handshake: &HandshakeOptions,
@@ -98,7 +103,8 @@ impl UpstreamPool {
 }
 
 impl<T: Transport> UpstreamPool<T> {
-    /// Like [`UpstreamPool::new`], for any transport. The greeting has the gate's own access.
+    /// Like [`UpstreamPool::new`], for any transport. `handshake` includes the gate's own
+    /// credentials.
     pub(crate) fn with_factory(
         mut factory: DispatcherFactory,
         handshake: &HandshakeOptions,
@@ -123,8 +129,8 @@ impl<T: Transport> UpstreamPool<T> {
         self.upstreams.iter()
     }
 
-    /// Whether exactly one batch of changes is under way, and has many commands. Further changes of its user
-    /// then wait a little anyway, so the event loop needn't wake up for each command that arrives.
+    /// Whether exactly one write batch is in flight, and it has many commands. Further writes of
+    /// its user then linger anyway, so the event loop needn't wake up for each arriving command.
     pub(crate) fn has_single_busy_batch(&self) -> bool {
         let writers =
             self.upstreams.iter().filter(|upstream| upstream.traffic == TrafficClass::Writes);
@@ -133,7 +139,7 @@ impl<T: Transport> UpstreamPool<T> {
         batch.command_count() >= BUSY_BATCH_COMMANDS && batches.next().is_none()
     }
 
-    /// The memory of the answers that have arrived in part.
+    /// The memory used by partly received responses.
     pub(crate) fn partial_bytes(&self) -> usize {
         self.upstreams.iter().map(|upstream| upstream.dispatcher.partial_bytes()).sum()
     }
@@ -142,8 +148,8 @@ impl<T: Transport> UpstreamPool<T> {
         &mut self.upstreams[index]
     }
 
-    /// Notes that this connection has ended its work. Only the leader answers changes, so a connection for
-    /// changes tells the pool who leads, or by a failure that this is no longer known.
+    /// Records that a connection has finished its work. Only the leader accepts writes, so a
+    /// successful write identifies the leader, and a failed one makes the leader unknown.
     pub(crate) fn on_work_finished(&mut self, index: usize, succeeded: bool) {
         let Upstream { traffic, dispatcher, .. } = &self.upstreams[index];
         let leader = succeeded.then(|| dispatcher.endpoint());
@@ -153,8 +159,8 @@ impl<T: Transport> UpstreamPool<T> {
         }
     }
 
-    /// Takes the next piece of work from the gate. Returns it with the number of the idle connection on which
-    /// the caller must begin it.
+    /// Takes the next work item from the gate. Returns it with the index of the idle connection on
+    /// which the caller must start it.
     pub(crate) fn next_work(&mut self, gate: &mut Gate) -> Option<(usize, WorkItem)> {
         let gate_work = self.next_work_for_user(UserId::GATE, gate);
         if gate_work.is_some() {
@@ -177,8 +183,9 @@ impl<T: Transport> UpstreamPool<T> {
             let load = self.user_load(traffic, user, &gate.users[user].auth);
             let Some(index) = load.idle_index else { continue };
             let work = match traffic {
-                // The gate holds a small batch back while another one of its kind is under way. So a few
-                // clients share an entry, while the full batches of many clients go out at once.
+                // The gate holds a small batch back while another one of its kind is in flight. So
+                // a few clients share a log entry, while the full batches of many clients are sent
+                // immediately.
                 TrafficClass::Writes => gate.poll_write(user, |kind| load.in_flight(kind)),
                 TrafficClass::Reads if load.busy_count < MAX_READS_PER_USER => gate.poll_read(user),
                 TrafficClass::Reads => None,
@@ -197,7 +204,8 @@ impl<T: Transport> UpstreamPool<T> {
         None
     }
 
-    /// What the connections for this traffic do for a user, whose credentials are `auth`.
+    /// Computes the load on the connections of this traffic class for a user whose credentials are
+    /// `auth`.
     fn user_load(&self, traffic: TrafficClass, user: UserId, auth: &ClientAuth) -> UserLoad {
         let is_gate = user == UserId::GATE;
         let indexes =

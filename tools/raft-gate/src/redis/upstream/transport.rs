@@ -1,6 +1,6 @@
-//! What the upstream connections and links need from outside: sockets, the time, randomness, and a *lookout*,
-//! which tells them of a new leader while their own is silent. The program gives them real ones, and the
-//! simulator its own.
+//! The I/O dependencies of upstream connections and links: sockets, time, randomness, and a *leader
+//! probe*, which finds a new leader while the current one is silent. The gate binary provides real
+//! implementations, and the simulator provides its own.
 
 use std::fmt::Debug;
 use std::io::{self, Read, Write};
@@ -23,63 +23,63 @@ use crate::cluster::ClusterInfo;
 pub(crate) trait Transport: Debug {
     /// A socket that has just been connected.
     type ConnectedSocket;
-    /// The same socket, once the event loop watches it. It never blocks.
+    /// The same socket, once it is registered with the event loop. It never blocks.
     type Socket: Read + Write + Debug;
-    /// What the event loop watches sockets with.
+    /// The event loop's socket registry.
     type Registry;
 
-    /// Begins to open a socket, and gives up after `timeout`. The event loop later gets the result as a
+    /// Starts opening a socket, and gives up after `timeout`. The event loop later receives a
     /// [`DialResult`] with the same `upstream` and `attempt`.
     fn dial(&self, upstream: usize, attempt: u64, address: Address, timeout: Duration);
 
-    /// Lets the event loop watch a new socket. Also returns the address that it is connected to.
+    /// Registers a new socket with the event loop. Also returns its peer address.
     fn register(
         registry: &Self::Registry,
         socket: Self::ConnectedSocket,
         token: Token,
     ) -> io::Result<(Self::Socket, IpAddr)>;
 
-    /// Returns a function that tells how long the thread has worked since this call.
+    /// Returns a function that reports the time elapsed since this call.
     fn start_stopwatch() -> impl Fn() -> Duration;
 }
 
 /// The result of [`Transport::dial`].
 #[derive(Debug)]
 pub(crate) struct DialResult<S> {
-    /// The number of the connection or link that has asked for the socket.
+    /// Identifies the connection or link that requested the socket.
     pub(crate) upstream: usize,
-    /// Which of its dials this was. It drops the result of any but the latest.
+    /// The number of the dial attempt. Results of all but the latest attempt are dropped.
     pub(crate) attempt: u64,
     pub(crate) result: io::Result<S>,
 }
 
-/// What an upstream connection needs from the event loop in one turn.
+/// What an upstream connection needs from the event loop in one iteration.
 pub(crate) struct IoContext<'a, T: Transport = Dialer> {
     pub(crate) registry: &'a T::Registry,
     pub(crate) dialer: &'a T,
-    /// Tells which feature level all nodes have.
+    /// Provides the feature level that all nodes support.
     pub(crate) cluster: &'a ClusterInfo,
     pub(crate) now: Time,
 }
 
-/// Makes the dispatchers of upstream connections and of links.
+/// Creates the dispatchers of upstream connections and links.
 #[derive(Debug)]
 pub(crate) struct DispatcherFactory {
     options: Options,
     rng: StdRng,
-    /// `None`: the client library's threads look out for a new leader.
+    /// If `None`, the client library's threads probe for a new leader.
     leader_probe: Option<Arc<dyn LeaderProbe>>,
 }
 
 impl DispatcherFactory {
     pub(super) fn new(options: &Options) -> DispatcherFactory {
-        // The greeting carries the cluster's name. If the options had it too, each new socket would log a
-        // warning when the nodes report another name.
+        // The handshake carries the cluster name. If the options had it too, each new socket would
+        // log a warning when the nodes report a different name.
         let options = Options { cluster: None, ..options.clone() };
         DispatcherFactory { options, rng: StdRng::from_seed(rand::random()), leader_probe: None }
     }
 
-    /// Makes dispatchers that depend only on this seed and this lookout.
+    /// Creates a deterministic factory, whose dispatchers depend only on `seed` and `leader_probe`.
     pub(crate) fn seeded(
         options: &Options,
         seed: u64,
@@ -93,7 +93,7 @@ impl DispatcherFactory {
         }
     }
 
-    /// How long a request may take.
+    /// The request timeout.
     pub(super) const fn timeout(&self) -> Duration {
         self.options.timeout
     }
@@ -102,7 +102,7 @@ impl DispatcherFactory {
         self.rng.random()
     }
 
-    /// Makes a dispatcher with a seed of its own.
+    /// Creates a dispatcher with its own seed.
     pub(super) fn create<S: Read + Write, Tag>(
         &mut self,
         handshake: HandshakeOptions,

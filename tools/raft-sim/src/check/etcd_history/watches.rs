@@ -1,8 +1,9 @@
-//! Checks the responses to the watches of etcd's clients, against the changes in a replay of the log.
+//! Checks the watch responses that etcd clients receive against the changes in a replay of the log.
 //!
-//! A watch's *position* is the first revision that it still needs. Each response moves it on, and must have
-//! exactly the changes between the old position and the new one. Clients resume at their position, so over all
-//! its streams and gates a watch sees every change once and in order, until it is told "compacted".
+//! A watch's *position* is the first revision that it still needs. Each response advances the
+//! position, and must contain exactly the changes between the old position and the new one. Clients
+//! resume at their position, so across all its streams and gates, a watch sees every change once
+//! and in order until it receives "compacted".
 
 use raft_commands::etcd::messages::{Event, EventType};
 use raft_gate::simulation::watch::{Filter, WatchCreateRequest, WatchResponse};
@@ -10,7 +11,8 @@ use raft_gate::simulation::watch::{Filter, WatchCreateRequest, WatchResponse};
 use super::{check_equal, event_revision, revision_and_key};
 use crate::check::etcd_model::is_in_range;
 
-/// A response with events, progress or "compacted".
+/// A watch response (events, a progress notification or "compacted"), and the watch that received
+/// it.
 #[derive(Clone, Debug)]
 pub(crate) struct WatchDelivery {
     /// The watch before the response. Its `start_revision` is the first revision that it still needs.
@@ -19,7 +21,8 @@ pub(crate) struct WatchDelivery {
 }
 
 impl WatchDelivery {
-    /// The revision after which the client resumes: that of the last event, or else that of the header.
+    /// Returns the revision after which the client resumes: the last event's, or the header's if
+    /// there are no events.
     pub(crate) fn last_revision(&self) -> i64 {
         match self.response.events.last() {
             Some(event) => event_revision(event),
@@ -33,7 +36,8 @@ impl WatchDelivery {
         let WatchCreateRequest { key, range_end, start_revision: from, .. } = &self.watch;
         let subject = format!("a watch of {key:?} to {range_end:?} that needs revision {from}");
         let compact_revision = self.response.compact_revision;
-        // A node may drop any revision, so "compacted" is right whenever the watch needs an earlier one.
+        // A node may drop any revision, so "compacted" is valid whenever the watch's position is
+        // before `compact_revision`.
         if compact_revision > *from {
             return Ok(());
         }
@@ -55,8 +59,8 @@ impl WatchDelivery {
         events.sort_by_key(revision_and_key);
         let mut expected = entries.iter().flatten().filter(|change| self.matches_watch(change));
         for event in events {
-            // A missing previous value is accepted here. The check of the gate's polls finds those that must
-            // not be missing.
+            // A missing previous value is accepted here. The check of the gate's polls detects
+            // previous values that are wrongly missing.
             let has_previous = self.watch.prev_kv && event.prev_kv.is_some();
             let change = expected
                 .next()
@@ -67,7 +71,8 @@ impl WatchDelivery {
         check_equal(&format!("{description}: the next event"), &None, &expected.next())
     }
 
-    /// Whether the watch must report this change: its key is watched, and no filter hides its type.
+    /// Whether the watch must report this change: the key is watched, and no filter excludes the
+    /// event type.
     fn matches_watch(&self, change: &Event) -> bool {
         let excluding_filter = match change.r#type() {
             EventType::Put => Filter::Noput,
@@ -90,7 +95,7 @@ mod tests {
         Event { kv: Some(kv), ..Event::default() }
     }
 
-    /// The verdict on a response to a watch that needs revision 2. Its key has changed at 1, 3 and 4.
+    /// Checks a response to a watch at position 2, whose key changed at revisions 1, 3 and 4.
     fn check_response(response: WatchResponse) -> Result<(), String> {
         let changes = [vec![], vec![put_event(1)], vec![], vec![put_event(3)], vec![put_event(4)]];
         let watch = WatchCreateRequest { key: "z".into(), start_revision: 2, ..Default::default() };

@@ -1,34 +1,36 @@
-//! Checks the messages that the clients of gates publish and receive on one pub/sub channel. Each message is a
-//! unique number, and they are numbered in the order in which they are drawn. The log has the published ones.
+//! Checks the messages that gate clients publish and receive on one pub/sub channel. Each message
+//! is a unique number, assigned in the order of generation. The log contains the published
+//! messages.
 //!
-//! - An acknowledged message is in the log once, and a refused one never.
-//! - A subscriber gets a contiguous run of the log's messages, in their order.
-//! - That run begins early enough: no message that was sent after the gate had confirmed the subscription comes
-//!   before it in the log.
+//! - An acknowledged message is in the log exactly once, and a rejected message never is.
+//! - A subscriber receives a contiguous run of the log's messages, in order.
+//! - That run starts early enough: no message that was sent after the gate confirmed the
+//!   subscription precedes it in the log.
 
 use std::collections::BTreeMap;
 
 use super::WriteStatus;
 
-/// A position in `PubSubHistory::subscriptions`. Subscriptions that have ended stay in that list.
+/// An index into `PubSubHistory::subscriptions`. Subscriptions that have ended stay in that list.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SubscriptionId(usize);
 
 #[derive(Debug, Default)]
 pub(super) struct PubSubHistory {
-    /// Each message that was sent, and what its publisher knows of the outcome.
+    /// Each message that was sent, and its outcome as known to the publisher.
     publications: BTreeMap<u64, WriteStatus>,
-    /// The message whose acknowledgement came last.
+    /// The most recently acknowledged message.
     last_acknowledged: Option<u64>,
     subscriptions: Vec<Subscription>,
 }
 
 #[derive(Debug)]
 struct Subscription {
-    /// Messages are numbered as they are sent. This one and all higher ones were sent after the gate had
-    /// confirmed the subscription, so the subscriber's run must not skip those that the log has.
+    /// The first message that was sent after the gate confirmed the subscription. Messages are
+    /// numbered as they are sent, so the subscriber must not skip this or any higher message that
+    /// is in the log.
     first_required: u64,
-    /// The messages that the subscriber got, in their order of arrival.
+    /// The messages that the subscriber received, in order of arrival.
     received: Vec<u64>,
 }
 
@@ -49,14 +51,16 @@ impl PubSubHistory {
         self.subscriptions[id.0].received.push(message);
     }
 
-    /// The last acknowledged message, if this subscriber must get it and hasn't yet. A world doesn't end while
-    /// one is missing. Earlier messages needn't be awaited, since [`PubSubHistory::check`] finds a gap before it.
+    /// Returns the last acknowledged message, if the subscriber must receive it and hasn't yet. A
+    /// simulation doesn't end while such a message is missing. There is no need to wait for earlier
+    /// messages, since [`PubSubHistory::check`] detects gaps.
     pub(super) fn missing_message(&self, id: SubscriptionId) -> Option<u64> {
         let Subscription { first_required, received } = &self.subscriptions[id.0];
         self.last_acknowledged.filter(|last| last >= first_required && !received.contains(last))
     }
 
-    /// Checks the rules at the top, when the world ends. `published` are the messages in the order of the log.
+    /// Checks the module's rules at the end of a simulation. `published` holds the messages in log
+    /// order.
     pub(super) fn check(&self, published: &[u64]) -> Result<(), String> {
         let mut positions = BTreeMap::new();
         for (position, message) in published.iter().enumerate() {
@@ -88,7 +92,8 @@ impl PubSubHistory {
 }
 
 impl Subscription {
-    /// Compares what the subscriber got with the log. Its first message is `published[start]`.
+    /// Compares the received messages with the log. The first received message is
+    /// `published[start]`.
     fn check(&self, published: &[u64], start: usize) -> Result<(), String> {
         let (skipped, expected_run) = published.split_at(start);
         if let Some(missed) = skipped.iter().find(|message| **message >= self.first_required) {

@@ -1,5 +1,5 @@
-//! Checks one Redis list that the clients of gates use as a queue of *jobs*, which are unique numbers. Each job
-//! that was pushed is popped once, or is still there when the world ends.
+//! Checks one Redis list that gate clients use as a queue of *jobs*, which are unique numbers. Each
+//! pushed job must be popped exactly once, or still be queued at the end of the simulation.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,13 +7,13 @@ use super::WriteStatus;
 
 #[derive(Debug, Default)]
 pub(super) struct QueueHistory {
-    /// Each job that a client has sent, and what that client knows of the outcome of its push.
+    /// Each job that a client sent, and the outcome of the push as known to that client.
     pushes: BTreeMap<u64, WriteStatus>,
-    /// The jobs that clients have got.
+    /// The jobs that clients have received.
     popped: BTreeSet<u64>,
-    /// How many pops may have taken a job that no client has got.
+    /// The number of pops that may have removed a job without any client receiving it.
     pub(super) unknown_pops: usize,
-    /// How many `BLPOP`s have no reply yet.
+    /// The number of outstanding `BLPOP`s.
     pub(super) blocked_pops: usize,
 }
 
@@ -22,15 +22,16 @@ impl QueueHistory {
         self.pushes.insert(job, status);
     }
 
-    /// Records that a client has got this job. Fails if one has got it before.
+    /// Records that a client received `job`. Fails if the job was already popped.
     pub(super) fn record_pop(&mut self, job: u64) -> Result<(), String> {
         let is_new = self.popped.insert(job);
         if is_new { Ok(()) } else { Err("that job was popped before".to_owned()) }
     }
 
-    /// Checks that no job was doubled, invented or lost. `remaining` are the jobs that the queue has in the end.
+    /// Checks that no job was duplicated, invented or lost. `remaining` holds the final contents of
+    /// the queue.
     pub(super) fn check(&self, remaining: &[u64]) -> Result<(), String> {
-        // These are the jobs that have certainly been in the queue.
+        // The jobs that are known to have been in the queue.
         let mut enqueued = self.popped.clone();
         for job in remaining {
             let is_new = enqueued.insert(*job);
@@ -47,7 +48,7 @@ impl QueueHistory {
             self.pushes.iter().filter(|(_, status)| **status == WriteStatus::Acknowledged);
         let lost: Vec<u64> =
             acknowledged.map(|(job, _)| *job).filter(|job| !enqueued.contains(job)).collect();
-        // Each pop of unknown outcome may have taken one job, and so excuses one loss.
+        // Each pop with an unknown outcome may have removed one job, and so accounts for one loss.
         if lost.len() > self.unknown_pops {
             let unknown_pops = self.unknown_pops;
             return Err(format!(

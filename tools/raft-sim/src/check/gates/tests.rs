@@ -1,4 +1,5 @@
-//! Each rule finds a history that breaks it, and lets the nearest correct one pass.
+//! Tests that each rule of the gate checker rejects a history that violates it, and accepts the
+//! closest correct history.
 
 use super::*;
 
@@ -7,7 +8,7 @@ const READ: GateOperation = GateOperation::Read(CounterKind::String);
 const PUSH: GateOperation = GateOperation::Push { queue: 0, job: 1 };
 const POP: GateOperation = GateOperation::Pop { queue: 0 };
 
-/// Runs operations one after the other, each on a connection of its own and for 10 ms.
+/// Runs the operations sequentially. Each uses its own connection and takes 10 ms.
 fn run(steps: &[(GateOperation, OperationResult)]) -> Result<GateHistory, String> {
     let mut history = GateHistory::default();
     for (operation, outcome) in steps {
@@ -91,7 +92,7 @@ fn blocking_pop_waits_for_full_timeout() {
 
 #[test]
 fn subscriber_receives_each_message_once_after_confirmation() {
-    // The subscription is confirmed between the messages 1 and 2.
+    // The subscription is confirmed between messages 1 and 2.
     let check = |received: &[u64], published: &[u64]| {
         let mut messages = PubSubHistory::default();
         (1..=4).for_each(|message| messages.record_publication(message, WriteStatus::Acknowledged));

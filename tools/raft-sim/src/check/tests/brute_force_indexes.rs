@@ -1,5 +1,5 @@
-//! Compares the check of the indexes with one that tries every entry for every change whose answer
-//! names none.
+//! Compares the index order check with a brute-force check, which tries every log index for every
+//! write whose response names no entry.
 
 use raft_model::LogId;
 use rand::rngs::StdRng;
@@ -13,7 +13,7 @@ use crate::check::model;
 use crate::check::values::{KeyId, KeyObservation};
 use crate::check::{CheckKind, Freshness, History};
 
-/// A change, however often it was sent.
+/// A write, with all its retries merged.
 struct MergedWrite {
     key: KeyId,
     op: WriteOp,
@@ -21,7 +21,8 @@ struct MergedWrite {
     ack: Option<(u64, Option<LogId>, WriteResult)>,
 }
 
-/// The changes that may have had an effect, or `None` if one number has two answers.
+/// Returns the writes that may have taken effect, or `None` if one sequence number has two
+/// different responses.
 fn merge_writes(history: &History) -> Option<Vec<MergedWrite>> {
     let mut writes: Vec<(Option<u32>, MergedWrite)> = Vec::new();
     for operation in &history.operations {
@@ -59,9 +60,8 @@ fn merge_writes(history: &History) -> Option<Vec<MergedWrite>> {
     Some(writes.into_iter().map(|(_, write)| write).collect())
 }
 
-/// Whether each change can be given an entry, or none if its outcome is unknown, so that a store
-/// that applies the entries in order gives the same answers, and everything called after a return
-/// comes after it.
+/// Whether each write can be assigned an entry (or none, if its outcome is unknown) such that
+/// applying the entries in order gives the same responses and respects real-time order.
 fn is_legal_by_brute_force(history: &History) -> bool {
     let Some(writes) = merge_writes(history) else { return false };
     let known_entry_id = |write: &MergedWrite| write.ack.and_then(|(_, entry_id, _)| entry_id);
@@ -138,7 +138,7 @@ fn is_valid_assignment(
     all_reads_match && respects_real_time(history, writes, assignment)
 }
 
-/// The state after each entry, or `None` if an answer differs.
+/// Returns the state after each entry, or `None` if a write's result differs from the recorded one.
 fn replay_writes(
     writes: &[MergedWrite],
     assignment: &[Option<u64>],
@@ -203,7 +203,7 @@ fn read_matches_state(history: &History, operation: &Operation, records: &Record
     is_complete && observations.iter().all(is_correct)
 }
 
-/// A moment at which something had an index.
+/// An operation with its log index.
 struct IndexedOperation {
     called_us: u64,
     returned_us: Option<u64>,
@@ -244,8 +244,8 @@ fn respects_real_time(
     })
 }
 
-/// Compares the results of this many histories, with at most this many calls, of which `unknown_percent`
-/// in a hundred have an unknown outcome.
+/// Compares both checks on `count` random histories of at most `max_calls` calls, in which
+/// `unknown_percent` percent of the writes have an unknown outcome.
 fn compare_with_brute_force(seed: u64, count: u32, max_calls: u64, unknown_percent: u64) {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut verdicts = [0; 2];
@@ -258,7 +258,7 @@ fn compare_with_brute_force(seed: u64, count: u32, max_calls: u64, unknown_perce
         let report = history.check();
         let calls = &history.operations;
         assert_eq!(report.is_legal(), is_legal, "{report}: {calls:#?}");
-        // Whatever real time or the sums show, the indexes show too.
+        // The index check also detects every violation that the real-time and sum checks detect.
         let redundant_checks = [CheckKind::RealTime, CheckKind::Sums];
         let is_detected =
             report.violations.iter().any(|violation| !redundant_checks.contains(&violation.check));

@@ -1,4 +1,4 @@
-//! Compares the search with one that tries every order.
+//! Compares the linearization search with a brute-force search that tries every order.
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -9,7 +9,7 @@ use crate::check::model::{self, KeyState};
 use crate::check::search::{SearchResult, Step, StepKind, find_linearization};
 use crate::check::values::InternedValue;
 
-/// Whether the steps in `remaining` are possible in any order, starting from `state`.
+/// Whether some order of the steps in `remaining` is valid, starting from `state`.
 fn has_valid_order(steps: &[Step], remaining: &[usize], state: KeyState) -> bool {
     if remaining.iter().all(|step_id| steps[*step_id].returned_us.is_none()) {
         return true;
@@ -55,8 +55,8 @@ fn random_write(rng: &mut StdRng) -> WriteOp {
     }
 }
 
-/// The steps of a correct store whose clients' calls overlap. Of a hundred answers, `stale_percent` belong
-/// to another state.
+/// Generates overlapping calls to a correct store, except that `stale_percent` percent of the
+/// responses are computed from a random past state.
 fn random_steps(rng: &mut StdRng, count: usize, stale_percent: u32) -> Vec<Step> {
     let mut states: Vec<KeyState> = vec![None];
     let mut steps = Vec::new();

@@ -1,11 +1,11 @@
-//! A short way to write a history.
+//! A builder for writing test histories concisely.
 
 use raft_model::{Index, LogId, LogTime, Term};
 use raft_state::kv::{CommandRejection, ExpectedState, Item, Operation, Response, SessionId};
 
 use crate::check::{CallId, CheckKind, Freshness, History, Request, SessionSeq};
 
-/// A history. The key is `k` unless the test names another.
+/// Builds a history call by call. The key is `k` unless the test names another.
 #[must_use]
 pub(super) struct HistoryBuilder(pub(super) History);
 
@@ -17,7 +17,7 @@ pub(super) fn item(value: &[u8], version: u64, index: u64) -> Item<'_> {
     Item { value, version, mod_index: Index(index) }
 }
 
-/// Swaps the value for `b`.
+/// Returns a compare-and-swap that sets `k` to `b`.
 pub(super) fn swap(expected: ExpectedState<'static>) -> Operation<'static> {
     Operation::CompareAndSwap { key: b"k", expected, value: b"b" }
 }
@@ -32,7 +32,7 @@ impl HistoryBuilder {
         self.start_call(called_us, Request::Write { operation, seq: None })
     }
 
-    /// A change with the number 1 of a session.
+    /// Starts a write with sequence number 1 in a session.
     pub(super) fn start_session_write(
         self,
         called_us: u64,
@@ -49,7 +49,7 @@ impl HistoryBuilder {
         CallId(self.0.len() as u32 - 1)
     }
 
-    /// The last call is done, by an entry of term 1.
+    /// Completes the last call with an entry in term 1.
     pub(super) fn finish_write(
         self,
         returned_us: u64,
@@ -105,7 +105,7 @@ impl HistoryBuilder {
         self.start_put(called_us, value).finish_write(returned_us, index, Response::Put { version })
     }
 
-    /// A put without an answer.
+    /// Starts a put. Its outcome is unknown unless the test completes it.
     pub(super) fn start_put(self, called_us: u64, value: &str) -> HistoryBuilder {
         self.start_write(called_us, Operation::Put { key: b"k", value: value.as_bytes() })
     }
@@ -147,7 +147,7 @@ impl HistoryBuilder {
         )
     }
 
-    /// A read without an answer.
+    /// Starts a read, without a response.
     pub(super) fn start_get(self, called_us: u64, freshness: Freshness) -> HistoryBuilder {
         self.start_call(called_us, Request::Get { keys: &[b"k"], freshness })
     }
@@ -168,7 +168,7 @@ impl HistoryBuilder {
         assert!(report.is_legal(), "{report}");
     }
 
-    /// Both the order of the indexes and real time alone show that the history is wrong.
+    /// Asserts that the index check and the real-time check each detect a violation.
     #[track_caller]
     pub(super) fn assert_violates_indexes_and_real_time(&self) {
         self.assert_violates(CheckKind::Indexes);

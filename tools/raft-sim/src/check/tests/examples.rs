@@ -1,4 +1,4 @@
-//! Histories written by hand.
+//! Tests the checker on short, fixed example histories.
 
 use raft_model::Index;
 use raft_state::kv::{ExpectedState, Operation, PageItem, PreviousState, Response, Scan};

@@ -1,4 +1,4 @@
-//! Small histories of a correct store, and the same with one wrong answer.
+//! Generates small random histories of a correct store, and corrupts them.
 
 use std::collections::BTreeMap;
 
@@ -13,13 +13,14 @@ use crate::check::model::{self, VersionedValue};
 use crate::check::values::{InternedValue, KeyId, KeyObservation, ObservedValue};
 use crate::check::{Freshness, History, Request, SessionSeq};
 
-/// The values of the keys, and the index that wrote each.
+/// The value of each key, and the index of the entry that wrote it.
 pub(super) type Records = BTreeMap<KeyId, (VersionedValue, u64)>;
 
 const KEYS: [&[u8]; 2] = [b"a", b"b"];
 const VALUES: [&[u8]; 5] = [b"x", b"y", b"zz", b"0", b"1"];
 
-/// A change with a number, which can be sent again: its operation, number and outcome.
+/// A write that was sent in a session and so can be retried: its operation, sequence number and
+/// outcome.
 type RetryableWrite = (Operation<'static>, u64, CallCompletion);
 
 struct HistoryGenerator {
@@ -32,8 +33,8 @@ struct HistoryGenerator {
     retryable_writes: Vec<RetryableWrite>,
 }
 
-/// The answers of a correct store to a few overlapping calls. Of a hundred changes, `unknown_percent` have
-/// an unknown outcome.
+/// Generates a history of up to `max_calls` overlapping calls to a correct store. `unknown_percent`
+/// percent of the writes have an unknown outcome.
 pub(super) fn legal_history(rng: &mut StdRng, max_calls: u64, unknown_percent: u64) -> History {
     let mut generator = HistoryGenerator {
         history: History::new(),
@@ -72,7 +73,7 @@ pub(super) fn legal_history(rng: &mut StdRng, max_calls: u64, unknown_percent: u
 }
 
 impl HistoryGenerator {
-    /// Skips entries that no client requested, and elections.
+    /// Randomly adds an entry that no client requested, possibly with a new term.
     fn maybe_skip_entry(&mut self, rng: &mut StdRng) {
         if rng.random_range(0..3) == 0 {
             self.states.push(self.states.last().unwrap().clone());
@@ -131,7 +132,7 @@ impl HistoryGenerator {
         call_id
     }
 
-    /// Sends a change with a number again. The store applies it if it hasn't yet.
+    /// Retries a write with the same sequence number. The store applies the write if it hasn't yet.
     fn add_retry(&mut self, rng: &mut StdRng, called_us: u64) -> usize {
         let position = rng.random_range(0..self.retryable_writes.len());
         let (operation, seq, cached) = self.retryable_writes[position].clone();
@@ -204,7 +205,7 @@ fn random_operation(rng: &mut StdRng, key: &'static [u8]) -> Operation<'static> 
     }
 }
 
-/// Changes one thing in a history.
+/// Changes one random detail of a history, which may make it illegal.
 pub(super) fn corrupt_history(rng: &mut StdRng, history: &mut History) {
     let call_id = rng.random_range(0..history.operations.len());
     let other = rng.random_range(0..history.operations.len());

@@ -1,4 +1,4 @@
-//! Long histories of a correct store, and the same with a bug.
+//! Tests the checker on long random histories of a store, with and without an injected bug.
 
 use std::collections::BTreeMap;
 
@@ -9,19 +9,18 @@ use rand::{RngExt, SeedableRng};
 
 use crate::check::{CheckReport, Freshness, History, Request};
 
-/// A bug in the store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum InjectedBug {
     None,
-    /// A read shows an old state.
+    /// A read returns an old state.
     StaleRead,
-    /// A write is acknowledged but not done.
+    /// A write is acknowledged but not applied.
     LostWrite,
-    /// An addition is done twice.
+    /// An increment is applied twice.
     DoubleIncrement,
-    /// A replaced value comes back.
+    /// An overwritten value reappears.
     ResurrectedValue,
-    /// An answer has a wrong version.
+    /// A response has the wrong version.
     WrongVersion,
 }
 
@@ -48,7 +47,7 @@ fn put_record(records: &mut Records, key: &str, value: String, mod_index: u64) -
     version
 }
 
-/// Restores the earlier value of a key, if it was replaced.
+/// Restores the earlier value of a key if it was overwritten, and returns whether it was.
 fn restore_old_value(records: &mut Records, old: &Records, key: &str) -> bool {
     match (records.get_mut(key), old.get(key)) {
         (Some(record), Some(old)) if record.mod_index != old.mod_index => {
@@ -66,19 +65,21 @@ fn write_response(key_id: u64, version: u64, value: i64) -> Response<'static> {
     }
 }
 
-/// The sum after adding 2 to a key.
+/// Returns the value of a key plus 2.
 fn incremented_value(records: &Records, key: &str) -> i64 {
     records.get(key).map_or(0, |record| record.value.parse().unwrap_or(0)) + 2
 }
 
-/// The history of `count` operations by eight clients on some keys. The bug appears once, in the
-/// middle. Keys with an odd number are counters.
+/// Generates and checks a history of `count` operations by eight clients on `key_count` keys. The
+/// bug triggers once, at the first opportunity in the second half. Keys with an odd id are
+/// counters.
 fn check_random_history(seed: u64, count: u64, key_count: u64, bug: InjectedBug) -> CheckReport {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut history = History::new();
     let mut records = Records::new();
     let mut old_records = Records::new();
-    // An addition that was done twice looks like another one with unknown outcome.
+    // An increment that is applied twice is indistinguishable from another increment with an
+    // unknown outcome.
     let allows_unknown_writes = bug != InjectedBug::DoubleIncrement;
     let mut bug = bug;
     for index in 1..=count {

@@ -1,4 +1,4 @@
-//! Histories that are known to be correct or wrong.
+//! Tests the checker on histories that are known to be legal or illegal.
 
 mod brute_force_indexes;
 mod brute_force_orders;

@@ -1,4 +1,4 @@
-//! Refused sums, whose answers name no entry.
+//! Tests histories with rejected increments, whose responses name no log entry.
 
 use raft_state::kv::{CommandRejection, ExpectedState, Operation, Response};
 
@@ -6,7 +6,7 @@ use super::builder::{HistoryBuilder, new_history};
 use crate::check::CheckKind;
 
 impl HistoryBuilder {
-    /// An increment that is refused because the value isn't a number.
+    /// Adds an increment that is rejected because the value isn't a number.
     fn rejected_increment(self, called_us: u64, returned_us: u64, key: &[u8]) -> HistoryBuilder {
         self.start_write(called_us, Operation::Increment { key, by: 1 })
             .reject(returned_us, Some(CommandRejection::NotANumber))

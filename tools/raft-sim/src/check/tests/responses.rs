@@ -1,10 +1,10 @@
-//! The answers of a correct store.
+//! Computes the responses of a correct store, for generating test histories.
 
 use crate::check::history::{WriteOp, WriteResult};
 use crate::check::model::{self, KeyState, VersionedValue};
 use crate::check::values::{InternedValue, KeyObservation, ObservedValue};
 
-/// What a read shows of a state that this index wrote.
+/// Returns what a read observes of `state`, which was written at `mod_index`.
 pub(super) fn expected_observation(state: KeyState, mod_index: u64) -> KeyObservation {
     state.map_or(KeyObservation::Absent, |VersionedValue { value, version }| {
         KeyObservation::Present {
@@ -18,7 +18,7 @@ pub(super) fn expected_observation(state: KeyState, mod_index: u64) -> KeyObserv
     })
 }
 
-/// The answer to a change after a state that this index wrote.
+/// Returns the result of applying `op` to `state`, which was written at `mod_index`.
 pub(super) fn expected_result(state: KeyState, op: WriteOp, mod_index: u64) -> WriteResult {
     let next = model::apply(state, op);
     let version = next.flatten().map_or(0, |versioned| versioned.version);

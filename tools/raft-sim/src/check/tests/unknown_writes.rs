@@ -1,4 +1,4 @@
-//! Changes with unknown outcome.
+//! Tests histories that contain writes with an unknown outcome ("unknown writes").
 
 use raft_state::kv::{ExpectedState, Operation, PreviousState, Response};
 

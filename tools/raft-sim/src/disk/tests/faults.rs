@@ -1,4 +1,4 @@
-//! Each fault does what its name says.
+//! Tests the effect of each disk fault.
 
 use std::io::ErrorKind;
 
@@ -13,7 +13,7 @@ fn no_faults() -> DiskFaults {
     DiskFaults { writeback_ppm: 0, ..DiskFaults::default() }
 }
 
-/// A disk with a durable file of two pages of ones.
+/// Creates a disk with a durable file `a` of two pages, filled with ones.
 fn disk_with_file(seed: u64) -> SimulatedDisk {
     let disk = new_disk(seed, no_faults());
     let file = disk.open(&path("a"), AccessMode::Create).unwrap();
@@ -30,7 +30,7 @@ fn first_byte(disk: &SimulatedDisk, access: AccessMode) -> u8 {
     byte[0]
 }
 
-/// The damaged sectors of each page of the file, as masks.
+/// Returns the mask of corrupt sectors for each page of the file.
 fn corrupt_sector_masks(disk: &SimulatedDisk) -> Vec<u8> {
     disk.lock_state().files[0].pages.iter().map(|page| page.corrupt).collect()
 }

@@ -1,4 +1,4 @@
-//! What a simulated disk guarantees to its users.
+//! Tests of the simulated disk's guarantees, and their shared helpers.
 
 mod faults;
 mod model;
@@ -26,7 +26,7 @@ fn path(name: &str) -> PathBuf {
     PathBuf::from("/d").join(name)
 }
 
-/// A disk with a durable directory.
+/// Creates a disk with the durable directory `/d`.
 fn new_disk(seed: u64, faults: DiskFaults) -> SimulatedDisk {
     let disk = SimulatedDisk::new(seed, faults);
     disk.create_directory(&PathBuf::from("/d")).unwrap();

@@ -1,5 +1,5 @@
-//! Random work, compared with a simple model: synced data survives, writes can be read back, and
-//! each crash has a permitted result.
+//! Compares the disk with a simple model under random workloads: synced data survives, writes can
+//! be read back, and each crash leaves an allowed state.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,11 +10,11 @@ use super::{DiskFaults, Random, SimulatedDisk, new_disk, path};
 const SECTOR_COUNT: usize = 20;
 const SECTOR_SIZE: usize = 512;
 
-/// One file of fixed length, each sector filled with one byte.
+/// A model of one fixed-length file in which each sector is filled with a single byte value.
 struct FileModel {
-    /// All values that were written, with their times, in order.
+    /// For each sector, the values that were written and their times, oldest first.
     versions: Vec<Vec<(u64, u8)>>,
-    /// For each sector: up to which version it was certainly synced.
+    /// For each sector, the index of the last version that is known to be synced.
     synced: Vec<usize>,
 }
 
@@ -23,10 +23,11 @@ impl FileModel {
         FileModel { versions: vec![vec![(0, 0)]; SECTOR_COUNT], synced: vec![0; SECTOR_COUNT] }
     }
 
-    /// What the sector may hold after a power cut: the synced version, or any later one.
+    /// Returns the values that a sector may hold after a power loss: the synced version, or any
+    /// later one.
     fn allowed_bytes(&self, sector: usize, now: u64) -> BTreeSet<u8> {
         let candidates = self.versions[sector][self.synced[sector]..].iter();
-        // A write in progress counts, because a part of it may have been done.
+        // A write in progress counts, because it may be partially complete.
         candidates.filter(|(started_at, _)| *started_at <= now).map(|(_, byte)| *byte).collect()
     }
 
@@ -88,7 +89,7 @@ fn power_loss_leaves_synced_or_later_data() {
             for sector in 0..SECTOR_COUNT {
                 let bytes = &contents[sector * SECTOR_SIZE..][..SECTOR_SIZE];
                 let allowed = model.allowed_bytes(sector, now);
-                // A store that was interrupted leaves a mix of two versions in the cache.
+                // An interrupted write leaves a mix of two versions in the cache.
                 assert!(
                     bytes.iter().all(|byte| allowed.contains(byte)),
                     "seed {seed}, sector {sector}: {:?}, lawful {allowed:?}",
@@ -142,7 +143,7 @@ fn process_crash_loses_only_incomplete_writes() {
     }
 }
 
-/// What each name means after a power cut, given by the first byte of its file.
+/// Maps each file name to the first byte of its file, which identifies the file.
 fn first_bytes_by_name(disk: &SimulatedDisk) -> BTreeMap<String, u8> {
     let files = disk.files().into_iter();
     files

@@ -1,5 +1,5 @@
-//! The product's storage on the simulated disk, through many crashes: whatever was reported as
-//! durable is there again.
+//! Runs the real storage layer on the simulated disk through many crashes, and checks that
+//! everything it reported as durable is recovered.
 
 use std::path::Path;
 

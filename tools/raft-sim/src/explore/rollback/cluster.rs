@@ -1,4 +1,5 @@
-//! Three cores with their real [`RollbackProtection`], joined as the node's server joins them. Writes are durable at once.
+//! Three Raft cores with the real [`RollbackProtection`], wired together as in the server. Writes
+//! become durable immediately.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -23,7 +24,7 @@ pub(super) struct ModelNode {
     pub(super) quarantined: Vec<StoredEntry>,
     start_count: u64,
     protection: Option<RollbackProtection>,
-    /// What it has seen each node acknowledge.
+    /// The progress that this node has seen each node acknowledge.
     progress: [KnownProgress; 3],
 }
 
@@ -43,9 +44,9 @@ struct Link {
 #[derive(Clone)]
 pub(super) struct ModelCluster {
     pub(super) nodes: [Rc<ModelNode>; 3],
-    /// The fingerprints of the nodes that haven't changed since they were computed.
+    /// The cached fingerprint of each node. It is cleared when the node changes.
     fingerprints: [Option<u128>; 3],
-    /// By sender and receiver.
+    /// The open connections, keyed by (sender, receiver).
     links: BTreeMap<(usize, usize), Link>,
 }
 
@@ -138,7 +139,7 @@ impl ModelCluster {
         (node.protection, node.progress) = Default::default();
         let id = node.host.local_member().id;
         for peer in NODES {
-            // Its port is closed.
+            // The peer notices that the crashed node's port is closed.
             if let Some(protection) = &mut self.node_mut(peer).protection {
                 protection.stop_awaiting(id);
                 self.run_iteration(peer, |_| ());
@@ -146,7 +147,7 @@ impl ModelCluster {
         }
     }
 
-    /// Runs one iteration of a node's event loop, with these inputs.
+    /// Runs one iteration of a node's event loop, after `feed_inputs` has supplied its inputs.
     pub(super) fn run_iteration(
         &mut self,
         node_index: usize,
@@ -176,7 +177,7 @@ impl ModelCluster {
         }
     }
 
-    /// The handshake in both directions, and the first states.
+    /// Performs the handshake in both directions and exchanges the initial peer states.
     pub(super) fn connect(&mut self, a: usize, b: usize) {
         let directions = [(a, b), (b, a)];
         if directions.map(|(from, to)| self.send_hello(from, to)) != [true; 2] {
@@ -212,7 +213,7 @@ impl ModelCluster {
         self.apply_verdict(verdict, from, to)
     }
 
-    /// Delivers what is in flight in one direction.
+    /// Delivers all frames in flight in one direction.
     pub(super) fn deliver(&mut self, from: usize, to: usize) {
         let (peer, start) = (self.nodes[from].host.local_member(), self.nodes[from].start_number());
         while let Some(link) =
@@ -237,7 +238,8 @@ impl ModelCluster {
         }
     }
 
-    /// Carries out the verdict of node `node_index` on `peer`. Returns whether it accepts that peer.
+    /// Applies the verdict of node `node_index` on `peer`. Returns whether the node accepts the
+    /// peer.
     fn apply_verdict(&mut self, verdict: PeerVerdict, peer: usize, node_index: usize) -> bool {
         match verdict {
             PeerVerdict::Accept => {}

@@ -1,8 +1,11 @@
-//! Explores what follows when node 3 returns on an old image, and only node 1 has an acknowledged write.
+//! Model-checks the rollback protocol. Node 3 (the *victim*) restarts from an old disk image, which
+//! leaves node 1 (the *witness*) with the only copy of an acknowledged write. Node 2 (the
+//! *absentee*) was down during that write.
 //!
-//! The log may fork here, which the other scopes rule out. Their steps are finer: here a step is a start, a crash, a
-//! handshake, a timeout, a proposal, or the arrival of all that is in flight from one node to another. While
-//! anything is in flight, it arrives in a fixed order, and only crashes come between.
+//! The log may fork here, which the other scopes rule out. Steps are also coarser than in those
+//! scopes: a step is a start, a crash, a handshake, a timeout, a proposal, or the delivery of all
+//! frames in flight from one node to another. In-flight frames are delivered in a fixed order, and
+//! only crashes can be interleaved with them.
 
 mod cluster;
 #[cfg(test)]
@@ -27,7 +30,7 @@ const VICTIM: usize = 2;
 
 const NODE_PAIRS: [(usize, usize); 3] = [(0, 1), (0, 2), (1, 2)];
 
-/// Each node gets this many chances to win an election, once nothing goes wrong any more.
+/// The number of chances that each node gets to win an election after the faults have stopped.
 const RECOVERY_ROUNDS: usize = 4;
 
 #[derive(Clone, Copy, Debug)]
@@ -45,12 +48,13 @@ enum Step {
 struct SearchState {
     cluster: ModelCluster,
     step_counts: [u8; LIMIT_KIND_COUNT],
-    /// Whether the witness has reached the victim before any election.
+    /// Whether the witness connected to the victim before any election.
     is_victim_warned: bool,
     path: Vec<Step>,
 }
 
-/// `terms` is the number of elections between the image and the write.
+/// Searches the scope breadth-first. `terms` is the number of elections between taking the image
+/// and the write.
 pub(super) fn search(
     scope: &Scope,
     terms: u8,
@@ -117,7 +121,7 @@ impl Step {
 }
 
 impl SearchState {
-    /// Only the witness runs. Also returns the acknowledged write.
+    /// Returns the initial state, in which only the witness is running, and the acknowledged write.
     fn after_rollback(terms: u8) -> (SearchState, StoredEntry) {
         let new_state = |cluster| SearchState {
             cluster,
@@ -143,7 +147,8 @@ impl SearchState {
         let write = state.committed_entries(WITNESS).last().expect("it has entries").clone();
         assert!(!write.payload.is_empty(), "the write is committed");
         if terms == 0 {
-            // The witness forgets what the victim has acknowledged, and knows only what is committed.
+            // After a restart, the witness no longer knows the victim's match index, only the
+            // commit index.
             state.apply_and_settle(&[Step::Crash(WITNESS), Step::Start(WITNESS)]);
         }
         (new_state(state.cluster), write)
@@ -224,7 +229,7 @@ impl SearchState {
         }
     }
 
-    /// Takes each step, and lets the network do all that it can after it.
+    /// Applies each step, and completes all possible handshakes and deliveries after each one.
     fn apply_and_settle(&mut self, steps: &[Step]) {
         for step in steps {
             self.apply(*step);
@@ -258,7 +263,7 @@ impl SearchState {
 
     /// # Panics
     ///
-    /// If the step from `before` has broken a guarantee.
+    /// Panics if the step from `before` to this state violated a safety guarantee.
     fn check_safety(&self, before: &SearchState, write: &StoredEntry) {
         let retains = |node_index: usize, entry| {
             self.log(node_index).contains(entry)
@@ -291,7 +296,8 @@ impl SearchState {
         }
     }
 
-    /// Once all nodes run and reach each other, all must serve, with the entries that a majority has committed.
+    /// Checks that once all nodes are running and connected, they all serve and hold the entries
+    /// that a majority committed.
     fn check_recovery(mut self, write: &StoredEntry) {
         let common_prefix = |&(a, b): &(usize, usize)| {
             let pairs = self.committed_entries(a).iter().zip(self.committed_entries(b));
@@ -307,7 +313,8 @@ impl SearchState {
             for node_index in
                 NODES.into_iter().filter(|node_index| before.cluster.is_isolated(*node_index))
             {
-                // An isolated node waits for its own side before it yields.
+                // An isolated node waits for its own side of the fork before it yields to the other
+                // side.
                 let host = &mut self.cluster.node_mut(node_index).host;
                 host.now = host.now + Duration::from_secs(10);
             }

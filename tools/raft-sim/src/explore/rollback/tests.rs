@@ -1,4 +1,4 @@
-//! Rules that the explored scopes don't reach.
+//! Tests for the rules of the rollback protocol that the explored scopes don't reach.
 
 use raft_model::{
     AppendEntries, DoubtReason, LogId, Message, MessageBody, Provenance, StartNumber, Term,
@@ -9,7 +9,7 @@ use raft_wire::PeerState;
 use super::*;
 use crate::script::{ScriptHost, bootstrapped_disk, member, test_config, voters};
 
-/// A new process on the disk of a node, outside the cluster.
+/// Starts a new process on a copy of a node's disk, outside the cluster.
 fn restart(state: &SearchState, node_index: usize) -> (ScriptHost, RollbackProtection) {
     let node = &state.cluster.nodes[node_index];
     start(

@@ -1,4 +1,4 @@
-//! A target that loses, delays and refuses.
+//! A simulated object store that can lose files, and delay or reject requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Cursor, ErrorKind, Read, Write};
@@ -10,7 +10,7 @@ use raft_model::Time;
 
 use super::process::SimProcess;
 
-/// A listing takes a request for so many names, and files come and go between those.
+/// The number of paths per list request. Files can be created or deleted between two pages.
 const LIST_PAGE_SIZE: usize = 24;
 
 #[derive(Default)]
@@ -18,7 +18,7 @@ pub(super) struct Bucket {
     pub(super) files: BTreeMap<String, Bytes>,
     pub(super) fault: Option<BucketFault>,
     pub(super) max_files: Option<usize>,
-    /// When it has last lost a file.
+    /// When the bucket last lost a file.
     pub(super) last_loss_at: Option<Time>,
 }
 
@@ -29,7 +29,8 @@ pub(super) enum BucketFault {
     /// Some requests fail, before or after they take effect.
     Flaky,
     Rejects(BucketOp),
-    /// It acknowledges merged files without storing them. That is no loss while their originals stay.
+    /// Uploads of merged files are acknowledged but not stored. No data is lost as long as the
+    /// original files remain.
     DropsMergedFiles,
 }
 
@@ -49,6 +50,7 @@ struct PendingUpload<'a> {
 }
 
 impl SimProcess {
+    /// Runs `apply` on the bucket, subject to simulated latency and the current fault.
     fn access_bucket<T>(
         &self,
         op: BucketOp,
@@ -72,7 +74,8 @@ impl SimProcess {
 }
 
 impl Bucket {
-    /// The files and folders directly within a folder, from after this path on.
+    /// Returns one page of the files and subdirectories directly in `directory` that sort after
+    /// `start_after`.
     fn list_page(&self, directory: &str, start_after: &str) -> BTreeSet<String> {
         let mut page = BTreeSet::new();
         let candidates = self.files.range(start_after.to_owned()..).map(|(path, _)| path);

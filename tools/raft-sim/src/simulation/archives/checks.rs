@@ -1,4 +1,5 @@
-//! Restores from the bucket, and compares the result with the states that the cluster has had.
+//! Restores from the bucket, and checks the result against the states that the cluster actually
+//! went through.
 
 use std::io::Read;
 use std::time::Duration;
@@ -13,24 +14,24 @@ use raft_model::Batch;
 use super::cluster::{ValidityPeriod, next_hash, wall_time};
 use super::process::SimProcess;
 
-/// For so long after a loss, health may still be green.
+/// How long after losing a file the archive may still be reported as healthy.
 const LOSS_DETECTION_TIME: Duration = Duration::from_secs(60);
 
-/// How exact a restore by time must be.
+/// The maximum error of a point-in-time restore.
 const TIME_TOLERANCE: Duration = Duration::from_millis(305);
 
-/// How far back the restores by time go.
+/// How far into the past point-in-time restores reach.
 const MAX_LOOKBACK_MS: u64 = 200_000;
 
 const RESTORE_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
 pub(super) struct RestoreChecker {
-    /// Times that were restored, each with its timeline.
+    /// The time and timeline of each successful point-in-time restore.
     restored_points: Vec<(WallTime, u32)>,
 }
 
-/// The state is a hash.
+/// A state machine whose state is a running hash of the applied entries.
 struct HashMachine(u128);
 
 struct NoopDecryptor;
@@ -50,7 +51,8 @@ impl RestoreChecker {
         }
     }
 
-    /// A restore by time gives the state of that time, or warns, or fails.
+    /// Checks that a point-in-time restore either yields the state at that time, warns of missing
+    /// entries, or fails.
     fn check_point_in_time(&mut self, process: &SimProcess) -> Result<(), String> {
         let lookback = Duration::from_millis(process.sim().rng.log_uniform(1000, MAX_LOOKBACK_MS));
         let time = wall_time(process.scheduler.now()).saturating_sub(lookback);
@@ -58,7 +60,7 @@ impl RestoreChecker {
             return Ok(());
         };
         let is_too_old = validity.until.is_some_and(|until| time.since(until) > TIME_TOLERANCE);
-        // The archive can't know of the writes that were rolled back before it had them.
+        // The archive can't contain writes that were rolled back before they were archived.
         let may_be_stale = outcome.may_lack_entries || process.sim().rollback_count > 0;
         if validity.from.since(time) > TIME_TOLERANCE || is_too_old && !may_be_stale {
             return Err(format!(
@@ -69,7 +71,8 @@ impl RestoreChecker {
         Ok(())
     }
 
-    /// What could be restored stays so for the kept time, unless the bucket loses files.
+    /// Checks that a point in time stays restorable for the retention period, unless the bucket
+    /// loses files.
     fn check_retention(&mut self, process: &SimProcess) -> Result<(), String> {
         let mut sim = process.sim();
         let cutoff = wall_time(process.scheduler.now()).saturating_sub(sim.retention_period);
@@ -82,7 +85,8 @@ impl RestoreChecker {
     }
 }
 
-/// While health is green, a restore gives a state that is no older than promised.
+/// Checks that, while the archive is reported as healthy, a restore yields a state no older than
+/// `max_age`.
 fn check_latest(process: &SimProcess) -> Result<(), String> {
     let started_at = process.scheduler.now();
     let was_healthy = process.sim().cluster.is_archive_healthy(started_at);
@@ -90,7 +94,7 @@ fn check_latest(process: &SimProcess) -> Result<(), String> {
     let mut sim = process.sim();
     let has_recent_loss =
         sim.bucket.last_loss_at.is_some_and(|at| started_at.since(at) < LOSS_DETECTION_TIME);
-    // A restore that takes longer than the kept time may find its files expired.
+    // If a restore takes longer than the retention period, the files that it needs may expire.
     let exceeded_retention = process.scheduler.now().since(started_at) >= sim.retention_period;
     if !was_healthy || has_recent_loss || exceeded_retention {
         return Ok(());
@@ -109,7 +113,7 @@ fn check_latest(process: &SimProcess) -> Result<(), String> {
     Ok(())
 }
 
-/// Restores again and again, slowly, while the archivers merge and delete.
+/// Restores repeatedly, with simulated latency, while the archivers merge and delete files.
 pub(super) fn run_concurrent_restores(process: SimProcess) {
     while process.wait(RESTORE_INTERVAL).is_ok() {
         if let Err(message) = check_latest(&process) {
@@ -118,7 +122,9 @@ pub(super) fn run_concurrent_restores(process: SimProcess) {
     }
 }
 
-/// Whatever health says, a restore never gives a state that the cluster didn't have.
+/// Runs a restore. The inner error is an ordinary restore failure. The outer error is a violation:
+/// whether or not the archive is healthy, a restore must never yield a state that the cluster never
+/// had.
 fn restore(
     process: &SimProcess,
     until: Option<WallTime>,

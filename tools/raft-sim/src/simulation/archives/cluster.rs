@@ -1,5 +1,5 @@
-//! A model of the cluster: one committed log, whose state is a hash of all its entries. Only the node's
-//! judgement of the archive is the real code.
+//! A model of the cluster for the archive simulation: a single committed log, whose state is a hash
+//! of all its entries. The only production code here is the node's health check of the archive.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,29 +15,30 @@ use raft_server::driver::ArchiveMonitor;
 use raft_state::kv::CheckpointReport;
 use raft_wire::{LogPage, LogRequest, RetainedSnapshot};
 
-/// Five minutes before a full hour, so that the archive soon has a second folder.
+/// The initial wall-clock time: five minutes before the hour, so that the archive soon gets a
+/// second hourly directory.
 const START_NANOS: u64 = 1_798_329_300_000_000_000;
 
-/// The most entries in one reply.
+/// The maximum number of entries in one response.
 const MAX_PAGE_ENTRIES: usize = 16;
 
-/// The log always keeps so many entries.
+/// Compaction always retains at least this many entries.
 const MIN_RETAINED_ENTRIES: u64 = 3;
 
 pub(super) struct ClusterModel {
-    /// The entry at each index, from 0 on.
+    /// All entries, by log index, starting at 0.
     log: Vec<ModelEntry>,
     compacted: Index,
     checkpoint: Index,
-    /// How many entries it keeps for the archiver.
+    /// The maximum number of entries that are retained for a lagging archiver.
     max_lag: u64,
-    /// When the leader began, and its log time then. `None` without a leader.
+    /// When the leader was elected, and the log time at that moment. `None` if there is no leader.
     leader_since: Option<(Time, LogTime)>,
-    /// Rises with each outage, which breaks all connections.
+    /// The number of outages so far. An outage breaks all connections.
     pub(super) outage_count: u64,
     pub(super) max_age: Duration,
     pub(super) archive_monitor: ArchiveMonitor,
-    /// By their hashes.
+    /// Every state that the cluster has had, keyed by state hash.
     pub(super) states: BTreeMap<u128, ValidityPeriod>,
 }
 
@@ -47,7 +48,7 @@ struct ModelEntry {
     hash: u128,
 }
 
-/// When the cluster had a state.
+/// The period during which a state was the cluster's current state.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ValidityPeriod {
     pub(super) from: WallTime,
@@ -96,7 +97,8 @@ impl ClusterModel {
         self.outage_count += 1;
     }
 
-    /// Puts an earlier copy of the stopped nodes back.
+    /// Drops the last `entry_count` entries, as if the stopped nodes had been restored from an
+    /// older copy.
     pub(super) fn roll_back(&mut self, entry_count: u64, now: Time) {
         self.close_validity_period(now);
         let last_index = Index(self.last_id().index.0.saturating_sub(entry_count).max(1));
@@ -106,7 +108,8 @@ impl ClusterModel {
         self.checkpoint = self.checkpoint.min(last_index);
     }
 
-    /// Log time continues from the last entry, and the nodes have forgotten the archiver.
+    /// Starts the cluster in a new term. Log time continues from the last entry, and the archiver's
+    /// last report is lost.
     pub(super) fn start(&mut self, now: Time) {
         self.archive_monitor = ArchiveMonitor::new(MaxArchiveAge::Limit(self.max_age));
         self.leader_since = Some((now, self.last_entry().header.time));
@@ -118,7 +121,8 @@ impl ClusterModel {
         self.append(self.last_id().term, EntryKind::COMMAND, command, now);
     }
 
-    /// Like a checkpoint, its entry repeats the clock offset.
+    /// Takes a snapshot and compacts the log. Like a real checkpoint, the snapshot's entry repeats
+    /// the clock offset.
     pub(super) fn take_snapshot(&mut self, now: Time) -> RetainedSnapshot {
         self.append(self.last_id().term, EntryKind::CLOCK, &self.encode_clock_offset(now), now);
         let last = self.last_id();

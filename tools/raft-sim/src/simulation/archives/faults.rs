@@ -1,5 +1,6 @@
-//! What happens to the bucket, the cluster and the archivers. Each of these runs as a process until it is
-//! killed, and then leaves no fault behind.
+//! The write workload, and the faults of the bucket, the cluster and the archivers. Each function
+//! is called in a loop by a simulated process, and leaves no fault active when that process is
+//! killed.
 
 use std::mem;
 use std::time::Duration;
@@ -10,7 +11,7 @@ use raft_archive::archiver::ArchiverConfig;
 use super::bucket::{BucketFault, BucketOp};
 use super::process::SimProcess;
 
-/// One round of a fault: a pause, the fault, and its end.
+/// Runs one cycle of a fault: waits, injects the fault, and clears it.
 pub(super) type FaultFn = fn(&SimProcess) -> Result<(), ArchiveError>;
 
 pub(super) const FAULTS: [FaultFn; 6] = [
@@ -43,7 +44,7 @@ impl SimProcess {
     }
 }
 
-/// Clients write in bursts, and the nodes take snapshots.
+/// Simulates a burst of client writes with occasional snapshots, followed by an idle period.
 pub(super) fn write_burst(process: &SimProcess) -> Result<(), ArchiveError> {
     let is_large = process.sim().rng.permille(10);
     let write_count = process.sim().rng.log_uniform(1, 30);
@@ -63,7 +64,6 @@ pub(super) fn write_burst(process: &SimProcess) -> Result<(), ArchiveError> {
     process.wait_random_secs(1, 40)
 }
 
-/// Runs an archiver for a while, and kills it.
 pub(super) fn run_and_kill_archiver(
     process: &SimProcess,
     config: ArchiverConfig,
@@ -97,7 +97,8 @@ fn lose_files(process: &SimProcess) -> Result<(), ArchiveError> {
     Ok(())
 }
 
-/// What is written meanwhile goes to the empty directory below the mount.
+/// Unmounts the storage for a while. In the meantime, writes go to the empty directory under the
+/// mount point.
 fn unmount_bucket(process: &SimProcess) -> Result<(), ArchiveError> {
     let mount = |files| {
         let mut sim = process.sim();
@@ -126,7 +127,8 @@ fn restart_cluster(process: &SimProcess) -> Result<(), ArchiveError> {
     inject_outage(process, 0)
 }
 
-/// The nodes are stopped for a copy, run for a while, and begin from the copy again, with the same term.
+/// Simulates stopping the nodes to copy their data, running them for a while, and restarting them
+/// from the copy, which reuses a term.
 fn roll_back_cluster(process: &SimProcess) -> Result<(), ArchiveError> {
     process.wait_random_secs(50, 300)?;
     let copied_index = process.sim().cluster.last_id().index;

@@ -1,5 +1,6 @@
-//! The fault `Archives`: the real archiver and the real restore, between a bucket that loses, delays and
-//! refuses, and a model of the cluster. Its times are minutes, which simulated nodes would make too slow.
+//! Simulates the continuous backup (the `Archives` fault). The real archiver and restore code run
+//! against a model of the cluster and a bucket that loses files and delays or rejects requests. A
+//! run covers minutes of simulated time, which would be too slow with fully simulated nodes.
 
 mod bucket;
 mod checks;
@@ -26,12 +27,14 @@ use super::{RunReport, Scenario, Violation};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
-/// The longest fault, the longest backoff, and some time to catch up.
+/// Covers the longest fault, the longest backoff, and some time to catch up.
 const MAX_RECOVERY_TIME: Duration = Duration::from_secs(700);
 
-/// In the end, health must stay green for so long, which is enough to find any loss.
+/// How long the archive must stay healthy at the end of a run. This is long enough to detect any
+/// lost file.
 const MIN_HEALTHY_TIME: Duration = Duration::from_secs(70);
 
+/// The state that all simulated processes share.
 struct ArchiveSimulation {
     scheduler: Scheduler,
     rng: Random,
@@ -42,7 +45,7 @@ struct ArchiveSimulation {
     violation: Option<Violation>,
     markers: BTreeMap<&'static str, u64>,
     trace: Trace,
-    /// `None` unless it is recorded.
+    /// The event log of the run. `None` unless the run is verbose.
     timeline: Option<Vec<String>>,
 }
 
@@ -61,7 +64,7 @@ pub(super) fn run(scenario: &Scenario, is_verbose: bool) -> RunReport {
     let enabled_faults = faults::FAULTS.into_iter().filter(|_| rng.permille(400));
     let mut faults: Vec<SimProcess> =
         enabled_faults.map(|fault| spawn_loop(&main, fault)).collect();
-    // The one that never crashes must mend the archive without the help of a restart.
+    // A stable archiver never crashes, so it must repair the archive without the help of a restart.
     let has_stable_archiver = rng.flip_coin();
     background.extend(has_stable_archiver.then(start_archiver));
     for _ in u64::from(has_stable_archiver)..rng.between(1, 2) {
@@ -92,6 +95,7 @@ fn random_config(rng: &mut Random) -> ArchiverConfig {
     }
 }
 
+/// Spawns a process that calls `body` repeatedly until the process is killed.
 fn spawn_loop(
     main: &SimProcess,
     body: impl Fn(&SimProcess) -> Result<(), ArchiveError> + Send + 'static,

@@ -1,4 +1,5 @@
-//! A process that uses the archive, and what it sees of the world.
+//! A simulated process that uses the archive. It implements the archiver's I/O traits on top of the
+//! simulated clock, bucket and cluster.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,18 +24,18 @@ pub(super) struct SimProcess {
     sim: Arc<Mutex<ArchiveSimulation>>,
     pub(super) scheduler: Scheduler,
     is_killed: Arc<AtomicBool>,
-    /// Whether it sees the bucket as it is, without delays and refusals.
+    /// Whether the process accesses the bucket directly, without latency or injected errors.
     pub(super) bypasses_faults: bool,
 }
 
-/// It breaks with an outage, unless the client reconnects in time.
+/// A connection to the leader. An outage breaks it, unless the client reconnects in time.
 struct SimConnection {
     process: SimProcess,
     outage_count: u64,
 }
 
 impl SimProcess {
-    /// The process of the faults and checks.
+    /// Creates the main process, which spawns all other processes and runs the checks.
     pub(super) fn new_main(sim: ArchiveSimulation) -> SimProcess {
         let scheduler = sim.scheduler.clone();
         SimProcess {
@@ -70,7 +71,7 @@ impl SimProcess {
         }
     }
 
-    /// From now on, all that it tries fails.
+    /// Marks the process as killed, so that all its further operations fail.
     pub(super) fn kill(&self) {
         self.is_killed.store(true, Ordering::Relaxed);
     }
@@ -83,6 +84,7 @@ impl SimProcess {
         ArchiveTarget::new("bucket", Arc::new(self.clone()), |count, job| (0..count).for_each(job))
     }
 
+    /// Sleeps in simulated time. Fails if the process has been killed.
     pub(super) fn wait(&self, duration: Duration) -> Result<(), ArchiveError> {
         self.scheduler.sleep(duration);
         if self.is_killed.load(Ordering::Relaxed) {

@@ -15,13 +15,14 @@ pub(super) struct Scheduler(Arc<Mutex<SchedulerState>>);
 #[derive(Default)]
 struct SchedulerState {
     now: Time,
-    /// By the time at which they wake, and the step in which they fell asleep.
+    /// The sleeping tasks, ordered by wake-up time and then by the step at which they went to
+    /// sleep.
     sleeping: BTreeMap<(Time, u64), Sender<()>>,
     steps: u64,
     threads: Vec<JoinHandle<()>>,
 }
 
-/// Wakes the next task when this one ends, even by a panic.
+/// Wakes the next task when the current task exits, even if it panics.
 struct ExitGuard(Scheduler);
 
 impl Scheduler {
@@ -46,7 +47,7 @@ impl Scheduler {
         self.state().threads.push(thread);
     }
 
-    /// Lets all other tasks run to their ends. Returns how many steps there were.
+    /// Runs all other tasks to completion. Returns the total number of scheduling steps.
     pub(super) fn join_all(&self) -> u64 {
         while !self.state().sleeping.is_empty() {
             self.sleep(Duration::from_secs(3600));

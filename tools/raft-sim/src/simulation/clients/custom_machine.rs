@@ -1,6 +1,7 @@
-//! The clients in a world of `simulate`, whose nodes run a program's *own* state machine instead of the store.
-//! They send the commands and queries that the program's `CustomWorkload` draws, and record the answers in it. When
-//! the world ends, `simulation/custom_machine.rs` compares these answers with a replay of the log.
+//! Client behavior under `simulate`, where the nodes run a custom state machine instead of the
+//! key-value store. Clients send the commands and queries that the application's `CustomWorkload`
+//! generates, and record the responses in it. At the end of the run, `world/custom_machine.rs`
+//! checks these responses against a replay of the log.
 
 use raft_client::{ClientError, ClientRequest, RejectionReason};
 use raft_model::Index;
@@ -10,8 +11,8 @@ use super::{CallPurpose, SimClient};
 use crate::simulation::custom_machine::{CustomWorkload, RecordedResponse, Request};
 
 impl SimClient {
-    /// Draws the next request. A client without a session first opens one. The returned purpose comes back to
-    /// [`SimClient::handle_custom_result`] with the result.
+    /// Returns the next request. A client without a session opens one first. The fields of the
+    /// returned purpose are later passed to [`SimClient::handle_custom_result`].
     pub(super) fn next_custom_request(
         &mut self,
         workload: &mut CustomWorkload,
@@ -27,7 +28,8 @@ impl SimClient {
                 Some(query),
             ),
         };
-        // Some client has already seen this entry, so a linearizable answer must not be older.
+        // Some client has already observed this index, so a linearizable response must not be
+        // older.
         let min_index = workload.responses.keys().next_back().copied().unwrap_or_default();
         (
             request.expect("the workload's request isn't too long"),
@@ -35,10 +37,11 @@ impl SimClient {
         )
     }
 
-    /// Takes the result of a request at the time `now`, in nanoseconds. `query` is `None` for a command.
+    /// Handles the result of a request. `now` is in nanoseconds, and `query` is `None` for a
+    /// command.
     ///
-    /// An invalid request, or an answer from before the entry `min_index`, is a finding: it goes to `self.finding`,
-    /// and the world ends with that text.
+    /// An invalid request, or a response older than `min_index`, is stored in `self.violation`,
+    /// which ends the run.
     pub(super) fn handle_custom_result(
         &mut self,
         now: u64,
@@ -65,7 +68,7 @@ impl SimClient {
                     Some(format!("the workload made an invalid {kind}: {}", rejection.reason));
                 return;
             }
-            // Any other failure leaves no answer to check.
+            // After any other error, there is no response to check.
             _ => return self.maybe_end_session(),
         };
         if index < min_index {

@@ -1,5 +1,6 @@
-//! A client that wants to lead, as Patroni does: it opens a lease, takes the leader key with it,
-//! and keeps the lease alive. Sometimes it gives up, is too slow, or starts again with another lease.
+//! A workload in which clients elect a leader among themselves, as Patroni does. A client opens a
+//! lease, acquires the leader key with it, and keeps the lease alive. Sometimes it resigns, renews
+//! too late, or restarts with a new lease.
 
 use std::time::Duration;
 
@@ -17,24 +18,24 @@ use crate::simulation::random::Random;
 use crate::simulation::recorder;
 use crate::simulation::scenario::Scenario;
 
-/// The leader key, and the first key after it.
+/// The leader key, and the exclusive end of the range that contains only that key.
 const LEADER_KEY: &[u8] = b"the leader";
 const LEADER_KEY_END: &[u8] = b"the leader\0";
 
-/// The shortest and the longest lease, in milliseconds.
+/// The bounds of a lease's TTL.
 const MIN_LEASE_MS: u64 = 1000;
 const MAX_LEASE_MS: u64 = 3000;
 
-/// What a client does to lead.
+/// One client's state in the election.
 #[derive(Debug)]
 pub(super) struct ElectionWorkload {
-    /// How many of a thousand calls are about that.
+    /// The share of the client's requests that belong to this workload.
     rate_permille: u64,
-    /// What it writes into the leader key.
+    /// The value that the client writes to the leader key.
     name: Vec<u8>,
     lease_count: u64,
     lease: Option<Lease>,
-    /// What comes next. After everything else, it looks what has become of it.
+    /// Every other kind of step is followed by `Inspect`, to find out what effect it had.
     next_step: ElectionStep,
     rng: Random,
 }
@@ -44,9 +45,10 @@ struct Lease {
     name: Vec<u8>,
     opened_at: LogTime,
     timeout: Duration,
-    /// It may still be closed at any time.
+    /// Whether the client has decided to close the lease, which may then happen at any time.
     is_closing: bool,
-    /// A request that takes the key with this lease may still take effect.
+    /// Whether an acquire request with this lease has an unknown outcome, and so may still take
+    /// effect.
     may_still_acquire: bool,
 }
 
@@ -56,11 +58,12 @@ enum ElectionStep {
     Inspect,
     /// Open the lease, or keep it alive.
     Renew,
-    /// Take the key, if nobody else has it. This entry has written it last; 0 if it is absent.
+    /// Acquire the key unless another client holds it. Contains the key's last seen `mod_index`, or
+    /// 0 if it was absent.
     Acquire(Index),
-    /// Delete the key, if nobody has written it after this entry.
+    /// Delete the key unless it was modified after this index.
     Delete(Index),
-    /// End the lease.
+    /// Close the lease.
     Close,
 }
 
@@ -80,12 +83,12 @@ impl ElectionWorkload {
         }
     }
 
-    /// The longest time for which it does nothing.
+    /// The longest time for which this workload may stall the client.
     pub(super) const fn max_stall(&self) -> Duration {
         Duration::from_millis(if self.rate_permille > 0 { 2 * MAX_LEASE_MS } else { 0 })
     }
 
-    /// Whether the client's next call is about the leader key.
+    /// Randomly decides whether the client's next request comes from this workload.
     pub(super) const fn should_run(&mut self) -> bool {
         self.rng.permille(self.rate_permille)
     }
@@ -120,7 +123,8 @@ impl ElectionWorkload {
         ClientRequest::inspection(&inspection, Consistency::Linearizable).expect("it is short")
     }
 
-    /// Takes the result of a call. Returns how long the client does nothing then.
+    /// Handles the result of a request. Returns how long the client should stall before its next
+    /// request.
     fn handle_result(
         &mut self,
         result: &Result<ReplyBody, ClientError>,
@@ -139,7 +143,8 @@ impl ElectionWorkload {
         Duration::ZERO
     }
 
-    /// Takes the answer to a look.
+    /// Records the inspected state of the key and the lease, and chooses the next step. Returns how
+    /// long to stall.
     fn handle_inspection(
         &mut self,
         log_time: LogTime,
@@ -169,7 +174,7 @@ impl ElectionWorkload {
         let owned_key = key.filter(|key| key.end == Expiry::WithSession(&lease.name));
         let can_acquire = key.is_none_or(|key| key.value == Some(&self.name[..]));
         lease.is_closing |= roll == 0;
-        // Like a server that starts again while its last lease is still open.
+        // Simulates a server that restarts while its previous lease is still open.
         let restarts = roll == 2 && !lease.is_closing && !lease.may_still_acquire;
         if let (Some(_), Some(leader)) = (owned_key, leader) {
             recorder::mark("world", "the leader key is held");
@@ -192,7 +197,7 @@ impl ElectionWorkload {
         if restarts {
             self.start_new_lease(log_time);
         }
-        // Now and then it is too slow to keep its lease.
+        // Occasionally stall for long enough to lose the lease.
         if self.rng.permille(100) {
             timeout * self.rng.between(1, 2) as u32
         } else {
@@ -201,7 +206,7 @@ impl ElectionWorkload {
     }
 
     fn start_new_lease(&mut self, log_time: LogTime) {
-        // The name of every second lease begins with that of the one before.
+        // Every second lease name has the previous name as a prefix.
         let name = format!(" {}{}", self.lease_count | 1, ["", "'"][self.lease_count as usize % 2]);
         let name = [&self.name[..], name.as_bytes()].concat();
         self.lease_count += 1;
@@ -217,8 +222,8 @@ impl ElectionWorkload {
     }
 }
 
-/// Patroni's transaction for a server with another lease: if the key has the server's name, it is put
-/// again; otherwise a nested transaction puts it if it is absent.
+/// Builds Patroni's transaction for acquiring the key with a new lease. If the key already holds
+/// the server's name, it is put again. Otherwise a nested transaction puts the key if it is absent.
 fn acquire_txn(name: &[u8], lease: &Lease) -> TransactionBuilder {
     let lease_open = lease_open_condition(lease);
     let has_own_name =
@@ -232,8 +237,8 @@ fn acquire_txn(name: &[u8], lease: &Lease) -> TransactionBuilder {
     builder
 }
 
-/// The same as `raft-gate` does it: the comparisons have held for what was read, and the key is put if no
-/// entry after this one has written or deleted it.
+/// Builds the equivalent transaction in the style of `raft-gate`: the comparisons were evaluated on
+/// an earlier read, and the key is put only if it hasn't been written or deleted since `mod_index`.
 fn acquire_if_unchanged_txn(name: &[u8], lease: &Lease, mod_index: Index) -> TransactionBuilder {
     let mut builder = TransactionBuilder::default();
     let operand = Comparand::ModIndex(mod_index);
@@ -251,7 +256,8 @@ fn lease_open_condition(lease: &Lease) -> Condition<'_> {
     Condition { key: &lease.name, sign: CompareOp::Equal, operand }
 }
 
-/// Deletes the key, by its name or as a range, if nobody has written it after this entry.
+/// Builds a transaction that deletes the key, by name or as a range, unless it was modified after
+/// `mod_index`.
 fn delete_txn(mod_index: Index, is_range: bool) -> TransactionBuilder {
     let mut builder = TransactionBuilder::default();
     let operand = Comparand::Range { to: LEADER_KEY_END, keys: 1, newest: mod_index };

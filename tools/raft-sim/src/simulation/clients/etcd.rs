@@ -1,13 +1,16 @@
-//! A *worker* (a simulated client) that sends the calls of etcd's API, as a gate does for Kubernetes. It
-//! compares and writes keys, some with a lease, lists them in pages and at earlier revisions, compacts, and
-//! polls for changes. It also makes *plain* writes, with the store's own API, to some of the same keys.
+//! The etcd workload. A *worker* (a simulated client) sends etcd API requests, as a gate does for
+//! Kubernetes. It compares and writes keys, some with a lease, lists them with pagination and at
+//! past revisions, compacts, and polls for changes. It also makes *native* writes, through the
+//! store's own API, to some of the same keys.
 //!
-//! The worker has one call in flight at a time. `worker.rs` gets it from [`SimClient::next_etcd_request`], and hands its
-//! answer to [`SimClient::handle_etcd_response`]. Both record what they see in [`EtcdHistory`], which all workers of etcd
-//! share, and which is compared with a replay of the log when the world ends. A revision is the index of an
-//! entry. Throughout this file, `latest` is the highest one that any of these workers has seen.
+//! The worker has one request in flight at a time. `worker.rs` gets it from
+//! [`SimClient::next_etcd_request`] and passes the response to [`SimClient::handle_etcd_response`].
+//! Both record their observations in [`EtcdHistory`], which all etcd workers share, and which is
+//! checked against a replay of the log at the end of the run. A revision is a log index. Throughout
+//! this file, `latest` is the highest revision that any etcd worker has seen.
 //!
-//! One worker of a world also runs a [`WatchGate`], and carries that gate's questions between its own calls.
+//! One worker per run also hosts a [`WatchGate`], and interleaves that gate's requests with its
+//! own.
 
 mod watch_client;
 mod watch_gate;
@@ -37,89 +40,93 @@ use crate::simulation::random::Random;
 use crate::simulation::recorder;
 use crate::simulation::scenario::Scenario;
 
-/// How many keys of each prefix etcd's calls write: "y0" to "y4" ([`MIXED_PREFIX`]), and "z0" to "z4" ([`ETCD_ONLY_PREFIX`]).
-/// Plain writes go to twice as many, but only with the prefix "y".
+/// The number of keys per prefix that etcd requests write: "y0" to "y4" ([`MIXED_PREFIX`]) and "z0"
+/// to "z4" ([`ETCD_ONLY_PREFIX`]). Native writes use twice as many keys, but only the prefix "y".
 const KEYS_PER_PREFIX: u64 = 5;
 
-/// The `key` and `range_end` of reads and polls: both prefixes, the prefix "y", the prefix "z" (twice, to
-/// draw it more often; "{" follows "z"), and a single key.
+/// The `key` and `range_end` of reads and polls: both prefixes, the prefix "y", the prefix "z"
+/// (listed twice to double its weight; "{" follows "z"), and a single key.
 const KEY_RANGES: [(&str, &str); 5] = [("y", "\0"), ("y", "z"), ("z", "{"), ("z", "{"), ("z1", "")];
 
-/// Each client numbers its values and leases in a block of its own, of this size.
+/// The size of each client's private range of value ids and lease ids.
 const IDS_PER_CLIENT: u64 = 1_000_000;
 
-/// A read, poll or compaction of the past goes back by fewer revisions than this.
+/// A historical read, poll or compaction goes back by fewer than this many revisions.
 const MAX_REVISIONS_BACK: u64 = 300;
 
-/// The bounds of the padding with which a hundred values fill the answer to a poll.
+/// The padding range for large values. About a hundred such values fill a poll response.
 const LARGE_PADDING_BYTES: (u64, u64) = (8 << 10, 12 << 10);
 
-/// The bounds of a lease's time to live, in milliseconds.
+/// The bounds of a lease's TTL.
 const MIN_LEASE_MS: u64 = 1000;
 const MAX_LEASE_MS: u64 = 2000;
 
-/// The kinds of calls that the worker makes for itself.
+/// The kinds of requests that the worker sends on its own behalf.
 #[derive(Clone, Copy)]
 enum RequestKind {
     NativeWrite,
-    /// The beginning or the end of a lease.
+    /// Grants or revokes a lease.
     Lease,
     Poll,
     Read(Consistency),
-    /// A transaction or a compaction. Only these calls get a number in the worker's session.
+    /// A transaction or a compaction. Only these requests get a sequence number in the worker's
+    /// session.
     SequencedWrite,
 }
 
-/// What the call in flight asks for, unless it is a numbered write.
+/// An in-flight operation other than a sequenced write.
 #[derive(Clone, Debug)]
 pub(super) enum EtcdOp {
     Read(Request),
     Poll(PollRequest),
-    /// A plain write, or the beginning or end of a lease. The replay of the log shows what it has done, so its
-    /// answer isn't recorded.
+    /// A native write, or a lease grant or revocation. The log replay shows its effect, so the
+    /// response isn't recorded.
     Native,
-    /// A question of the worker's gate. The gate recognises the answer by this number.
+    /// A request on behalf of the worker's gate, which matches the response by this id.
     GateRequest(u64),
 }
 
-/// The state that only a worker of etcd has.
+/// The etcd-specific state of a worker.
 #[derive(Debug)]
 pub(super) struct EtcdWorker {
     rng: Random,
-    /// How many of a thousand calls are plain writes.
+    /// The share of requests that are native writes.
     native_permille: u64,
-    /// How many of a thousand numbered writes are compactions.
+    /// The share of sequenced writes that are compactions.
     compaction_permille: u64,
-    /// The least and the most padding of a value.
+    /// The minimum and maximum padding of a value.
     padding_bytes: (u64, u64),
-    /// The number with which its last value begins. It makes each value unique in the world.
+    /// The id at the start of the most recent value. It makes each value unique within the run.
     last_value_id: u64,
-    /// Its last lease, which may have ended. A lease is a session, so its id includes when it was opened.
+    /// The most recent lease, which may no longer exist. A lease is a session, so its full id
+    /// includes its opening time.
     lease_id: i64,
     lease_opened_at: LogTime,
     /// The log time of the last read. The next lease is opened at that time.
     log_time: LogTime,
-    /// The last key that a read has returned, and its `mod_revision` there. Conditional updates compare these.
+    /// The last key that a read returned, and its `mod_revision` at the time. Conditional updates
+    /// compare against these.
     last_read_key: Bytes,
     last_read_mod_revision: i64,
-    /// A key that a plain write has given a time to live. While this is set, the next numbered write is brought
-    /// forward, and takes it: that write puts the key, and so races with its expiry.
+    /// A key to which a native write gave a TTL. While this is set, the next etcd request is a
+    /// sequenced write that puts the key, and so races with its expiry.
     expiring_key: Option<Bytes>,
-    /// The request for the next page, if the last read has left keys out. The next read takes it.
+    /// The request for the next page, if the last read was truncated. The next read sends it.
     next_page: Option<RangeRequest>,
-    /// The revision at which a poll continues the last one.
+    /// The revision at which to resume polling.
     next_poll_from: u64,
-    /// The gate whose questions this worker carries, if any.
+    /// The gate whose requests this worker forwards, if any.
     gate: Option<WatchGate>,
 }
 
 impl EtcdWorker {
     pub(super) fn new(scenario: &Scenario, index: usize) -> EtcdWorker {
-        // All clients of a world draw the same rates from this stream.
+        // This stream doesn't depend on `index`, so all clients of a run get the same rates.
         let mut shared_rng = Random::stream(scenario.seed, "calls of etcd");
         let first_id = (index as u64 + 1) * IDS_PER_CLIENT;
-        // In some worlds the nodes keep more changes than one poll returns. To fill that history, values are
-        // large. Without compactions the journal serves such a poll, and after one the recent entries do.
+        // In some runs, the nodes retain more changes than one poll can return, and large values
+        // fill that history. Without compactions, such a poll is served from the change journal.
+        // After a compaction, it is served from the recent log entries.
         let has_long_history = scenario.has_long_history();
         let never_compacts = has_long_history && shared_rng.flip_coin();
         EtcdWorker {
@@ -141,8 +148,9 @@ impl EtcdWorker {
     }
 
     fn choose_request_kind(&mut self, revisions: &EtcdHistory) -> RequestKind {
-        // Plain writes begin after etcd's first write has succeeded. Until then the cluster may be at a
-        // feature level at which a key lacks its creation index, which the model expects.
+        // Native writes start only after the first etcd write has succeeded. Until then, the
+        // cluster may be at a feature level at which keys have no creation index, which the model
+        // requires.
         let allows_native = revisions.last_write_index > Index::ZERO;
         let is_native = allows_native && self.rng.permille(self.native_permille);
         let etcd_kind = if self.expiring_key.is_some() {
@@ -176,12 +184,13 @@ impl EtcdWorker {
         KeySpan { key: key.into(), range_end: range_end.into() }
     }
 
-    /// A revision up to `latest`, usually a recent one.
+    /// Returns a revision up to `latest`, biased towards recent ones.
     fn random_revision(&mut self, latest: Index) -> u64 {
         (latest.0 + 1).saturating_sub(self.rng.log_uniform(1, MAX_REVISIONS_BACK)).max(1)
     }
 
-    /// Draws a read of a span. In etcd's API, revision 0 means the present, and limit 0 means all keys.
+    /// Generates a range read. In the etcd API, revision 0 means the current revision, and limit 0
+    /// means no limit.
     fn random_range_request(&mut self, latest: Index) -> RangeRequest {
         let KeySpan { key, range_end } = self.random_key_range();
         let is_historical = latest > Index::ZERO && self.rng.permille(700);
@@ -204,7 +213,7 @@ impl EtcdWorker {
         RequestOp { request_delete_range: Some(delete), ..RequestOp::default() }
     }
 
-    /// Draws a transaction or a compaction.
+    /// Generates a transaction or a compaction.
     fn random_write(&mut self, latest: Index) -> Request {
         if let Some(key) = self.expiring_key.take() {
             return Request::from_operation(self.put_op(key));
@@ -218,14 +227,15 @@ impl EtcdWorker {
         }
         let key = self.random_key();
         let mut txn = TxnRequest::default();
-        // No operation comes before a put. The put fails if its lease has ended, and the model undoes nothing then.
+        // A put always comes first, because it fails if its lease is gone, and the model can't roll
+        // back earlier operations.
         txn.success = match self.rng.below(100) {
             0..40 => vec![self.put_op(key)],
             40..50 => vec![self.delete_op(key, Bytes::new())],
             50..55 => vec![self.delete_op(key, "z3".into())],
             55..70 => vec![self.put_op("z2".into()), self.delete_op("y2".into(), "y4".into())],
             70..80 => vec![self.put_op(key), range_op(self.random_range_request(latest))],
-            // An update as Kubernetes makes it: put if the key is unchanged, and else read it.
+            // A Kubernetes-style update: put the key if it is unchanged, and otherwise read it.
             _ => {
                 let key = self.last_read_key.clone();
                 let mod_revision = self.last_read_mod_revision;
@@ -240,7 +250,7 @@ impl EtcdWorker {
         Request { txn: Some(txn), ..Request::default() }
     }
 
-    /// Draws a write of the store's own API, to keys that etcd's calls also write.
+    /// Generates a write through the store's native API, to keys that etcd requests also write.
     fn random_native_write(&mut self) -> ClientRequest {
         let key = format!("{MIXED_PREFIX}{}", self.rng.below(2 * KEYS_PER_PREFIX));
         let key = key.as_bytes();
@@ -259,7 +269,8 @@ impl EtcdWorker {
         ClientRequest::command(&Command::Change { session: None, operation }).expect("it is short")
     }
 
-    /// Draws a call that revokes the worker's lease, or one that opens another and leaves the old one to expire.
+    /// Generates a request that either revokes the worker's lease, or grants a new lease and lets
+    /// the old one expire.
     fn random_lease_request(&mut self) -> ClientRequest {
         let should_revoke = self.rng.permille(300);
         if !should_revoke {
@@ -277,10 +288,11 @@ impl EtcdWorker {
         ClientRequest::command(&command).expect("it is short")
     }
 
-    /// Draws a poll. Most continue where the last one has ended, and some go back to an earlier revision.
+    /// Generates a poll. Most polls resume where the previous one stopped, and some go back to an
+    /// earlier revision.
     fn random_poll(&mut self, latest: Index) -> PollRequest {
         let from = match self.rng.below(10) {
-            // A poll from 0 begins at the earliest entry whose changes the node knows.
+            // A poll from 0 starts at the earliest entry whose changes the node still has.
             0 => 0,
             1..4 => self.random_revision(latest),
             _ => self.next_poll_from,
@@ -294,8 +306,8 @@ impl EtcdWorker {
         }
     }
 
-    /// Takes the answer to a read as of entry `index`, and plans the next page and the next comparison.
-    /// `last_write_index` is the entry of the last acknowledged write.
+    /// Handles the response to a read that was served at `index`, and prepares the next page and
+    /// the next conditional update. `last_write_index` is the index of the last acknowledged write.
     fn handle_read(
         &mut self,
         request: &Request,
@@ -323,7 +335,8 @@ impl EtcdWorker {
         let Some(last_kv) = range_response.kvs.last() else { return };
         self.last_read_key = last_kv.key.clone();
         self.last_read_mod_revision = last_kv.mod_revision;
-        // The next page begins just after the last key, and is read at the same revision as this one.
+        // The next page starts just after the last key, and is read at the same revision as this
+        // page.
         self.next_page = range_response.more.then(|| RangeRequest {
             key: [&last_kv.key[..], &[0]].concat().into(),
             revision: if range_request.revision == 0 {
@@ -335,13 +348,14 @@ impl EtcdWorker {
         });
     }
 
-    /// Takes the answer to a poll, notes where the next one continues, and marks the rare cases that it shows.
+    /// Handles a poll response: records where to resume, and sets coverage markers for rare cases.
     fn handle_changes(&mut self, changes: &PollResponse) {
         let applied = changes.header.as_ref().map_or(0, |header| header.revision.cast_unsigned());
         if changes.compact_revision == 0 && changes.through < applied {
             recorder::mark("world", "a poll is cut short");
         }
-        // After "compacted", the next poll begins at the earliest entry whose changes the node knows.
+        // After a "compacted" response, the next poll starts at the earliest entry whose changes
+        // the node still has.
         self.next_poll_from = changes.compact_revision.max(changes.through + 1);
         for event in &changes.events {
             let Some(previous) = &event.prev_kv else { continue };
@@ -361,7 +375,7 @@ impl SimClient {
         etcd
     }
 
-    /// Draws the worker's next call: one for its gate, or else one of its own.
+    /// Returns the worker's next request, which is either its gate's or its own.
     pub(super) fn next_etcd_request(
         &mut self,
         session: Vec<u8>,
@@ -418,7 +432,8 @@ impl SimClient {
         (client_request, CallPurpose::Work { work: WorkerOp::Etcd(op), min_index })
     }
 
-    /// Records an answer, and plans what follows from it. Returns the index of the entry whose state it shows.
+    /// Records a response and plans any follow-up requests. Returns the log index that the response
+    /// reflects.
     pub(super) fn handle_etcd_response(
         &mut self,
         op: WorkerOp,

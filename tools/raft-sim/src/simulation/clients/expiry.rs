@@ -1,5 +1,5 @@
-//! A key that expires: the client puts it, asks when it will expire, and reads it at about that time.
-//! No answer may show the key once its time has come.
+//! The key expiry workload. A client puts a key with a TTL, queries its expiry time, and reads the
+//! key at about that time. No read may return the key after it has expired.
 
 use std::mem;
 use std::time::Duration;
@@ -13,25 +13,25 @@ use super::SimClient;
 use crate::simulation::random::Random;
 use crate::simulation::scenario::Scenario;
 
-/// The client's key that expires.
+/// One client's state in the expiry workload.
 #[derive(Debug)]
 pub(super) struct ExpiryWorkload {
     key: Vec<u8>,
     state: KeyState,
-    /// How many of a thousand calls put the key.
+    /// The share of the client's requests that put the key.
     rate_permille: u64,
     rng: Random,
 }
 
-/// What the client knows of its key.
+/// What the client knows about its key.
 #[derive(Clone, Copy, Debug, Default)]
 enum KeyState {
     /// The key may not exist.
     #[default]
     Unknown,
-    /// This entry has put it.
+    /// The key was written at this index.
     Written(Index),
-    /// This entry has put it, and it expires at this log time.
+    /// The key was written at this index, and expires at this log time.
     Expires(Index, LogTime),
 }
 
@@ -46,7 +46,7 @@ impl ExpiryWorkload {
         }
     }
 
-    /// Whether the client's next call is about this key.
+    /// Decides whether the client's next request comes from this workload.
     pub(super) const fn should_run(&mut self) -> bool {
         !matches!(self.state, KeyState::Unknown) || self.rng.permille(self.rate_permille)
     }
@@ -75,8 +75,8 @@ impl SimClient {
         ClientRequest::query(&query, consistency).expect("the key is short")
     }
 
-    /// Takes the answer to a call about the key. While the key exists, the next call comes when it is
-    /// about to expire.
+    /// Handles a response in this workload. While the key exists, the next request is scheduled for
+    /// about its expiry time.
     pub(super) fn handle_expiry_response(&mut self, now: u64, body: &ReplyBody) {
         let state = mem::take(&mut self.expiry.state);
         if let (KeyState::Unknown, ReplyBody::Done { at, .. }) = (state, body) {
@@ -96,7 +96,8 @@ impl SimClient {
     }
 }
 
-/// If the answer shows the key as it was put: by which entry, and when it expires.
+/// Returns the key's write index and expiry time, if the response shows that the client's write is
+/// still visible.
 fn observed_expiry(state: KeyState, response: &[u8]) -> Option<(Index, LogTime)> {
     match (state, Response::decode(response).ok()?) {
         (KeyState::Written(index), Response::KeyEnd(Some(Expiry::At(expires_at)))) => {

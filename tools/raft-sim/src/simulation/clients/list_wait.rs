@@ -1,6 +1,6 @@
-//! How a *worker*, a simulated client that sends batches of Redis commands, waits after its `BLPOP` has found
-//! nothing. It does what a gate does for a blocked client. It turns its connection into a *link*, on which the
-//! leader sends notices, and registers there as a waiter:
+//! Waits for a list element after a `BLPOP` has blocked. A *worker* (a simulated client that sends
+//! batches of Redis commands) does what a gate does for a blocked client. It turns its connection
+//! into a *link*, on which the leader pushes notifications, and registers a waiter on that link:
 //!
 //! ```text
 //! worker                               leader          the worker's state afterwards
@@ -12,13 +12,14 @@
 //!   |<-- Events with Notice::Wake -------|             the wait ends
 //! ```
 //!
-//! The wait also ends if the node refuses or ends the link, or when the worker's alarm goes off. In each case
-//! the worker closes the connection, and its next batch of writes pops from the keys that it has waited for.
-//! It sends no other request while it waits.
+//! The wait also ends if the node rejects or closes the link, or when the worker's timer fires. In
+//! each case the worker closes the connection, and its next write batch pops from the keys that it
+//! waited for. It sends no other request while it waits.
 //!
-//! The purpose is to find lost wake-ups. The last key of the `BLPOP` is the worker's *mailbox*: a list with a
-//! fresh name, for which no other client ever waits. Other workers push to it. So if the mailbox has an element
-//! and the leader sends a heartbeat instead of waking this worker, the check at the end of the world fails.
+//! The purpose is to detect lost wake-ups. The last key of the `BLPOP` is the worker's *mailbox*: a
+//! uniquely named list that other workers push to, but that no other client ever waits for. So if
+//! the mailbox has an element and the leader sends a heartbeat instead of waking this worker, the
+//! check at the end of the run fails.
 
 use std::time::Duration;
 
@@ -34,39 +35,42 @@ use super::SimClient;
 use crate::check::redis_batches::{BatchHistory, RedisObservation};
 use crate::simulation::recorder;
 
-/// The bounds of the time after which a worker gives up waiting.
+/// The bounds of the wait timeout.
 const MIN_WAIT_NANOS: u64 = 20_000_000;
 const MAX_WAIT_NANOS: u64 = 1_000_000_000;
 
-/// [`LinkUpdate::Open`] names the entry after which the link begins. The leader takes an index beyond its log to
-/// mean its last applied entry.
+/// [`LinkUpdate::Open`] carries the index after which the link starts. The leader interprets an
+/// index beyond its log as its last applied index.
 const FROM_NOW: Index = Index(u64::MAX);
 
-/// A wait in progress. It is in `SimClient::list_wait` from [`SimClient::wait_if_blocked`] to [`SimClient::finish_wait`].
+/// A wait in progress. The client holds it from [`SimClient::wait_if_blocked`] until
+/// [`SimClient::finish_wait`].
 #[derive(Debug)]
 pub(super) struct ListWait {
-    /// What the worker registers with the leader: the keys, and the ticket by which a wake-up names it.
+    /// The registration that is sent to the leader: the keys, and the ticket that identifies the
+    /// waiter in a wake-up.
     waiter: Waiter,
     mailbox: Bytes,
-    /// The id of the request that opens the link. Ids rise, so a reply with a lower one isn't about this link.
+    /// The id of the request that opens the link. Ids increase, so a reply with a lower id doesn't
+    /// belong to this link.
     open_request_id: u64,
     state: WaitState,
 }
 
-/// How far the exchange at the top of this file has got.
+/// The progress of the exchange shown in the module documentation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum WaitState {
-    /// The request that opens the link has no answer yet.
+    /// Waiting for the response to the request that opens the link.
     Opening,
-    /// The request that registers the waiter has no answer yet.
+    /// Waiting for the response to the request that registers the waiter.
     Registering,
-    /// The leader knows the waiter, and must wake it when its mailbox gets an element.
+    /// The leader has registered the waiter, and must wake it when its mailbox gets an element.
     Registered,
 }
 
 impl ListWait {
-    /// Takes a heartbeat, which says that the leader has applied the entry `applied_index`. If the leader knows the
-    /// waiter and hasn't woken it, the mailbox must be empty after that entry. This records that claim.
+    /// Records what a heartbeat implies: if the leader has registered the waiter and hasn't woken
+    /// it, the mailbox must be empty at `applied_index`.
     fn record_heartbeat(&self, applied_index: Index, batches: &mut BatchHistory) {
         if self.state == WaitState::Registered {
             batches.record(applied_index, RedisObservation::NotWoken(self.mailbox.clone()));
@@ -75,8 +79,8 @@ impl ListWait {
 }
 
 impl SimClient {
-    /// Begins to wait if a command of an answered batch has blocked. The entry `executed_at` has executed the
-    /// batch, with these outcomes. `now` is in nanoseconds.
+    /// Starts a wait if a command has blocked in the batch that was executed at index
+    /// `executed_at`. `now` is in nanoseconds.
     pub(super) fn wait_if_blocked(
         &mut self,
         now: u64,
@@ -100,24 +104,25 @@ impl SimClient {
         self.list_wait =
             Some(ListWait { waiter, mailbox, open_request_id, state: WaitState::Opening });
 
-        // This replaces the usual pause between two requests. It also ends a wait whose connection has broken.
+        // This timeout replaces the usual think time between requests. It also ends a wait whose
+        // connection has broken.
         let wait_nanos = self.worker().rng.log_uniform(MIN_WAIT_NANOS, MAX_WAIT_NANOS);
         self.timer.set(now + wait_nanos);
     }
 
-    /// Ends the wait, if there is one, and plans to pop from its keys. The client calls this whenever its alarm
-    /// goes off, before it draws the next request.
+    /// Finishes the current wait, if any, and plans a pop from each of its keys. The client calls
+    /// this whenever its timer fires, before it generates the next request.
     pub(super) fn finish_wait(&mut self, batches: &mut BatchHistory) {
         let Some(ListWait { waiter, mailbox, .. }) = self.list_wait.take() else { return };
         batches.mailboxes.retain(|other| *other != mailbox);
-        // Dropping the connection closes the link, so the leader forgets the waiter.
+        // Dropping the connection closes the link, so the leader removes the waiter.
         self.connection = None;
         let pop = |key| Call::single(Database::default(), vec![Bytes::from("LPOP"), key]);
         self.plan_calls(waiter.keys.into_iter().map(pop));
     }
 
-    /// Takes a reply that arrives while the client has no ordinary request in flight. Unless the reply is about
-    /// the link of the present wait, it is ignored.
+    /// Handles a reply that arrives while no regular request is in flight. Replies that don't
+    /// belong to the current wait's link are ignored.
     pub(super) fn handle_link_reply(&mut self, now: u64, reply: Reply, batches: &mut BatchHistory) {
         let Some(wait) = &mut self.list_wait else { return };
         if reply.id < wait.open_request_id {
@@ -140,25 +145,24 @@ impl SimClient {
                         self.finish_wait_early(now, batches);
                     }
                     unexpected => {
-                        // This is a finding, which ends the world.
                         self.violation = Some(format!("a waiting worker is told {unexpected:?}"));
                         self.finish_wait_early(now, batches);
                     }
                 }
             }
-            // The node has refused or ended the link, usually because it doesn't lead any more.
+            // The node has rejected or closed the link, usually because it is no longer the leader.
             _ => self.finish_wait_early(now, batches),
         }
     }
 
-    /// Ends the wait before its time, and makes the worker draw its next request at once.
+    /// Finishes the wait before its timeout, and schedules the worker's next request immediately.
     fn finish_wait_early(&mut self, now: u64, batches: &mut BatchHistory) {
         self.finish_wait(batches);
         self.timer.set(now);
     }
 
-    /// Sends an update on the client's connection, `self.connection`, and returns the id of that request. If the
-    /// connection is broken, the update is lost, and the worker waits for its alarm.
+    /// Sends an update on the client's connection, and returns the request id. If the connection is
+    /// broken, the update is lost and the wait times out.
     fn send_update(&mut self, update: &LinkUpdate) -> u64 {
         self.request_id += 1;
         let request_id = self.request_id;
@@ -176,7 +180,7 @@ impl SimClient {
     }
 }
 
-/// The first call of a batch that has blocked: its position in the batch, and what it waits for.
+/// Returns the position of the first blocked call in a batch, and what that call waits for.
 fn first_blocked(outcomes: &[CallOutcome]) -> Option<(u32, &WaitCondition)> {
     outcomes.iter().zip(0..).find_map(|(outcome, position)| match outcome {
         CallOutcome::Wait(wait) => Some((position, wait)),

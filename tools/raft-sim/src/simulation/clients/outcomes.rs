@@ -1,5 +1,5 @@
-//! A client of an earlier version, which asks for the outcomes of other clients' requests. Nodes
-//! must refuse to tell it what it couldn't read.
+//! A workload for old client versions, which query the outcomes of other clients' requests. A node
+//! must reject such a query if the old client couldn't decode the response.
 
 use raft_client::{ClientError, ClientRequest, HandshakeOptions, RejectionReason};
 use raft_model::StartNumber;
@@ -15,10 +15,10 @@ use crate::simulation::scenario::{Fault, Scenario};
 /// The highest feature level without nested transactions.
 const OLD_FEATURE_LEVEL: u32 = 2;
 
-/// How a client of an earlier version asks for outcomes.
+/// One client's state in this workload.
 #[derive(Debug)]
 pub(super) struct OutcomeWorkload {
-    /// Whether the client is of an earlier version.
+    /// Whether the client simulates an old version.
     pub(super) is_old_client: bool,
     client_count: u64,
     rng: Random,
@@ -32,18 +32,19 @@ impl OutcomeWorkload {
         OutcomeWorkload { is_old_client, client_count: scenario.total_clients() as u64, rng }
     }
 
-    /// What the client says in the handshake.
+    /// Returns the handshake options, which announce a lower feature level for an old client.
     pub(super) fn handshake_options(&self, start: StartNumber) -> HandshakeOptions {
         let options = HandshakeOptions::new(Some("simulated"), start);
         if self.is_old_client { options.with_feature_level(OLD_FEATURE_LEVEL) } else { options }
     }
 
-    /// Whether the client's next call asks for an outcome.
+    /// Randomly decides whether the client's next request is an outcome query.
     pub(super) const fn should_run(&mut self) -> bool {
         self.is_old_client && self.rng.permille(400)
     }
 
-    /// Asks for the outcome of any request, or of a payment. Only those have nested transactions.
+    /// Queries the outcome of a random request or of the latest payment. Only payments have nested
+    /// transactions.
     pub(super) fn next_request(&mut self, payments: &PaymentHistory) -> ClientRequest {
         let client = self.rng.below(self.client_count);
         let session = self.rng.between(1, 3);

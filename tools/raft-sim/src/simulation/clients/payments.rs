@@ -1,4 +1,4 @@
-//! Transactions that move money between accounts.
+//! The payment workload: transactions that move money between accounts.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use super::SimClient;
 use crate::check::{PaymentHistory, build_payment};
 
 impl SimClient {
-    /// A payment, and its number.
+    /// Returns the request for a random payment, and the id of that payment.
     pub(super) fn next_payment(&mut self) -> (ClientRequest, u64) {
         let ttl = Duration::from_nanos(self.payment_rng.log_uniform(1, 5_000_000_000));
         let lifetime = if self.session.is_some() && self.payment_rng.permille(500) {
@@ -25,6 +25,7 @@ impl SimClient {
         (self.sequencer.transact(&transaction).expect("it is short"), payment_id)
     }
 
+    /// Records the result of a payment. `interval_us` holds the start and end times of the request.
     pub(super) fn handle_payment_result(
         &mut self,
         payments: &mut PaymentHistory,

@@ -1,7 +1,8 @@
-//! A [worker](super::worker) that sends *batches* of Redis commands, as a gate does. A batch is a list of calls,
-//! each a command or a `MULTI` transaction, which [`commands`] draws.
+//! The Redis workload. A [worker](super::worker) sends *batches* of Redis commands, as a gate does.
+//! A batch is a list of calls, each a single command or a `MULTI` transaction, which [`commands`]
+//! generates.
 //!
-//! Most calls are random. Some follow from an answer, and are *planned* for the next batch of writes:
+//! Most calls are random. Some follow up on a response, and are *planned* for the next write batch:
 //!
 //! | After | The worker plans |
 //! |---|---|
@@ -27,14 +28,14 @@ use crate::check::redis_batches::{BatchHistory, RedisObservation, SHARED_COUNTER
 use crate::simulation::random::Random;
 use crate::simulation::recorder;
 
-/// The most calls that are drawn for one batch. A batch of writes also gets the planned calls.
+/// The maximum number of random calls in a batch. A write batch also includes the planned calls.
 const MAX_RANDOM_CALLS: u64 = 4;
 
-/// The state that only a worker of Redis has.
+/// The Redis-specific state of a worker.
 #[derive(Debug)]
 pub(super) struct RedisWorker {
     names: NameGenerator,
-    /// The calls with which the next new batch of writes begins.
+    /// The calls that go at the start of the next new write batch.
     planned_calls: Vec<Call>,
 }
 
@@ -63,7 +64,7 @@ impl RequestKind {
     }
 }
 
-/// Drawing requests.
+/// Request generation.
 impl SimClient {
     fn redis_worker_and_rng(&mut self) -> (&mut RedisWorker, &mut Random) {
         let Worker { protocol: WorkerProtocol::Redis(redis), rng, .. } = self.worker() else {
@@ -80,7 +81,7 @@ impl SimClient {
         let rng = &mut self.worker().rng;
         let call_count = rng.log_uniform(1, MAX_RANDOM_CALLS);
         let kind = RequestKind::choose(rng);
-        // Only a stale read may show an older entry than some worker has already seen.
+        // Only a stale read may reflect an older index than some worker has already observed.
         let min_index = match kind {
             RequestKind::Read(Consistency::Stale) => Index::ZERO,
             _ => batches.last_observed_index(),
@@ -93,7 +94,7 @@ impl SimClient {
         (request, CallPurpose::Work { work: op, min_index })
     }
 
-    /// Makes a batch of the planned calls and `call_count` new ones, and records it as sent.
+    /// Builds a batch from the planned calls and `call_count` random calls, and records it as sent.
     fn next_write_batch(
         &mut self,
         session_name: Vec<u8>,
@@ -123,17 +124,17 @@ fn random_read_batch(
     (request.expect("it is short"), WorkerOp::Read(calls))
 }
 
-/// Increments the key that batches also increment. The executor must take such a write into account, although
-/// it doesn't run it.
+/// Builds a native store command that increments the same key as the batches do. The executor must
+/// account for such a write although it doesn't execute it.
 fn native_increment() -> ClientRequest {
     let operation = Operation::Increment { key: SHARED_COUNTER_KEY.as_bytes(), by: 1 };
     ClientRequest::command(&Command::Change { session: None, operation }).expect("it is short")
 }
 
-/// Handling answers.
+/// Response handling.
 impl SimClient {
-    /// Records an answer to a worker of Redis, and plans what follows from it. Returns the index of the entry
-    /// whose state the answer shows.
+    /// Records a response and plans any follow-up calls. Returns the log index that the response
+    /// reflects.
     pub(super) fn handle_redis_response(
         &mut self,
         now_nanos: u64,
@@ -174,7 +175,7 @@ impl SimClient {
         Ok(index)
     }
 
-    /// Plans what follows a batch of writes that the entry `executed_at` has executed with these outcomes.
+    /// Plans the follow-up to a write batch that was executed at index `executed_at`.
     fn plan_after_write(
         &mut self,
         now_nanos: u64,
@@ -189,17 +190,18 @@ impl SimClient {
         let sent_calls = &batches.sent[&write.id];
         let will_retry = self.worker().maybe_retry_acked(write);
         if will_retry {
-            // The worker pretends that it hasn't got this answer. It acts on that of the retry.
+            // The worker pretends that this response was lost, and acts on the response to the
+            // retry instead.
             return;
         }
-        // A node may execute only the beginning of a batch. The calls without an outcome go into the next one.
+        // A node may execute only a prefix of a batch. The remaining calls go into the next batch.
         let unexecuted = sent_calls.iter().skip(outcomes.len());
         self.plan_calls(unexecuted.cloned());
         self.wait_if_blocked(now_nanos, executed_at, outcomes, batches);
     }
 
-    /// For each `RAFT.WATCH key` in an answered batch, plans a transaction that aborts if the key has changed
-    /// since. A gate turns a client's `WATCH` and `EXEC` into the same two steps.
+    /// For each `RAFT.WATCH key` in a completed batch, plans a transaction that aborts if the key
+    /// has changed since. A gate translates a client's `WATCH` and `EXEC` into the same two steps.
     fn plan_watched_transactions(&mut self, calls: &[Call], outcomes: &[CallOutcome]) {
         for (call, outcome) in calls.iter().zip(outcomes) {
             // Of the commands that workers send, only `RAFT.WATCH` replies with an array of two integers.
@@ -218,7 +220,7 @@ impl SimClient {
         }
     }
 
-    /// Adds calls to the next new batch of writes.
+    /// Adds calls to the next new write batch.
     pub(super) fn plan_calls(&mut self, calls: impl IntoIterator<Item = Call>) {
         let (redis, _) = self.redis_worker_and_rng();
         redis.planned_calls.extend(calls);

@@ -1,16 +1,18 @@
-//! A *worker* is a simulated client that sends the nodes what a gate would: requests that the leader's executor
-//! runs. It speaks either for [Redis](super::redis) or for [etcd](super::etcd). This file has what both share:
-//! the life of a request, and retries.
+//! A *worker* is a simulated client that sends the same requests as a gate, which the leader's
+//! executor runs. It uses either the [Redis](super::redis) or the [etcd](super::etcd) workload.
+//! This module holds what both share: the request lifecycle and retries.
 //!
-//! A worker has one request in flight at a time. `clients.rs` carries it to the cluster, and calls this file:
+//! A worker has one request in flight at a time. `clients.rs` sends it to the cluster, and calls
+//! into this module:
 //!
-//! 1. [`SimClient::next_worker_request`] chooses the request. A write gets the next number of the worker's session.
-//! 2. [`SimClient::handle_worker_result`] records the answer or the failure.
-//! 3. That may plan a retry: the next request is then the same write with the same number. The cluster must not
-//!    execute it twice.
+//! 1. [`SimClient::next_worker_request`] chooses the request. A write gets the session's next
+//!    sequence number.
+//! 2. [`SimClient::handle_worker_result`] records the response or the error.
+//! 3. If that plans a retry, the next request is the same write with the same sequence number. The
+//!    cluster must not execute it twice.
 //!
-//! All workers record their requests and answers in one [`BatchHistory`]. When the world ends, that record is
-//! compared with a replay of the committed log.
+//! All workers record their requests and responses in a shared [`BatchHistory`], which is checked
+//! against a replay of the committed log at the end of the run.
 
 use raft_client::{ClientError, ClientRequest, RejectionReason};
 use raft_commands::redis::Call;
@@ -25,28 +27,29 @@ use crate::simulation::random::Random;
 use crate::simulation::recorder;
 use crate::simulation::scenario::{Fault, Scenario};
 
-/// Of a thousand answered writes, how many are retried as if the answer had been lost.
+/// The share of acknowledged writes that are retried as if the response had been lost.
 const RETRY_ACKED_PERMILLE: u64 = 50;
 
-/// Of a thousand writes of unknown outcome, how many are retried. The worker abandons the others.
+/// The share of writes with an unknown outcome that are retried. The rest are abandoned.
 const RETRY_UNKNOWN_PERMILLE: u64 = 800;
 
 const NANOS_PER_MICROSECOND: u64 = 1000;
 
-/// What the request in flight asks for. The worker gets this back together with the answer.
+/// A worker's in-flight operation, which is passed back to the worker with the response.
 #[derive(Clone, Debug)]
 pub(super) enum WorkerOp {
-    /// A batch of Redis commands that may write, or a write of etcd's API.
+    /// A batch of Redis commands that may write, or an etcd write.
     Write(SequencedWrite),
-    /// A batch of these Redis commands, which only read.
+    /// A read-only batch of Redis commands.
     Read(Vec<Call>),
-    /// An increment of a shared key by a plain command of the store, which bypasses the executor.
+    /// An increment of a shared key by a native store command, which bypasses the executor.
     Increment,
-    /// Any other request of a worker of etcd.
+    /// Any other request from an etcd worker.
     Etcd(EtcdOp),
 }
 
-/// A write with a number in the worker's session, which lets the cluster recognise a retry.
+/// A write with a sequence number in the worker's session, which lets the cluster deduplicate
+/// retries.
 #[derive(Clone, Debug)]
 pub(super) struct SequencedWrite {
     /// The encoded request, which a retry sends again.
@@ -61,11 +64,11 @@ pub(super) struct SequencedWrite {
 pub(super) struct Worker {
     pub(super) rng: Random,
     pub(super) protocol: WorkerProtocol,
-    /// The write that the next request sends again.
+    /// The write to resend as the next request.
     planned_retry: Option<SequencedWrite>,
 }
 
-/// Whose requests a worker sends, and its state for drawing them.
+/// The protocol that a worker uses, with the state of its request generator.
 #[derive(Debug)]
 pub(super) enum WorkerProtocol {
     Redis(RedisWorker),
@@ -75,7 +78,7 @@ pub(super) enum WorkerProtocol {
 impl Worker {
     /// Creates the worker of the client with this index.
     pub(super) fn new(scenario: &Scenario, index: usize) -> Worker {
-        // The workers of etcd are the last of all clients.
+        // The etcd workers have the highest client indexes.
         let first_etcd_index = scenario.total_clients() - scenario.worker_count_for(Fault::Etcd);
         let protocol = if index < first_etcd_index {
             WorkerProtocol::Redis(RedisWorker::new(index))
@@ -86,8 +89,8 @@ impl Worker {
         Worker { rng, protocol, planned_retry: None }
     }
 
-    /// Now and then plans to send an answered write again, as if its answer had been lost.
-    /// Returns whether it has planned that.
+    /// Occasionally plans to resend an acknowledged write, as if its response had been lost.
+    /// Returns whether a retry was planned.
     pub(super) fn maybe_retry_acked(&mut self, write: SequencedWrite) -> bool {
         let will_retry = self.rng.permille(RETRY_ACKED_PERMILLE);
         if will_retry {
@@ -107,21 +110,21 @@ impl SimClient {
         self.worker.as_mut().expect("it is a worker")
     }
 
-    /// Draws the worker's next request.
     pub(super) fn next_worker_request(
         &mut self,
         batches: &mut BatchHistory,
     ) -> (ClientRequest, CallPurpose) {
         if let Some(write) = self.worker().planned_retry.take() {
             let request = write.request.clone();
-            // The answer may be that of the first attempt, from an entry of any age.
+            // The cluster may return the response to the first attempt, which can be arbitrarily
+            // old.
             return (
                 request,
                 CallPurpose::Work { work: WorkerOp::Write(write), min_index: Index::ZERO },
             );
         }
         let Some((session_name, _)) = self.session.clone() else {
-            // The worker has no session, so this request begins one.
+            // The worker has no session, so open one first.
             return self.open_session_request();
         };
         match self.worker().protocol {
@@ -130,15 +133,17 @@ impl SimClient {
         }
     }
 
-    /// Returns the id of the write that the client library (`self.numbering`) has just numbered. The library
-    /// keeps its counter to itself, so `self.seq` counts along. Call this once for each such write.
+    /// Returns the id of the write to which the client library (`self.sequencer`) has just assigned
+    /// a sequence number. The library's counter is private, so `self.next_seq` mirrors it. Call
+    /// this exactly once per sequenced write.
     pub(super) fn next_write_id(&mut self, session_name: Vec<u8>) -> RequestId {
         let seq = self.next_seq;
         self.next_seq += 1;
         (session_name, seq)
     }
 
-    /// Records how the request in flight has ended. A wrong answer becomes the client's finding.
+    /// Records the result of the in-flight request. An incorrect response is stored as the client's
+    /// violation.
     pub(super) fn handle_worker_result(
         &mut self,
         now_nanos: u64,
@@ -159,8 +164,8 @@ impl SimClient {
         self.violation = response_index.and_then(|index| check_freshness(index, min_index)).err();
     }
 
-    /// Takes the failure of a request. A write of unknown outcome is usually retried, unless the feature level
-    /// forbids it. Any other request is dropped.
+    /// Handles a failed request. A write with an unknown outcome is usually retried, unless the
+    /// feature level is too low for it. Any other request is dropped.
     fn handle_worker_error(
         &mut self,
         op: WorkerOp,
@@ -169,10 +174,10 @@ impl SimClient {
     ) {
         self.check_rejection(error);
         let WorkerOp::Write(write) = op else { return };
-        // The refusal of a retry proves nothing, since an earlier attempt may have taken effect.
+        // A rejected retry proves nothing, since an earlier attempt may have taken effect.
         let has_no_effect = matches!(error, ClientError::Refused(_)) && !write.is_retry;
         if error.is_session_ended() {
-            // The write can't be retried without its session. The next request begins a new one.
+            // The write can't be retried without its session. The next request opens a new session.
             self.session = None;
         } else if has_no_effect {
             batches.rejected.insert(write.id);
@@ -184,8 +189,9 @@ impl SimClient {
         }
     }
 
-    /// Workers send only valid requests, so a node that calls one bad or unsupported is a finding. The
-    /// exception is a cluster that hasn't reached the request's feature level yet.
+    /// Reports a violation if a node rejects a request as invalid or unsupported, since workers
+    /// send only valid requests. The exception is a cluster that hasn't reached the request's
+    /// feature level yet.
     fn check_rejection(&mut self, error: &ClientError) {
         if let ClientError::Refused(rejection) = error
             && let RejectionReason::Node {
@@ -203,7 +209,7 @@ impl SimClient {
     }
 }
 
-/// Fails if an answer shows the state of an entry before `min_index`.
+/// Fails if a response reflects a log index before `min_index`.
 fn check_freshness(index: Index, min_index: Index) -> Result<(), String> {
     if index < min_index {
         return Err(format!(
@@ -213,9 +219,9 @@ fn check_freshness(index: Index, min_index: Index) -> Result<(), String> {
     Ok(())
 }
 
-/// Whether a request was refused because the cluster hasn't reached its feature level.
+/// Whether a request was rejected because the cluster hasn't reached the required feature level.
 fn is_feature_level_error(error: &ClientError) -> bool {
     let ClientError::Refused(rejection) = error else { return false };
-    // Other refusals have the same codes on the wire.
+    // Match on the text, because other rejections use the same codes.
     matches!(&rejection.reason, RejectionReason::Node { text, .. } if text.contains("needs feature level"))
 }

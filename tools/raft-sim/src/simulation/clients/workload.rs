@@ -1,4 +1,5 @@
-//! What a client asks for next.
+//! Chooses a client's next request: one from a specialized workload, or else a random key-value
+//! operation.
 
 use raft_client::{ClientRequest, Session};
 use raft_state::kv::{ExpectedState, Operation, Query, Scan, SessionId};
@@ -56,7 +57,7 @@ impl SimClient {
         let (key, counter_key) = (format!("k{id}"), format!("n{id}"));
         self.value_count += 1;
         let padding = self.rng.log_uniform(1, self.value_bytes) as usize;
-        // Zeros look like bytes that were never written.
+        // Some values are padded with zeros, because zeros look like bytes that were never written.
         let filler = if self.rng.permille(300) { "\0" } else { "v" };
         let value = format!("{}.{}.{}", self.index, self.value_count, filler.repeat(padding));
         let (key, counter_key, value) = (key.as_bytes(), counter_key.as_bytes(), value.as_bytes());
@@ -96,6 +97,8 @@ impl SimClient {
         )
     }
 
+    /// Generates a get or a scan. `roll`, a random number in `60..100`, selects the query and its
+    /// consistency level.
     fn next_read(
         &mut self,
         roll: u64,

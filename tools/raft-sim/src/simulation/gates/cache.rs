@@ -1,9 +1,10 @@
-//! A simulated Redis client with a cache, which `CLIENT TRACKING` keeps right. It reads two of the counters that
-//! all clients increment, and increments them itself.
+//! A simulated Redis client with a client-side cache, which `CLIENT TRACKING` invalidates. It reads
+//! and increments two of the counters that all clients share.
 //!
-//! An invalidation may be late, so a stale value alone is no finding. But the gate promises that the reply to a write
-//! comes with the invalidations of all earlier writes. So after each of its increments, the cache must have no value
-//! that was outdated when the increment was sent. In the texts of findings, "it" is the gate.
+//! An invalidation may be late, so a stale value alone isn't a violation. But the gate guarantees
+//! that the reply to a write arrives with the invalidations for all earlier writes. So after each
+//! of the client's increments, the cache must not hold a value that was already stale when the
+//! increment was sent.
 
 use std::collections::VecDeque;
 
@@ -28,31 +29,31 @@ const CACHED_COUNTERS: [(CounterKind, &str); 2] =
 
 const TRACKING_COMMANDS: [&str; 2] = ["CLIENT TRACKING ON", "CLIENT TRACKING ON BCAST PREFIX x"];
 
-/// The most operations of a pipeline.
+/// The maximum number of operations in a pipeline.
 const MAX_PIPELINE_DEPTH: u64 = 3;
 
-/// How many of a thousand operations are increments.
+/// The share of operations that are increments.
 const INCREMENT_PERMILLE: u64 = 350;
 
 pub(super) struct CachingClient {
-    /// The number of its connection in the gate.
+    /// The id that the gate assigned to the client's connection.
     pub(super) connection_id: u64,
     is_tracking: bool,
-    /// The value of each of the [`CACHED_COUNTERS`] counters.
+    /// The cached value of each counter in [`CACHED_COUNTERS`].
     cache: [Option<u64>; CACHED_COUNTERS.len()],
-    /// The highest values that any client had been told when the present pipeline was sent.
+    /// The highest values that any client had observed when the current pipeline was sent.
     min_counts: [u64; CACHED_COUNTERS.len()],
-    /// Whether an increment of that pipeline was acknowledged.
+    /// Whether an increment in the current pipeline was acknowledged.
     has_written: bool,
     pending: VecDeque<PendingCommand>,
     last_seen: ConnectionCounts,
-    /// When it sends its next pipeline, in nanoseconds.
+    /// When to send the next pipeline, in nanoseconds.
     pub(super) send_at: Option<u64>,
     mean_think_nanos: u64,
     rng: Random,
 }
 
-/// A command without a reply.
+/// A command that is waiting for its reply.
 enum PendingCommand {
     Hello,
     Tracking,
@@ -79,7 +80,7 @@ impl CachingClient {
         !self.pending.is_empty()
     }
 
-    /// Sends a pipeline, if the time for that has come.
+    /// Sends a pipeline if `send_at` has been reached.
     pub(super) fn tick(
         &mut self,
         gate: &mut RedisGate<SimStream>,
@@ -113,7 +114,7 @@ impl CachingClient {
         gate.receive(self.connection_id, &bytes);
     }
 
-    /// Takes all that the gate has sent in one turn.
+    /// Handles all bytes that the gate has sent in one event loop iteration.
     pub(super) fn receive(
         &mut self,
         bytes: &[u8],
@@ -177,7 +178,7 @@ impl CachingClient {
             .ok_or_else(|| format!("it answers {operation:?} with {replies:?}"))?;
         match (operation, outcome) {
             (GateOperation::Read(counter), OperationResult::Count(count)) => {
-                // The older value stays, as if it were another field of the key.
+                // Keep an older cached value, as if it belonged to another field of the same key.
                 self.cache[counter as usize].get_or_insert(count);
             }
             (_, OperationResult::Count(_)) => self.has_written = true,

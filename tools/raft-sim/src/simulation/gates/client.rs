@@ -1,15 +1,17 @@
-//! A simulated Redis client of a gate. An [`GateOperation`] is one command or a few, and a *pipeline* is a list of
-//! operations that are sent together. The client has one pipeline in progress at a time:
+//! A simulated Redis client that connects to a gate. An [`GateOperation`] consists of one or more
+//! commands, and a *pipeline* is a list of operations that are sent together. The client has one
+//! pipeline in flight at a time:
 //!
-//! 1. At `send_at`, [`RedisClient::tick`] draws a pipeline and sends it. Some pipelines are cut into two pieces,
-//!    of which a later call of `act` sends the second.
-//! 2. [`RedisClient::receive`] matches the gate's replies with the operations, in order, and reports the outcome
-//!    of each to the [`GateHistory`], which checks it.
-//! 3. After the last reply, the client pauses. Like redis-py, it then sends the whole pipeline again if a reply
-//!    was the error `LOADING`.
+//! 1. At `send_at`, [`RedisClient::tick`] generates a pipeline and sends it. Some pipelines are
+//!    split into two chunks, and a later `tick` sends the second chunk.
+//! 2. [`RedisClient::receive`] matches the gate's replies to the operations, in order, and reports
+//!    each outcome to the [`GateHistory`], which checks it.
+//! 3. After the last reply, the client waits for its think time. Like redis-py, it then resends the
+//!    whole pipeline if any reply was a `LOADING` error.
 //!
-//! At `leave_at`, the client closes its connection, even in the middle of a pipeline. The next pipeline makes a
-//! new one. All times are in nanoseconds. In the texts of errors, which are findings, "it" is the gate.
+//! At `disconnect_at`, the client closes its connection, even in the middle of a pipeline, and it
+//! reconnects for the next pipeline. All times are in nanoseconds. A returned error describes a
+//! violation by the gate.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::mem::take;
@@ -28,98 +30,101 @@ use crate::simulation::recorder;
 use crate::simulation::scenario::Scenario;
 use crate::simulation::sim_io::SimStream;
 
-/// The most operations of a pipeline.
+/// The maximum number of operations in a pipeline.
 const MAX_PIPELINE_DEPTH: u64 = 6;
 
-/// Of a thousand pipelines: how many arrive in two pieces, and after how many the client leaves.
+/// The shares of pipelines that are sent in two chunks, and after which the client disconnects.
 const SPLIT_PERMILLE: u64 = 150;
 const DISCONNECT_PERMILLE: u64 = 80;
 
-/// Of a thousand pipelines: how many are `SUBSCRIBE`, and how many `WATCH`.
+/// The shares of pipelines that consist of a `SUBSCRIBE`, and of a `WATCH`.
 const SUBSCRIBE_PERMILLE: u64 = 30;
 const WATCH_PERMILLE: u64 = 50;
 
-/// The bounds of the time between the two pieces of a pipeline, in nanoseconds.
+/// The range of the delay between the two chunks of a split pipeline.
 const SPLIT_DELAY_NANOS: (u64, u64) = (20_000, 50_000_000);
 
-/// The bounds of the time from sending a pipeline to leaving, in nanoseconds.
+/// The range of the delay between sending a pipeline and disconnecting.
 const DISCONNECT_DELAY_NANOS: (u64, u64) = (20_000, 1_000_000_000);
 
-/// The bounds of the time for which a client stays subscribed, in nanoseconds.
+/// The range of the time for which a client stays subscribed.
 const SUBSCRIPTION_NANOS: (u64, u64) = (200_000_000, 6_000_000_000);
 
-/// When the world ends, a [producer](RedisClient::is_producer) looks for blocked clients this often, in nanoseconds.
+/// How often a [producer](RedisClient::is_producer) checks for blocked clients at the end of a run.
 const UNBLOCK_INTERVAL_NANOS: u64 = 100_000_000;
 
-/// What a client needs of the world.
+/// The parts of the simulation that a client needs.
 pub(super) struct ClientContext<'a> {
     pub(super) now: u64,
-    /// Whether the world is about to end. Then clients only wait for what the gate owes them.
+    /// Whether the run is about to end. If so, clients only wait for outstanding replies and
+    /// messages.
     pub(super) is_draining: bool,
     pub(super) history: &'a mut GateHistory,
 }
 
 pub(super) struct RedisClient {
-    /// Each gate has one *producer*, which never blocks or subscribes. When the world ends, it pushes jobs until
-    /// no client is blocked in `BLPOP` any more.
+    /// Each gate has one *producer*, which never blocks or subscribes. At the end of the run, it
+    /// pushes jobs until no client is blocked in `BLPOP`.
     is_producer: bool,
-    /// The average pause between two pipelines, in nanoseconds.
+    /// The mean delay between two pipelines.
     mean_think_nanos: u64,
     rng: Random,
-    /// `None` at first and after a connection has ended, until the client sends its next pipeline.
+    /// `None` initially and after a disconnect, until the client sends its next pipeline.
     connection: Option<GateConnection>,
-    /// The next pipeline, if the last one decides it: the transaction after `WATCH`, or the repetition after
-    /// `LOADING`. If this is empty, the next pipeline is drawn.
+    /// The next pipeline, if the previous one determines it: the transaction after `WATCH`, or the
+    /// retry after `LOADING`. If this is empty, the next pipeline is random.
     planned: Vec<GateOperation>,
-    /// When it sends next: a pipeline, or the second piece of one. `None` while it only waits for replies,
-    /// and once it has nothing more to send.
+    /// When to send the next pipeline, or the second chunk of the current one. `None` while the
+    /// client is only waiting for replies, and once it has nothing more to send.
     send_at: Option<u64>,
-    /// When it closes its connection, if it has planned to.
+    /// When to close the connection, if a disconnect is scheduled.
     disconnect_at: Option<u64>,
-    /// The connections that it has closed while its `BLPOP` certainly had no job yet.
+    /// The ids of the connections that were closed while their `BLPOP` had certainly not popped a
+    /// job yet.
     canceled_pops: BTreeSet<u64>,
-    /// When it last got a reply that shows that the cluster serves it.
+    /// When the client last received a reply that must have come from the cluster.
     pub(super) last_served_at: u64,
 }
 
-/// The state that ends with a connection to the gate.
+/// The client's per-connection state.
 #[derive(Default)]
 struct GateConnection {
-    /// Its number in the gate.
+    /// The id that the gate assigned to the connection.
     id: u64,
-    /// The most operations of its pipelines.
+    /// The maximum number of operations per pipeline on this connection.
     max_depth: u64,
     /// The pipeline in progress. Between two pipelines it is empty.
     pipeline: Pipeline,
-    /// What has arrived of the next reply.
+    /// The part of the next reply that has been received so far.
     read_buffer: String,
     /// The last value of each counter in a reply on this connection.
     last_seen: ConnectionCounts,
-    /// It is set from the reply to `SUBSCRIBE` until that to `UNSUBSCRIBE`.
+    /// Set between the replies to `SUBSCRIBE` and `UNSUBSCRIBE`.
     subscription: Option<SubscriptionId>,
 }
 
-/// Each operation moves from `open` to `ended` when it has a reply to each of its commands.
+/// A pipeline in progress. An operation moves from `pending` to `completed` once all its commands
+/// have replies.
 #[derive(Default)]
 struct Pipeline {
     pending: VecDeque<InFlightOperation>,
-    /// The replies that the first open operation has got so far.
+    /// The replies received so far for the first pending operation.
     replies: Vec<RespValue>,
     completed: Vec<(GateOperation, OperationResult)>,
-    /// The second piece of a split pipeline, until it is sent. Otherwise this is empty.
+    /// The second chunk of a split pipeline, until it is sent. Otherwise empty.
     unsent: Vec<u8>,
-    /// Whether it is sent in two pieces.
+    /// Whether the pipeline is sent in two chunks.
     is_split: bool,
-    /// Whether any reply so far was the error `LOADING`.
+    /// Whether any reply so far was a `LOADING` error.
     has_loading_error: bool,
 }
 
 /// An operation that awaits replies.
 struct InFlightOperation {
     invocation: PendingOperation,
-    /// How many commands it has. Each gets one reply.
+    /// The number of commands in the operation. Each gets one reply.
     command_count: usize,
-    /// Whether its last byte is in the second piece of the pipeline.
+    /// Whether the operation's last byte is in the second chunk of the pipeline.
     ends_in_second_chunk: bool,
 }
 
@@ -127,7 +132,7 @@ impl RedisClient {
     pub(super) fn new(scenario: &Scenario, gate_index: usize, index: usize) -> RedisClient {
         let mut rng =
             Random::stream(scenario.seed, &format!("client {index} of gate {gate_index}"));
-        // A pipeline has several operations, so this client pauses longer than others.
+        // A pipeline has several operations, so the think time is longer than for other clients.
         let mean_think_nanos = 2 * scenario.think_nanos;
         RedisClient {
             is_producer: index == 0,
@@ -150,12 +155,12 @@ impl RedisClient {
         self.connection.as_ref().is_some_and(|connection| connection.subscription.is_some())
     }
 
-    /// When [`RedisClient::tick`] has something to do.
+    /// The next time at which [`RedisClient::tick`] has work to do.
     pub(super) fn deadline(&self) -> Option<u64> {
         self.send_at.into_iter().chain(self.disconnect_at).min()
     }
 
-    /// Describes the reply or the message that it waits for, if it waits.
+    /// Describes the reply or message that the client is still waiting for, if any.
     pub(super) fn describe_pending(&self, history: &GateHistory) -> Option<String> {
         let connection = self.connection.as_ref()?;
         if let Some(in_flight) = connection.pipeline.pending.front() {
@@ -168,14 +173,15 @@ impl RedisClient {
         Some(format!("a gate's subscriber hasn't got message {message}"))
     }
 
-    /// Leaves or sends, if the time for that has come.
+    /// Disconnects or sends, if the corresponding deadline has been reached.
     pub(super) fn tick(
         &mut self,
         gate: &mut RedisGate<SimStream>,
         context: &mut ClientContext<'_>,
     ) {
         if context.is_draining {
-            // The client stays to the end. If it left, a reply that never comes would go unnoticed.
+            // Stay connected until the run ends. Otherwise a reply that never arrives would go
+            // unnoticed.
             self.disconnect_at = None;
         }
         if self.disconnect_at.is_some_and(|at| at <= context.now) {
@@ -200,7 +206,8 @@ impl RedisClient {
         }
     }
 
-    /// Chooses the next pipeline. It is empty if the world is ending and the client has nothing more to send.
+    /// Chooses the next pipeline. It is empty if the run is draining and the client has nothing
+    /// more to send.
     fn next_pipeline(&mut self, context: &mut ClientContext<'_>) -> Vec<GateOperation> {
         let history = &mut *context.history;
         if context.is_draining {
@@ -228,7 +235,7 @@ impl RedisClient {
         (0..count).map(|_| workload::random_operation(&mut self.rng, may_block, history)).collect()
     }
 
-    /// Sends a pipeline, or its first piece. Connects if it has no connection.
+    /// Sends a pipeline or its first chunk, connecting first if necessary.
     fn send(
         &mut self,
         operations: &[GateOperation],
@@ -242,7 +249,7 @@ impl RedisClient {
             ..GateConnection::default()
         });
         let mut bytes = Vec::new();
-        // Each operation with the number of its commands, and the offset in `bytes` at which they end.
+        // For each operation: the operation, its command count, and its end offset in `bytes`.
         let mut encoded = Vec::new();
         for operation in operations {
             let command_count = workload::to_commands(*operation);
@@ -277,7 +284,8 @@ impl RedisClient {
         }
     }
 
-    /// Closes its connection, and tells the history for each open operation whether it may have taken effect.
+    /// Closes the connection, and records in the history whether each pending operation may have
+    /// taken effect.
     pub(super) fn disconnect(
         &mut self,
         gate: &mut RedisGate<SimStream>,
@@ -288,10 +296,10 @@ impl RedisClient {
         };
         for in_flight in pipeline.pending {
             recorder::mark("world", "a client leaves before its reply");
-            // The gate never gets the end of such an operation, so it can't carry it out.
+            // The gate never receives the end of an incomplete operation, so it can't execute it.
             let is_incomplete = in_flight.ends_in_second_chunk && !pipeline.unsent.is_empty();
-            // The gate doesn't retry the `BLPOP` of a client that has left. So unless an attempt is in
-            // flight right now, it can't have taken a job.
+            // The gate doesn't retry the `BLPOP` of a disconnected client. So unless an attempt is
+            // in flight right now, the command can't have popped a job.
             let is_blocking =
                 matches!(in_flight.invocation.operation, GateOperation::BlockingPop { .. });
             let is_canceled = is_blocking && !gate.has_batch_in_flight();
@@ -307,14 +315,15 @@ impl RedisClient {
         gate.on_hangup(id);
     }
 
-    /// Fails if these bytes bring a job to a `BLPOP` that this client has given up. The count of jobs at the end
-    /// seldom shows that, since each pop of unknown outcome excuses a missing one.
+    /// Fails if `bytes` deliver a job to a `BLPOP` that this client canceled by disconnecting. The
+    /// final job count rarely detects this, since each pop with an unknown outcome can account for
+    /// one missing job.
     pub(super) fn check_canceled_pop(
         &self,
         connection_id: u64,
         bytes: &[u8],
     ) -> Result<(), CheckError> {
-        // No other reply has the name of a queue.
+        // Only a `BLPOP` reply contains a queue name.
         let is_in_reply = |queue: &&str| String::from_utf8_lossy(bytes).contains(queue);
         if self.canceled_pops.contains(&connection_id) && QUEUE_KEYS.iter().any(is_in_reply) {
             return Err("it pops a job for a client that has left".to_owned());
@@ -322,7 +331,8 @@ impl RedisClient {
         Ok(())
     }
 
-    /// The gate has closed the connection. It may do that only to a subscriber that would miss a message.
+    /// Handles the gate closing the connection, which is only allowed for a subscriber that would
+    /// otherwise miss a message.
     pub(super) fn on_closed_by_gate(
         &mut self,
         context: &ClientContext<'_>,
@@ -335,7 +345,7 @@ impl RedisClient {
         Ok(())
     }
 
-    /// Forgets its connection, and plans when to make the next one.
+    /// Removes the connection state and schedules the reconnect.
     fn take_connection(&mut self, now: u64) -> Option<GateConnection> {
         self.planned.clear();
         self.disconnect_at = None;
@@ -343,7 +353,7 @@ impl RedisClient {
         self.connection.take()
     }
 
-    /// Takes bytes from the gate. They may end in the middle of a reply.
+    /// Handles bytes from the gate, which may end in the middle of a reply.
     pub(super) fn receive(
         &mut self,
         bytes: &[u8],
@@ -357,7 +367,8 @@ impl RedisClient {
                 Ok((value, tail)) => {
                     rest = tail;
                     let outcome = connection.handle_value(value, context)?;
-                    // These outcomes can't come from the gate alone, unlike an echo or an error.
+                    // Unlike an echo or an error, these outcomes require a response from the
+                    // cluster.
                     if let Some(OperationResult::Count(_) | OperationResult::Empty) = outcome {
                         self.last_served_at = context.now;
                     }
@@ -377,7 +388,7 @@ impl RedisClient {
         Ok(())
     }
 
-    /// Plans what follows a pipeline that has all its replies.
+    /// Plans the next action after a pipeline has received all its replies.
     fn on_pipeline_complete(&mut self, pipeline: &Pipeline, now: u64) -> Result<(), CheckError> {
         let delay = if self.is_subscribed() {
             self.rng.log_uniform(SUBSCRIPTION_NANOS.0, SUBSCRIPTION_NANOS.1)
@@ -396,15 +407,17 @@ impl RedisClient {
             }
             return Ok(());
         }
-        // A split pipeline is neither repeated nor checked: to the gate it looks like two pipelines.
+        // A split pipeline is neither retried nor checked, because the gate sees it as two
+        // pipelines.
         if pipeline.has_loading_error && !pipeline.is_split {
             return self.plan_retry(pipeline);
         }
         Ok(())
     }
 
-    /// Plans to send a pipeline again after `LOADING`. Real clients do that, so the gate may send that error only
-    /// if none of the pipeline's commands had an effect. Fails if one may have had.
+    /// Plans to resend a pipeline after `LOADING`. Real clients do this, so the gate may send that
+    /// error only if none of the pipeline's commands took effect. Fails if any command may have
+    /// taken effect.
     fn plan_retry(&mut self, pipeline: &Pipeline) -> Result<(), CheckError> {
         recorder::mark("world", "a pipeline is repeated");
         for (operation, outcome) in &pipeline.completed {
@@ -414,7 +427,7 @@ impl RedisClient {
                      {outcome:?} and would be repeated"
                 ));
             }
-            // A watched increment isn't repeated: its `EXEC` has ended the watch.
+            // A watched increment isn't retried, because its `EXEC` has cleared the watch.
             if !matches!(operation, GateOperation::IncrementWatched { .. }) {
                 self.planned.push(*operation);
             }
@@ -424,7 +437,8 @@ impl RedisClient {
 }
 
 impl GateConnection {
-    /// Takes a published message or a reply. If that is the last reply of an operation, returns its outcome.
+    /// Handles a published message or a reply. Returns the outcome if the reply completes an
+    /// operation.
     fn handle_value(
         &mut self,
         value: RespValue,

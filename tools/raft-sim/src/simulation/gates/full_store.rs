@@ -1,8 +1,10 @@
-//! The last trial of a world with gates: the nodes have no memory for more data.
+//! The final check of a run with gates: locks must keep working when the nodes have reached their
+//! memory limit.
 //!
-//! In each *round*, new clients send writes that must be refused. In their midst, another takes a lock and deletes
-//! it. That must succeed, and soon be *cheap*: the gate sends the commands at most twice, and stays with its leader.
-//! Counts decide this, since the speed of disks and links differs from world to world.
+//! In each *round*, new clients send writes that must be rejected. Between these writes, another
+//! client acquires a lock and deletes it. That must succeed, and rounds must soon become *cheap*:
+//! the gate sends the commands at most twice and doesn't reconnect. The check uses counts instead
+//! of times, since disk and network speeds vary between runs.
 
 use std::mem::take;
 
@@ -11,27 +13,27 @@ use super::workload::REJECTION_CODES;
 use crate::simulation::invariants::CheckError;
 use crate::simulation::{Simulation, SimulationPhase, recorder};
 
-/// What a node needs without any data.
+/// The memory that an empty node needs, so that no data fits.
 const MEMORY_LIMIT_BYTES: u64 = 24 << 20;
 
-/// The refused writes before the lock, and after it.
+/// The number of rejected writes before the lock commands, and again after them.
 const REJECTED_WRITES: usize = 20;
 
-/// So many rounds in a row must be cheap. Earlier ones may have to find the leader, or time out on a slow disk.
+/// The number of consecutive rounds that must be cheap. Earlier rounds may have to find the leader,
+/// or time out on a slow disk.
 const REQUIRED_CHEAP_ROUNDS: u32 = 3;
 const MAX_ROUNDS: u32 = 100;
 
-/// A refused transaction, and its commands as calls.
+/// One batch for the rejected transaction, and one that resends its commands as separate calls.
 const MAX_BATCHES_PER_CHEAP_ROUND: u64 = 2;
 
-/// How long a round may take, in nanoseconds.
 const ROUND_TIMEOUT_NANOS: u64 = 120_000_000_000;
 
-/// A command, and how its reply must begin.
+/// A command and the expected prefix of its reply.
 type CommandCase = (String, &'static str);
 
 impl Simulation {
-    /// Runs the trial, after the checks of the history.
+    /// Runs the check on every gate. Called after the history checks.
     pub(in crate::simulation) fn check_full_store(&mut self) {
         if self.gates.instances.is_empty()
             || self.violation.is_some()
@@ -96,7 +98,8 @@ impl Simulation {
         Ok(gate.dial_count == dials_before && batch_count <= MAX_BATCHES_PER_CHEAP_ROUND)
     }
 
-    /// Sends each pipeline on a new connection. Returns the replies of one after the other, a line each.
+    /// Sends each pipeline on a new connection. Returns all replies in pipeline order, one per
+    /// line.
     fn run_pipelines(
         &mut self,
         gate_index: usize,

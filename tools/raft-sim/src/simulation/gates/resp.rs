@@ -1,4 +1,5 @@
-//! The protocol of Redis, as far as the simulated clients need it. It shares no code with the gate.
+//! The subset of the Redis protocol (RESP) that the simulated clients need. It shares no code with
+//! the gate.
 
 /// A reply, or a message for a subscriber. The simulated clients use only text.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -7,22 +8,22 @@ pub(super) enum RespValue {
     Error(String),
     Integer(u64),
     Bulk(String),
-    /// An absent string or array.
+    /// A null string or array.
     Nil,
     Array(Vec<RespValue>),
-    /// A message in version 3 of the protocol.
+    /// A RESP3 push message.
     Push(Vec<RespValue>),
 }
 
-/// Why no value can be read.
+/// An error from decoding a value.
 #[derive(PartialEq, Eq, Debug)]
 pub(super) enum RespError {
-    /// More bytes have to arrive.
+    /// More input is needed.
     Incomplete,
     Malformed,
 }
 
-/// Appends a command whose words are separated by spaces.
+/// Appends the encoding of `command`, whose arguments are separated by spaces, to `out`.
 pub(super) fn encode(command: &str, out: &mut Vec<u8>) {
     out.extend(format!("*{}\r\n", command.split(' ').count()).bytes());
     for arg in command.split(' ') {
@@ -30,8 +31,9 @@ pub(super) fn encode(command: &str, out: &mut Vec<u8>) {
     }
 }
 
-/// Returns the first value, and the text after it. A value begins with a line whose first character tells its
-/// kind. For a bulk string (`$`) or an array (`*`), the rest of that line is the length, and the content follows.
+/// Decodes the first value, and returns it with the remaining text. A value starts with a line
+/// whose first character gives its type. For a bulk string (`$`) or an array (`*`), the rest of
+/// that line is the length, and the content follows.
 pub(super) fn decode(text: &str) -> Result<(RespValue, &str), RespError> {
     let (line, mut rest) = text.split_once("\r\n").ok_or(RespError::Incomplete)?;
     let (kind, content) = line.split_at_checked(1).ok_or(RespError::Malformed)?;
@@ -43,7 +45,7 @@ pub(super) fn decode(text: &str) -> Result<(RespValue, &str), RespError> {
         "$" | "*" if content == "-1" => RespValue::Nil,
         "_" => RespValue::Nil,
         "$" => {
-            // No string of the simulated clients has a line break.
+            // The simulated clients never use strings that contain a line break.
             let (bulk, tail) = rest.split_once("\r\n").ok_or(RespError::Incomplete)?;
             if bulk.len() as u64 != parse_number()? {
                 return Err(RespError::Malformed);
@@ -52,7 +54,7 @@ pub(super) fn decode(text: &str) -> Result<(RespValue, &str), RespError> {
             RespValue::Bulk(bulk.to_owned())
         }
         "*" | "%" | ">" => {
-            // A map is read as an array of its names and values.
+            // A map is decoded as a flat array of keys and values.
             let count = if kind == "%" { 2 * parse_number()? } else { parse_number()? };
             let mut elements = Vec::new();
             for _ in 0..count {
@@ -68,18 +70,18 @@ pub(super) fn decode(text: &str) -> Result<(RespValue, &str), RespError> {
 }
 
 impl RespValue {
-    /// The decimal number in a bulk string. `None` for any other value.
+    /// Parses a bulk string as a decimal number. Returns `None` for any other value.
     pub(super) fn parse_u64(&self) -> Option<u64> {
         let RespValue::Bulk(digits) = self else { return None };
         digits.parse().ok()
     }
 
-    /// Whether it is this status or this string.
+    /// Whether the value is a status or bulk string equal to `expected`.
     pub(super) fn eq_str(&self, expected: &str) -> bool {
         matches!(self, RespValue::Status(text) | RespValue::Bulk(text) if text == expected)
     }
 
-    /// The first word, if it is an error.
+    /// Returns the first word of an error reply, or `None` for any other value.
     pub(super) fn error_code(&self) -> Option<&str> {
         let RespValue::Error(text) = self else { return None };
         text.split(' ').next()

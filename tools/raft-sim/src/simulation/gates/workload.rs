@@ -1,6 +1,7 @@
-//! What the simulated clients of a gate ask for. An [`GateOperation`] is one Redis command or a few, such as a
-//! transaction. This file draws operations, turns each into its commands, and turns the replies into an
-//! [`OperationResult`] for the checks in `check/gates.rs`. Each job, message and echo is a unique number, a *token*.
+//! The workload of a gate's simulated clients. An [`GateOperation`] consists of one or more Redis
+//! commands, such as a transaction. This module generates operations, converts them to commands,
+//! and parses the replies into an [`OperationResult`] for the checks in `check/gates.rs`. Each job,
+//! message and echo is a unique number, called a *token*.
 
 use super::resp::RespValue;
 use crate::check::gates::{
@@ -9,16 +10,17 @@ use crate::check::gates::{
 };
 use crate::simulation::random::Random;
 
-/// The bounds of the timeout of `BLPOP`, in milliseconds.
+/// The range of `BLPOP` timeouts.
 const POP_TIMEOUT_MS: (u64, u64) = (5, 2_000);
 
-/// How many of a thousand `BLPOP`s have no timeout, if their client may wait for ever.
+/// The share of `BLPOP` commands that have no timeout.
 const NO_TIMEOUT_PERMILLE: u64 = 300;
 
-/// The codes of the gate's errors which say that nothing was done. `UNKNOWN` says that the gate can't tell.
+/// The gate's error codes that guarantee that a command had no effect. In contrast, `UNKNOWN`
+/// leaves the outcome open.
 pub(super) const REJECTION_CODES: [&str; 2] = ["LOADING", "NOTREADY"];
 
-/// Draws an operation that can be anywhere in a pipeline. `may_block` says whether the client may block.
+/// Generates an operation that is valid at any position in a pipeline.
 pub(super) fn random_operation(
     rng: &mut Random,
     may_block: bool,
@@ -29,7 +31,7 @@ pub(super) fn random_operation(
     match rng.below(100) {
         0..30 => GateOperation::Increment(counter),
         30..45 => GateOperation::Read(counter),
-        // There are fewer jobs than pops, so that clients have to wait.
+        // Pushes are rarer than pops, so that clients have to wait.
         45..60 => GateOperation::Push { queue, job: history.next_token() },
         60..75 if may_block => {
             let blocks_forever = rng.permille(NO_TIMEOUT_PERMILLE);
@@ -39,14 +41,15 @@ pub(super) fn random_operation(
                 timeout_ms: (!blocks_forever).then_some(timeout_ms),
             }
         }
-        // A client that may not wait pops without blocking instead, so the ranges overlap.
+        // The ranges overlap on purpose: a client that must not block uses a non-blocking pop
+        // instead.
         60..78 => GateOperation::Pop { queue },
         78..95 => GateOperation::Publish { message: history.next_token() },
         _ => GateOperation::Echo(history.next_token()),
     }
 }
 
-/// The commands of an operation. Each gets one reply.
+/// Returns the commands that make up an operation. Each gets one reply.
 pub(super) fn to_commands(operation: GateOperation) -> Vec<String> {
     let transaction = |command: &str| {
         let [first, second] = PAIR_KEYS.map(|key| format!("{command} {key}"));
@@ -78,7 +81,8 @@ pub(super) fn to_commands(operation: GateOperation) -> Vec<String> {
     }
 }
 
-/// What the replies to the commands of an operation mean. `None` if no correct server could give them.
+/// Interprets the replies to an operation's commands. Returns `None` if no correct server could
+/// have sent them.
 pub(super) fn parse_outcome(
     operation: GateOperation,
     replies: &[RespValue],
@@ -141,19 +145,21 @@ pub(super) fn parse_outcome(
     }
 }
 
-/// The published message that this value delivers. `None` if the value is a reply to a command.
+/// Returns the token of a published message, or `None` if the value is a reply to a command.
 pub(super) fn parse_message(value: &RespValue) -> Option<u64> {
     pubsub_payload(value, "message")?.parse_u64()
 }
 
-/// Subscribers get arrays `[kind, channel, content]`. Returns the content, if kind and channel match.
+/// Subscribers receive arrays of the form `[kind, channel, payload]`. Returns the payload if the
+/// kind and channel match.
 fn pubsub_payload<'a>(value: &'a RespValue, expected_kind: &str) -> Option<&'a RespValue> {
     let RespValue::Array(parts) = value else { return None };
     let [kind, channel, payload] = &parts[..] else { return None };
     (kind.eq_str(expected_kind) && channel.eq_str(CHANNEL)).then_some(payload)
 }
 
-/// The count in the reply to a read. A counter that nobody has incremented is absent, which counts as 0.
+/// Parses the reply to a counter read. A counter that was never incremented is absent, which counts
+/// as 0.
 fn parse_count(value: &RespValue) -> Option<OperationResult> {
     let count = if *value == RespValue::Nil { 0 } else { value.parse_u64()? };
     Some(OperationResult::Count(count))

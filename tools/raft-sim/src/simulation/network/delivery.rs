@@ -1,4 +1,5 @@
-//! Delivers calls, bytes and ends of connections, holds them back, or lets them fail.
+//! Handles network events: delivers connection requests, data and FINs, retransmits across cut
+//! links, and fails connections.
 
 use std::io::ErrorKind;
 
@@ -6,7 +7,6 @@ use super::{MAX_RETRANSMIT_NANOS, MIN_RETRANSMIT_NANOS, Network, NetworkEvent, S
 use crate::simulation::recorder;
 
 impl Network {
-    /// Carries out a network event.
     pub(crate) fn handle_event(&mut self, event: NetworkEvent) {
         match event {
             NetworkEvent::Syn(connection_id) => self.on_syn(connection_id),
@@ -40,7 +40,7 @@ impl Network {
             }
             _ => None,
         };
-        // The machine that has the address now.
+        // Find the host that currently has the address.
         let Some(host_id) = route_override.or(self.host_by_address[connection.address_index])
         else {
             return self.schedule(NetworkEvent::Reset { connection_id, side: 0 });
@@ -168,8 +168,8 @@ impl Network {
         }
     }
 
-    /// An end has waited too long, and its owner is told. If the owner is gone, nobody is left to
-    /// tell the other side.
+    /// Fails the sending socket after its data has stayed unacknowledged for too long. If that
+    /// socket is already closed, its FIN is lost and the peer isn't notified.
     fn on_ack_timeout(&mut self, connection_id: usize, direction: usize) {
         let Some(connection) = &mut self.connections[connection_id] else { return };
         let is_open = connection.sockets[direction].is_open;
@@ -183,7 +183,7 @@ impl Network {
         self.schedule_keepalive_reset(connection_id, direction);
     }
 
-    /// Tells the owner of an end that the connection is broken.
+    /// Puts a socket into the error state and notifies its owner.
     pub(super) fn fail_socket(&mut self, connection_id: usize, side: usize, kind: ErrorKind) {
         let Some(connection) = &mut self.connections[connection_id] else { return };
         if !connection.sockets[side].is_open || connection.sockets[side].error.is_some() {
@@ -191,7 +191,7 @@ impl Network {
         }
         let kind = if connection.is_established { kind } else { ErrorKind::ConnectionRefused };
         connection.sockets[side].error = Some(kind);
-        // Bytes that were received and not read are lost too.
+        // Received but unread data is lost too.
         connection.pipes[1 - side].recv_buffer.clear();
         self.notify_readiness(connection_id, side, true, true);
     }

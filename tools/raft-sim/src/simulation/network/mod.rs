@@ -1,8 +1,12 @@
-//! The network. A connection is two streams of bytes, which arrive late, in pieces, or not at all.
+//! The simulated network. A connection is a pair of byte streams, whose data may be delayed,
+//! fragmented or never delivered.
 //!
-//! The system resends what a link loses, as TCP does. So a cut link holds bytes back, and in the
-//! end the sender gets an error because it has waited too long. Messages are duplicated, lost and
-//! reordered when connections break and new ones are opened.
+//! As in TCP, lost data is retransmitted. A cut link therefore holds data back until the link is
+//! restored or the sender times out. Messages are duplicated, lost and reordered when connections
+//! break and new ones are opened.
+//!
+//! A socket is identified by a connection id and a `side`: 0 for the dialer and 1 for the acceptor.
+//! A `direction` is the side that sends. All times are in nanoseconds.
 
 mod delivery;
 mod sockets;
@@ -15,17 +19,18 @@ use std::net::SocketAddr;
 pub(crate) use self::types::{NetworkConditions, NetworkEvent, ReadinessEvent, SocketOwner};
 use super::random::Random;
 
-/// The shortest and the longest time until lost bytes are sent again.
+/// The bounds of the retransmission backoff.
 const MIN_RETRANSMIT_NANOS: u64 = 200_000_000;
 const MAX_RETRANSMIT_NANOS: u64 = 2_000_000_000;
 
-/// How long a system takes to notice that nobody is at the other end of a silent connection.
+/// How long TCP keepalive takes to detect that the peer of an idle connection is gone.
 const KEEPALIVE_TIMEOUT_NANOS: u64 = 19_000_000_000;
 
+/// One side of a connection.
 #[derive(Debug)]
 struct SocketState {
     owner: SocketOwner,
-    /// The process of that party.
+    /// The generation of the process that owns the socket.
     generation: u64,
     token: Option<usize>,
     is_open: bool,
@@ -35,17 +40,18 @@ struct SocketState {
     ack_timeout: u64,
 }
 
+/// One direction of a connection.
 #[derive(Debug, Default)]
 struct Pipe {
     recv_buffer: VecDeque<u8>,
     in_flight_bytes: usize,
     retransmit_queue: VecDeque<Box<[u8]>>,
     last_arrival_at: u64,
-    /// The sender has ended its output.
+    /// Whether the sender has shut down its write half.
     is_fin_sent: bool,
-    /// The receiver knows that the output has ended.
+    /// Whether the end of the stream has reached the receiver.
     is_fin_received: bool,
-    /// Whether the end is held back, too.
+    /// Whether the FIN is also waiting for retransmission.
     is_fin_queued: bool,
     unacked_since: Option<u64>,
     is_writer_blocked: bool,
@@ -55,25 +61,25 @@ struct Pipe {
 #[derive(Debug)]
 struct ConnectionState {
     sockets: [SocketState; 2],
-    /// The two directions, by the end that writes.
+    /// The two directions, indexed by the sending side.
     pipes: [Pipe; 2],
     is_established: bool,
-    /// The address that is called.
+    /// The address that was dialed.
     address_index: usize,
 }
 
-/// A machine as the network sees it.
+/// The network state of a simulated host.
 #[derive(Debug, Default)]
 pub(crate) struct NetworkHost {
-    /// Whether it has power.
+    /// Whether the host is powered on.
     pub(crate) is_up: bool,
-    /// Whether a process listens.
+    /// Whether a process is listening for connections.
     pub(crate) is_listening: bool,
-    /// Whether other machines can't call it; it can call them.
+    /// Whether inbound connections from other hosts are blocked. Outbound connections still work.
     pub(crate) is_firewalled: bool,
-    /// The present process, or the last one.
+    /// The generation of the current or most recent process.
     pub(crate) generation: u64,
-    /// The number of its node, counted from 0.
+    /// The zero-based index of the node that runs on the host.
     pub(crate) node_index: usize,
     backlog: VecDeque<usize>,
 }
@@ -83,17 +89,18 @@ pub(crate) struct Network {
     pub(crate) now: u64,
     pub(crate) conditions: NetworkConditions,
     pub(crate) hosts: Vec<NetworkHost>,
-    /// The machine at each address, if there is one.
+    /// The id of the host at each address index, if any.
     pub(crate) host_by_address: Vec<Option<usize>>,
-    /// Where an address leads instead, for a machine on another network.
+    /// Maps `(dialing host, address index)` to the host that is reached instead, for hosts on a
+    /// separate network.
     pub(crate) route_overrides: BTreeMap<(usize, usize), usize>,
     connections: Vec<Option<Box<ConnectionState>>>,
-    /// How many cuts there are at present from one machine to another.
+    /// The number of active cuts on each directed link, indexed by `from * hosts.len() + to`.
     cut_counts: Vec<u32>,
-    /// Until when a firewall rejects calls from one party to another.
+    /// For each `(dialer, target)` pair, the time until which a firewall rejects new connections.
     rejected_until: BTreeMap<(SocketOwner, SocketOwner), u64>,
     rng: Random,
-    /// The planned events and their times.
+    /// Newly scheduled events with their times, which the simulation moves to its event queue.
     pub(crate) scheduled_events: Vec<(u64, NetworkEvent)>,
     pub(crate) readiness_events: Vec<ReadinessEvent>,
 }
@@ -117,14 +124,14 @@ impl Network {
         }
     }
 
-    /// Cuts the link from one machine to another, or ends one such cut.
+    /// Adds or removes one cut on the directed link between two hosts. Cuts can overlap.
     pub(crate) fn set_link_cut(&mut self, from: usize, to: usize, is_cut: bool) {
         let link_index = from * self.hosts.len() + to;
         let cut_count = &mut self.cut_counts[link_index];
         *cut_count = if is_cut { *cut_count + 1 } else { cut_count.saturating_sub(1) };
     }
 
-    /// Resets all connections between two machines, and refuses new ones until then.
+    /// Resets all connections between two hosts, and rejects new connections until the given time.
     pub(crate) fn reject_connections(&mut self, first: usize, second: usize, until: u64) {
         let (first, second) = (SocketOwner::Host(first), SocketOwner::Host(second));
         let links = [(first, second), (second, first)];
@@ -142,7 +149,7 @@ impl Network {
         }
     }
 
-    /// Repairs all links, and tells each end whether the other one still exists.
+    /// Restores all links, and resets all half-open connections.
     pub(crate) fn heal(&mut self) {
         self.cut_counts.fill(0);
         for connection_id in 0..self.connections.len() {
@@ -152,7 +159,7 @@ impl Network {
         }
     }
 
-    /// Tells an end that its other side has disappeared.
+    /// Schedules a reset for a socket whose peer has disappeared without sending a FIN.
     fn reset_if_half_open(&mut self, connection_id: usize, side: usize) {
         let is_half_open = self.connections[connection_id].as_ref().is_some_and(|connection| {
             connection.is_established
@@ -188,13 +195,14 @@ impl Network {
         delay
     }
 
+    /// Schedules `event` after a random network delay.
     fn schedule(&mut self, event: NetworkEvent) {
         let delay = self.random_delay();
         self.scheduled_events.push((self.now + delay, event));
     }
 
-    /// Breaks a connection between hosts, if there is one. With `notify_both`, both ends are told,
-    /// otherwise only one.
+    /// Resets a random established connection, if there is one, and returns the owners of its
+    /// sockets. Only one side sees the reset unless `notify_both` is set.
     pub(crate) fn reset_random_connection(
         &mut self,
         notify_both: bool,
@@ -220,7 +228,7 @@ impl Network {
         Some((owners[0], owners[1]))
     }
 
-    /// The machine of the process at the other end.
+    /// Returns the host on the other side of the connection, or `None` if the peer isn't a host.
     pub(crate) fn peer_host(&self, connection_id: usize, side: usize) -> Option<usize> {
         match self.connections[connection_id].as_ref()?.sockets[1 - side].owner {
             SocketOwner::Host(host_id) => Some(host_id),
@@ -228,7 +236,8 @@ impl Network {
         }
     }
 
-    /// The process on a machine has ended, so nobody accepts its waiting calls.
+    /// Stops listening on a host whose process has exited, and closes the connections in its accept
+    /// backlog.
     pub(crate) fn on_process_exit(&mut self, host_id: usize) {
         self.hosts[host_id].is_listening = false;
         self.hosts[host_id].generation += 1;
@@ -237,9 +246,9 @@ impl Network {
         }
     }
 
-    /// Takes back what the process of `owner` would have sent after it was killed at `crashed_at`, in
-    /// the middle of its turn. The bytes never left, and the system closes the connection. Returns
-    /// whether this was such a case.
+    /// Returns whether `event` must be dropped because `owner` would have sent it after crashing at
+    /// `crashed_at`, in the middle of an event loop iteration. Such data never left the host, and
+    /// the peer gets a reset instead.
     pub(crate) fn cancel_if_sent_after_crash(
         &mut self,
         event: &NetworkEvent,
@@ -260,13 +269,13 @@ impl Network {
     }
 }
 
-/// The address with this number, counted from 0. At first each machine has the address with its own
-/// number.
+/// Returns the address with this zero-based index. Initially, each host's address index equals its
+/// id.
 pub(crate) fn socket_addr(address_index: usize) -> SocketAddr {
     SocketAddr::from(([10, 0, 0, address_index as u8 + 1], 3111))
 }
 
-/// The number of an address.
+/// The inverse of `socket_addr`.
 pub(crate) fn to_address_index(address: SocketAddr) -> usize {
     match address {
         SocketAddr::V4(address) => usize::from(address.ip().octets()[3]).saturating_sub(1),
@@ -287,7 +296,7 @@ mod tests {
         network
     }
 
-    /// Carries out all events until `deadline`.
+    /// Processes all events up to `deadline`.
     fn run_until(network: &mut Network, deadline: u64) {
         while let Some(next_index) =
             (0..network.scheduled_events.len()).min_by_key(|at| network.scheduled_events[*at].0)

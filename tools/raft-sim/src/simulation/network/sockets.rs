@@ -1,4 +1,4 @@
-//! The operations on the two ends of a connection.
+//! The socket operations of the simulated network: dial, accept, read, write and close.
 
 use std::io::{self, ErrorKind};
 use std::mem;
@@ -9,7 +9,8 @@ use super::{
 };
 
 impl Network {
-    /// Begins to connect to the machine with the address `address_index`; `None` if there is none.
+    /// Starts connecting to an address. Returns the connection id, or `None` if no host has that
+    /// address.
     pub(crate) fn dial(
         &mut self,
         owner: SocketOwner,
@@ -45,7 +46,7 @@ impl Network {
         }
     }
 
-    /// The next call that waits at a machine, and its caller.
+    /// Pops the next connection from a host's accept backlog. Returns its id and the dialer.
     pub(crate) fn accept(&mut self, host_id: usize) -> Option<(usize, SocketOwner)> {
         let connection_id = self.hosts[host_id].backlog.pop_front()?;
         let dialer =
@@ -67,7 +68,8 @@ impl Network {
         }
     }
 
-    /// The owner of an end gives it a token. Earlier events are reported at once.
+    /// Registers a socket for readiness events under `token`. Existing readiness is reported
+    /// immediately.
     pub(crate) fn register(&mut self, connection_id: usize, side: usize, token: usize) {
         let Some(connection) = &mut self.connections[connection_id] else { return };
         connection.sockets[side].token = Some(token);
@@ -115,7 +117,7 @@ impl Network {
             return if pipe.is_fin_received { Ok(0) } else { Err(ErrorKind::WouldBlock.into()) };
         }
         let mut len = 0;
-        // One read returns only bytes that are in one piece.
+        // A single read from a `VecDeque` returns only one contiguous slice.
         while len < buffer.len() && !pipe.recv_buffer.is_empty() {
             len += io::Read::read(&mut pipe.recv_buffer, &mut buffer[len..])?;
         }
@@ -178,7 +180,7 @@ impl Network {
         self.scheduled_events.push((arrives_at, event));
     }
 
-    /// When this many bytes arrive, after everything that was sent before.
+    /// Reserves the arrival time for `len` bytes, which is after all data that was sent earlier.
     fn next_arrival_time(&mut self, connection_id: usize, direction: usize, len: u64) -> u64 {
         let earliest = self.now + self.random_delay();
         let Some(connection) = &mut self.connections[connection_id] else { return earliest };
@@ -213,14 +215,14 @@ impl Network {
         }
     }
 
-    /// An end disappears, and the other side isn't told. Its system checks now and then whether
-    /// anybody answers.
+    /// Handles a socket that disappears without notifying its peer. The peer finds out when its
+    /// keepalive times out.
     pub(super) fn schedule_keepalive_reset(&mut self, connection_id: usize, side: usize) {
         let reset = NetworkEvent::Reset { connection_id, side: 1 - side };
         self.scheduled_events.push((self.now + KEEPALIVE_TIMEOUT_NANOS, reset));
     }
 
-    /// Ends the output of this end.
+    /// Shuts down the socket's write half by sending a FIN.
     pub(crate) fn shutdown_write(&mut self, connection_id: usize, side: usize) {
         let Some(connection) = &mut self.connections[connection_id] else { return };
         if mem::replace(&mut connection.pipes[side].is_fin_sent, true) {
@@ -232,7 +234,8 @@ impl Network {
             .push((arrives_at, NetworkEvent::Fin { connection_id, direction: side, sent_at }));
     }
 
-    /// Delays everything sent since the transit `first_index`, because its sender was busy until then.
+    /// Postpones the scheduled events from `first_index` onwards by `delay`, because their sender
+    /// was busy for that long.
     pub(crate) fn delay_events(&mut self, first_index: usize, delay: u64) {
         for (at, event) in &mut self.scheduled_events[first_index..] {
             *at += delay;

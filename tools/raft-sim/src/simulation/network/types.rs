@@ -1,37 +1,37 @@
-//! The events of the network, their parties, and their delays.
+//! The basic types of the simulated network: socket owners, network conditions and events.
 
-/// A party that has one end of a connection.
+/// The owner of one side of a connection. Each variant holds a zero-based index.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum SocketOwner {
-    /// The process on this machine, counted from 0.
+    /// The node process on a host.
     Host(usize),
-    /// This client, counted from 0.
+    /// A client with a connection of its own.
     Client(usize),
-    /// This dispatcher, which several clients share.
+    /// A dispatcher, which several clients share.
     Dispatcher(usize),
-    /// This gate for Redis clients.
+    /// A gate for Redis clients.
     Gate(usize),
 }
 
-/// The present quality of the network.
+/// The latency, bandwidth and fragmentation of the network.
 #[derive(Clone, Debug)]
 pub(crate) struct NetworkConditions {
-    /// The shortest and the longest delay of a piece, in nanoseconds.
+    /// The minimum and maximum latency of a segment.
     pub(crate) delay_nanos: (u64, u64),
-    /// How many of a thousand pieces take far longer.
+    /// The share of segments that hit a latency spike.
     pub(crate) spike_permille: u64,
-    /// The longest additional delay of these pieces.
+    /// The maximum additional latency during a spike.
     pub(crate) max_spike_nanos: u64,
-    /// The time for each byte, in nanoseconds.
+    /// The transmission time per byte.
     pub(crate) nanos_per_byte: u64,
     /// How many bytes in one direction may be in flight or unread.
     pub(crate) window_bytes: usize,
-    /// How many of a thousand writes are sent in two pieces.
+    /// The share of writes that are split into two segments.
     pub(crate) split_permille: u64,
 }
 
 impl NetworkConditions {
-    /// A network without the fault `delays`.
+    /// The conditions without the `delays` fault.
     pub(crate) const BASELINE: NetworkConditions = NetworkConditions {
         delay_nanos: (50_000, 150_000),
         spike_permille: 0,
@@ -42,24 +42,24 @@ impl NetworkConditions {
     };
 }
 
-/// An event in the network.
+/// A scheduled network event, named after its TCP equivalent.
 #[derive(Debug)]
 pub(crate) enum NetworkEvent {
-    /// A request to open this connection arrives.
+    /// The request to open the connection with this id reaches the target.
     Syn(usize),
-    /// The answer to that request arrives.
+    /// The acceptance of the connection with this id reaches the dialer.
     SynAck(usize),
-    /// Bytes arrive at the other end.
+    /// A data segment reaches the receiver.
     Data { connection_id: usize, direction: usize, bytes: Box<[u8]>, sent_at: u64 },
-    /// The output in this direction ends.
+    /// The end of the stream reaches the receiver.
     Fin { connection_id: usize, direction: usize, sent_at: u64 },
-    /// This end learns that the other side has reset the connection.
+    /// A connection reset reaches `side`.
     Reset { connection_id: usize, side: usize },
-    /// Bytes that were held back are tried again.
+    /// The retransmission timer fires.
     Retransmit { connection_id: usize, direction: usize, backoff: u64 },
 }
 
-/// Something that the owner of an end must be told.
+/// A readiness notification for the owner of a socket.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct ReadinessEvent {
     pub(crate) owner: SocketOwner,

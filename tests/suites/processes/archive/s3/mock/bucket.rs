@@ -1,4 +1,4 @@
-//! What a bucket answers if nothing fails.
+//! The mock's in-memory bucket, which executes S3 requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,7 @@ pub(super) struct Bucket {
     pub(super) files: BTreeMap<String, Vec<u8>>,
     pub(super) namespace: &'static str,
     pub(super) page_size: usize,
-    /// The parts by their numbers, for each id.
+    /// The multipart uploads in progress, by upload id and part number.
     uploads: BTreeMap<String, BTreeMap<u32, Vec<u8>>>,
     last_upload_id: u64,
 }

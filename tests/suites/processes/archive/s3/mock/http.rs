@@ -1,4 +1,4 @@
-//! As much of HTTP as the mock needs.
+//! The subset of HTTP that the mock S3 server needs.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -26,11 +26,11 @@ pub(crate) enum Operation {
 #[derive(Clone, Debug)]
 pub(crate) struct Request {
     pub(crate) operation: Operation,
-    /// The file or the listed folder, within the archive.
+    /// The path of the file or the listed directory, relative to the archive.
     pub(crate) path: String,
-    /// Without the query. Only a proxy gets the scheme and the host.
+    /// The URL without the query. It includes the scheme and the host only in a proxy request.
     pub(crate) url: String,
-    /// The names are in lower case.
+    /// The headers, with lowercase names.
     pub(crate) headers: BTreeMap<String, String>,
     pub(super) query: BTreeMap<String, String>,
 }
@@ -57,7 +57,7 @@ impl Operation {
 }
 
 impl Request {
-    /// Reads up to the body. `None` if no valid request comes.
+    /// Reads the request line and the headers. Returns `None` if no valid request arrives.
     pub(super) fn read(stream: &mut impl BufRead) -> Option<Request> {
         let mut lines = stream.lines().map_while(Result::ok);
         let first_line = lines.next()?;
@@ -114,7 +114,7 @@ impl Response {
         self
     }
 
-    /// The head still announces the whole body.
+    /// Truncates the body to `bytes`. `Content-Length` still announces the whole body.
     pub(super) fn truncate(mut self, bytes: usize) -> Response {
         self.body.truncate(bytes);
         self

@@ -1,4 +1,4 @@
-//! A server for S3 in the test's process, with faults that a test scripts. It checks no signatures.
+//! An in-process mock S3 server with fault injection. It doesn't check signatures.
 
 mod bucket;
 mod http;
@@ -17,22 +17,22 @@ use self::http::Response;
 pub(crate) use self::http::{Operation, Request};
 use super::Archive;
 
-/// What happens to one request.
+/// A fault that is injected into one request.
 #[derive(Clone, Copy)]
 pub(crate) enum Fault {
-    /// Answers with this status and error code. The request has no effect.
+    /// Responds with this status and error code. The request has no effect.
     Reject(u16, &'static str),
-    /// The same, but it disconnects without reading the body.
+    /// Like `Reject`, but disconnects without reading the request body.
     RejectEarly(u16, &'static str),
-    /// Executes the request, and disconnects without an answer.
+    /// Executes the request, and disconnects without responding.
     DropResponse,
     /// Reports a success, but the request has no effect.
     Discard,
-    /// Disconnects after so many bytes of the answer's body.
+    /// Disconnects after this many bytes of the response body.
     TruncateAfter(usize),
-    /// Reads so many bytes of the body per second.
+    /// Reads the request body at this many bytes per second.
     ReadSlowly(usize),
-    /// Sends the whole object.
+    /// Ignores the `Range` header and sends the whole object.
     IgnoreRange,
 }
 
@@ -83,7 +83,7 @@ impl MockS3 {
         Archive::in_bucket(&format!("{}://{}", self.scheme, self.address))
     }
 
-    /// Replaces the script, which sees each request. It must not call the mock.
+    /// Sets the function that chooses the fault for each request. It must not call the mock.
     pub(crate) fn inject_faults(
         &self,
         injector: impl FnMut(&Request) -> Option<Fault> + Send + 'static,
@@ -91,7 +91,7 @@ impl MockS3 {
         lock(&self.state).injector = Some(Box::new(injector));
     }
 
-    /// A script in which each fault hits one request of its operation, in this order.
+    /// Injects each of `faults` into one request of its operation, in order.
     pub(crate) fn fail_once(&self, faults: &[(Operation, Fault)]) {
         let mut faults = faults.to_vec();
         self.inject_faults(move |request| {
@@ -100,7 +100,7 @@ impl MockS3 {
         });
     }
 
-    /// Delays each request. Those of different connections wait in parallel.
+    /// Delays each request. Requests on different connections wait in parallel.
     pub(crate) fn set_latency(&self, latency: Duration) {
         lock(&self.state).latency = latency;
     }
@@ -110,7 +110,7 @@ impl MockS3 {
         lock(&self.state).is_write_only = is_write_only;
     }
 
-    /// The attributes of the root element in all answers.
+    /// Sets the namespace attribute of the root element in all XML responses.
     pub(super) fn set_namespace(&self, attribute: &'static str) {
         lock(&self.state).bucket.namespace = attribute;
     }
@@ -147,6 +147,7 @@ impl Drop for MockS3 {
 }
 
 impl MockState {
+    /// Records `request`, and returns the fault to inject into it.
     fn on_request(&mut self, request: &Request) -> Option<Fault> {
         self.requests.push(request.clone());
         if self.is_write_only && request.operation == Operation::Get {

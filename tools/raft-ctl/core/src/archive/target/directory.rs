@@ -1,4 +1,5 @@
-//! An archive in a directory. A file is written in a folder of its own, synced, and then moved to its place.
+//! Stores an archive in a directory. Each file is written to a staging directory, synced, and then
+//! renamed into place.
 
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, ErrorKind, Read, Write};
@@ -11,7 +12,7 @@ use tempfile::NamedTempFile;
 
 use super::{ObjectStore, Upload};
 
-/// The folder of the files that are being written, and the start of their names. Their writers lock them.
+/// The directory and name prefix of files that are still being written. Each writer locks its file.
 const STAGING_DIR: &str = "unfinished";
 const STAGING_PREFIX: &str = "raft-archive-";
 
@@ -21,7 +22,7 @@ const DIR_MODE: u32 = 0o750;
 
 pub(super) struct DirectoryStore {
     root: PathBuf,
-    /// Completed by the first write.
+    /// Removes abandoned staging files on the first write.
     cleanup: Once,
 }
 
@@ -67,9 +68,11 @@ impl ObjectStore for DirectoryStore {
             .prefix(STAGING_PREFIX)
             .permissions(Permissions::from_mode(FILE_MODE))
             .tempfile_in(dir)
-            // The error has the random name, so a lasting failure would look new each time.
+            // Keep only the kind: the message contains the random file name, so a persistent error
+            // would look new each time.
             .map_err(|error| error.kind())?;
-        // On a file system without locks, `remove_abandoned` gets none either.
+        // Failure is harmless: on a file system without locks, `remove_abandoned` can't lock the
+        // file either.
         let _ = file.as_file().try_lock();
         Ok(Box::new(StagedFile { file, destination: root.join(path) }))
     }
@@ -81,7 +84,7 @@ impl ObjectStore for DirectoryStore {
         {
             return Err(error);
         }
-        // This fails until the last file of a folder is gone.
+        // Remove empty parent directories. This fails while a directory still contains files.
         let mut dirs = path.ancestors().skip(1).take_while(|dir| *dir != self.root);
         let _ = dirs.try_for_each(fs::remove_dir);
         Ok(())
@@ -101,7 +104,7 @@ impl Write for StagedFile {
 impl Upload for StagedFile {
     fn finish(self: Box<Self>) -> io::Result<()> {
         self.file.as_file().sync_all()?;
-        // If the archive has vanished meanwhile, this must not create its folders again.
+        // If the archive has vanished in the meantime, don't recreate its directories.
         self.file.path().metadata()?;
         let dir = parent_dir(&self.destination);
         create_dir_durably(dir)?;
@@ -110,7 +113,8 @@ impl Upload for StagedFile {
     }
 }
 
-/// Files that were written while a mount is away would be hidden when it returns.
+/// Fails if the archive has vanished. Files written while its volume is unmounted would be hidden
+/// once it is mounted again.
 fn check_archive_exists(root: &Path) -> io::Result<()> {
     if root.join(STAGING_DIR).try_exists()? || root.join(FULL_BACKUP_DIR).try_exists()? {
         return Ok(());
@@ -124,19 +128,20 @@ fn parent_dir(path: &Path) -> &Path {
     path.parent().expect("it isn't the root of the file system")
 }
 
-/// Creates a folder and those above it, durably. Its path is absolute.
+/// Durably creates a directory and its ancestors. The path must be absolute.
 fn create_dir_durably(dir: &Path) -> io::Result<()> {
     if dir.is_dir() {
         return Ok(());
     }
     let parent = parent_dir(dir);
     create_dir_durably(parent)?;
-    // With `recursive` it is no error if another thread is faster.
+    // `recursive` avoids an error if another thread creates the directory first.
     DirBuilder::new().mode(DIR_MODE).recursive(true).create(dir)?;
     File::open(parent)?.sync_all()
 }
 
-/// Removes what killed archivers have left. A failure only costs space.
+/// Removes the staging files left by killed archivers. Errors are ignored, since they only waste
+/// space.
 fn remove_abandoned(dir: &Path) {
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
         // NFS locks only a file that is open for writing.

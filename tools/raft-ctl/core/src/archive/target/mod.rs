@@ -1,4 +1,4 @@
-//! Where an archive is kept: in a directory, or in a bucket of S3.
+//! The storage backends of an archive: a local directory or an S3 bucket.
 
 mod directory;
 mod s3;
@@ -12,10 +12,10 @@ use self::s3::S3Store;
 use crate::error::CliError;
 use crate::parallel::parallel_map;
 
-/// A TARGET that begins with one of these and a colon is a mistyped URL, not a directory.
+/// A TARGET that starts with one of these schemes and a colon is a mistyped URL, not a directory.
 const URL_SCHEMES: [&str; 9] = ["s3", "s3a", "gs", "gcs", "b2", "r2", "http", "https", "file"];
 
-/// `location` is the TARGET of the command line.
+/// Creates the backend for the TARGET argument of the command line.
 pub(crate) fn open_target(location: &str) -> Result<ArchiveTarget, CliError> {
     let storage: Arc<dyn ObjectStore> = match location.strip_prefix("s3://") {
         Some(bucket_and_prefix) => Arc::new(S3Store::new(bucket_and_prefix)?),

@@ -1,4 +1,5 @@
-//! `backup export`: print the keys of an archived moment, so that `import` can put them back.
+//! `backup export`: print the keys as of an archived point in time, in the format that `import`
+//! reads.
 
 use raft_archive::{DualTimestamp, RestoreOutcome, WallTime};
 use raft_commands::etcd::attached_lease_id;
@@ -17,16 +18,18 @@ use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::{self, Output};
 
-/// The lease id of a key that has none.
+/// The lease id of a key without a lease.
 const NO_LEASE: i64 = 0;
 
-/// A replayed state.
+/// Exports the keys of a state that was replayed from the archive.
 struct KeyExporter<'a> {
     state: &'a State,
+    /// The restore point.
     timestamp: DualTimestamp,
-    /// The start of the export. A collection must not expire between two of its records.
+    /// When the export started. It is fixed so that a collection can't expire between two of its
+    /// records.
     now: WallTime,
-    /// How long the keys live that have expired since, if they are wanted.
+    /// The new expiry for keys that have expired since the restore point, or `None` to skip them.
     new_expiry: Option<ExpiryPolicy>,
 }
 
@@ -36,19 +39,19 @@ enum KeyDisposition {
         expires_at: Option<WallTime>,
         lease: Option<i64>,
     },
-    /// It has expired between the moment and now.
+    /// The key expired between the restore point and now.
     Expired,
-    /// It belongs to a session or is a lock. If it came back, nobody would release it.
+    /// The key belongs to a session or is a lock, so nobody would release it after an import.
     SessionOwned,
-    /// It had expired at the moment, and only awaited its deletion.
+    /// The key had already expired at the restore point, and was only awaiting deletion.
     Absent,
 }
 
-/// Numbers of keys.
+/// Key counts for the final summary.
 #[derive(Default)]
 struct ExportCounts {
     exported: u64,
-    /// Printed with a lease that has ended unless it was renewed.
+    /// Exported keys whose lease has expired unless it was renewed.
     lease_overdue: u64,
     expired: u64,
     session_owned: u64,
@@ -78,7 +81,10 @@ pub(super) fn run(args: &BackupExportArgs, out: &mut Output) -> Result<Exit, Cli
     Ok(Exit::Success)
 }
 
-/// Empty unless the scan is for a whole prefix in database 0. One without a prefix covers all databases.
+/// Returns the equivalent of the scan's prefix in each of the other Redis databases.
+///
+/// The result is empty unless the scan covers a whole prefix in database 0. A scan without a prefix
+/// already covers all databases.
 fn prefixes_in_other_databases(scan: Scan<'_>) -> Vec<Vec<u8>> {
     let is_range = !scan.from.is_empty() || !scan.to.is_empty();
     if is_range || Database::from_key(scan.prefix) != Some(Database::default()) {

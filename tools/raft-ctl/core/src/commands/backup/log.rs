@@ -1,4 +1,4 @@
-//! `backup log`: print archived entries, so that an operator can find the one that did harm.
+//! `backup log`: print archived entries, so that an operator can find a harmful write.
 
 use raft_archive::{
     ArchiveError, Catalog, EntryTimeResolver, FileName, LogFileReader, RestorePoint, Timeline,
@@ -76,7 +76,7 @@ pub(super) fn run(args: &BackupLogArgs, out: &mut Output) -> Result<Exit, CliErr
     Ok(exit)
 }
 
-/// The timeline that has the wanted time, or else the newest.
+/// Selects the timeline that contains the requested time, or else the newest one.
 fn select_timeline<'a>(
     timelines: &'a [Timeline],
     args: &BackupLogArgs,
@@ -92,15 +92,15 @@ fn select_timeline<'a>(
     Ok(selected)
 }
 
-/// Such an index may be meant as a time.
+/// Warns about indexes outside the archive, which the user may have meant as timestamps.
 fn warn_if_outside_archive(catalog: &Catalog, args: &BackupLogArgs) {
     let first = catalog.logs.first().map_or(Index::ZERO, |log| log.after);
     let last = catalog.logs.iter().map(|log| log.last.index).max().unwrap_or_default();
     warn_if_out_of_range([args.from, args.end.until], first, last);
 }
 
-/// The files with the wanted entries. A replay needs all since the base before them, and so do the dates
-/// after an outage.
+/// Returns the log files that contain the requested entries. A replay needs every file since the
+/// preceding full backup, and so does resolving entry times after an outage.
 fn required_files(catalog: &Catalog, filter: &EntryFilter, with_replay: bool) -> Vec<FileName> {
     let first = full_backup_before(catalog, filter).map_or(Index::ZERO, |backup| backup.last.index);
     let mut names: Vec<FileName> = catalog.logs_from(first).copied().collect();
@@ -118,7 +118,7 @@ fn full_backup_before<'a>(catalog: &'a Catalog, filter: &EntryFilter) -> Option<
         .rfind(|backup| filter.is_before_range(backup.last.index, backup.timestamp.wall))
 }
 
-/// Loads the newest base before the wanted entries, or else the oldest.
+/// Loads the newest full backup before the requested entries, or else the oldest one.
 fn start_replay(
     timeline: &Timeline,
     identities: &Identities,

@@ -1,4 +1,5 @@
-//! `backup ls`: the moments that can be restored, by the names of the files.
+//! `backup ls`: list the recovery windows, the time ranges that can be restored. Only file names
+//! are read.
 
 use raft_archive::{ArchiveError, Catalog, FIRST_TIMELINE, Timeline, WallTime};
 use raft_ctl_args::TargetArgs;
@@ -21,6 +22,7 @@ pub(super) struct RecoveryWindowJson {
     until: WallTime,
     first_index: u64,
     last_index: u64,
+    /// The number of full backups.
     bases: usize,
     timeline: u32,
 }
@@ -80,7 +82,7 @@ pub(super) fn recovery_windows(catalog: &Catalog, timeline: u32) -> Vec<Recovery
     windows.collect()
 }
 
-/// Times and indexes are written as `--until` takes them.
+/// Builds the table, with times and indexes in the format that `--until` accepts.
 pub(super) fn windows_table(windows: &[RecoveryWindowJson]) -> Table {
     let has_timelines = windows.iter().any(|window| window.timeline != FIRST_TIMELINE);
     let mut columns = vec!["FROM", "UNTIL", "FIRST", "LAST", "BASES"];

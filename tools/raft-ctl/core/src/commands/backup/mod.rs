@@ -1,4 +1,7 @@
-//! `backup`: keep an [archive](raft_archive), and restore any moment from it.
+//! `backup`: continuous backup to an [archive](raft_archive), and point-in-time recovery from it.
+//!
+//! An archive consists of full backups ("bases" on the command line) and log files. A new
+//! *timeline* starts whenever the cluster is rolled back to before an archived entry.
 
 mod export;
 mod follow;
@@ -20,9 +23,9 @@ use crate::exit::Exit;
 use crate::output::Output;
 use crate::progress::Progress;
 
-/// A listed archive, for a command that reads its files.
+/// An archive's file listing, and the keys that decrypt its files.
 struct Archive {
-    /// There is at least one.
+    /// Never empty.
     timelines: Vec<Timeline>,
     identities: Identities,
 }
@@ -64,7 +67,7 @@ fn list_timelines(args: &TargetArgs) -> Result<Vec<Timeline>, CliError> {
     Ok(Timeline::read_all(&target)?)
 }
 
-/// Says which timeline a command has chosen, if there was a choice.
+/// Reports which timeline the command selected, if the archive has more than one.
 fn warn_if_multiple_timelines(timelines: &[Timeline], selected: u32) {
     if timelines.len() > 1 {
         ::log::warn!("the nodes were rolled back, and this is timeline {selected}: see --timeline");

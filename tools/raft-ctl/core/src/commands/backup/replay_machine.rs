@@ -1,5 +1,5 @@
-//! A state machine that replays an archive: the store within this process, or another machine in its own
-//! program.
+//! The state machine into which an archive is replayed: either the built-in store in this process,
+//! or a custom state machine in a child process.
 
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
@@ -24,7 +24,7 @@ pub(super) struct ReplayMachine<'a> {
 
 enum ReplayBackend {
     InProcess(Box<ReplayEngine>),
-    /// The program exits when this connection is closed.
+    /// The child exits when this connection is closed.
     ChildProcess(UnixStream),
 }
 
@@ -68,7 +68,8 @@ impl<'a> ReplayMachine<'a> {
         Ok(ReplayMachine { backend, identities })
     }
 
-    /// Lets lifetimes run until a log time. A program that was built with version 0.9 can't.
+    /// Advances log time to `time`, so that TTLs count down. Programs built with version 0.9 don't
+    /// support this.
     pub(super) fn idle_until(&mut self, time: LogTime) {
         if let Err(error) = self.send(ReplayRequest::AdvanceTime(time)) {
             log::warn!("lifetimes will resume from the last entry, since {error}");
@@ -83,7 +84,7 @@ impl<'a> ReplayMachine<'a> {
         })
     }
 
-    /// The state, unless another program has it.
+    /// Returns the key-value store, or `None` if the state is in a child process.
     pub(super) fn store(&self) -> Option<&kv::Machine> {
         match &self.backend {
             ReplayBackend::InProcess(replay) => replay.machine(),
@@ -91,7 +92,8 @@ impl<'a> ReplayMachine<'a> {
         }
     }
 
-    /// Sends a request about files whose checksums are right. So a failure is that of the machine.
+    /// Executes a request on files whose checksums are verified, so any failure is blamed on the
+    /// state machine.
     fn execute(&mut self, request: ReplayRequest) -> Result<u128, CliError> {
         self.send(request).map_err(|error| {
             CliError::usage(format!("the replay has failed: {error}")).hint(

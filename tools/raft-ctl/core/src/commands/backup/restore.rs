@@ -1,4 +1,5 @@
-//! `backup restore`: replay an archive up to a point, and write that state as a snapshot.
+//! `backup restore`: replay an archive up to a restore point, and write the resulting state as a
+//! snapshot.
 
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
@@ -25,7 +26,7 @@ struct RestoreJson<'a> {
     index: u64,
     time: WallTime,
     state_hash: String,
-    /// The last entry at which the cluster's own state hash is known, and equal.
+    /// The last index at which the replayed state hash matched a hash recorded by the cluster.
     proved_index: u64,
     timeline: u32,
 }
@@ -36,7 +37,7 @@ pub(super) fn run(
     out: &mut Output,
 ) -> Result<Exit, CliError> {
     let target = SaveTarget::new(&args.file, args.force)?;
-    // Before the replay, which may take long.
+    // Create the file first, to fail before a possibly long replay.
     let file = (!global.dry_run).then(|| TempSnapshotFile::create(target)).transpose()?;
     let archive = Archive::open(&args.archive)?;
     let (mut replayer, outcome) =
@@ -86,7 +87,7 @@ fn save_snapshot(
     Ok(hash)
 }
 
-/// Replays up to `until`, or else to the newest moment.
+/// Replays the archive up to `until`, or to its end if that is `None`.
 pub(super) fn replay_archive<'a>(
     archive: &'a Archive,
     until: Option<RestorePoint>,

@@ -89,7 +89,7 @@ pub fn run(args: &DuArgs, context: &Context, out: &mut Output) -> Result<Exit, C
     Ok(Exit::Success)
 }
 
-/// The length of a string, or the memory that the elements of a collection take.
+/// Returns the length of a string, or the memory used by the elements of a collection.
 pub fn value_bytes(content: &RecordContent) -> u64 {
     match content {
         RecordContent::Length(length) => u64::from(*length),

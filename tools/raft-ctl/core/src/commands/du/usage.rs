@@ -1,10 +1,10 @@
-//! Sums up keys by their prefixes. The memory that this takes doesn't depend on how many there are.
+//! Aggregates space usage by key prefix, in memory that is independent of the number of keys.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::ops::AddAssign;
 
-/// Some keys and the bytes that they and their values have.
+/// A number of keys, and the total size of those keys and their values.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct SpaceUsage {
     pub bytes: u64,
@@ -18,18 +18,18 @@ impl AddAssign for SpaceUsage {
     }
 }
 
-/// The prefixes with the most bytes.
+/// The prefixes that use the most space.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct UsageReport {
-    /// The largest one first.
+    /// Sorted by descending size.
     pub prefixes: Vec<(Vec<u8>, SpaceUsage)>,
-    /// How many prefixes were left out, and their keys.
+    /// The number of prefixes beyond the limit.
     pub omitted_prefixes: u64,
     pub(crate) omitted_usage: SpaceUsage,
 }
 
 impl UsageReport {
-    /// All keys.
+    /// Returns the usage of all keys, including those of omitted prefixes.
     pub fn total(&self) -> SpaceUsage {
         let mut total = self.omitted_usage;
         self.prefixes.iter().for_each(|(_, usage)| total += *usage);
@@ -37,17 +37,17 @@ impl UsageReport {
     }
 }
 
-/// Takes keys in their order. Each counts for the longest prefix that ends with a delimiter and has
-/// at most `depth` parts after the common one.
+/// Aggregates keys that arrive in ascending order. Each key counts toward its longest prefix that
+/// ends with a delimiter and has at most `depth` components after the common prefix.
 pub struct UsageAggregator<'a> {
-    /// The length of the prefix that all keys have.
+    /// The length of the prefix that all keys share.
     common_len: usize,
     depth: u32,
     delimiters: &'a [u8],
     limit: usize,
-    /// The prefixes of the last key that can still get more keys, the shortest first.
+    /// The prefixes of the latest key, shortest first. Only these can still gain keys.
     open_prefixes: Vec<(Vec<u8>, SpaceUsage)>,
-    /// The largest of the others.
+    /// The largest closed prefixes, as a min-heap.
     top_prefixes: BinaryHeap<Reverse<(SpaceUsage, Vec<u8>)>>,
     omitted_prefixes: u64,
     omitted_usage: SpaceUsage,
@@ -72,7 +72,7 @@ impl UsageAggregator<'_> {
         }
     }
 
-    /// Adds a key, which must be above the one before, and the length of its value.
+    /// Adds a key and the size of its value. The key must be greater than the previous one.
     pub fn add(&mut self, key: &[u8], value_bytes: u64) {
         while let Some((prefix, usage)) =
             self.open_prefixes.pop_if(|(prefix, _)| !key.starts_with(prefix))
@@ -113,8 +113,8 @@ impl UsageAggregator<'_> {
     }
 }
 
-/// Where the last of the first `depth` parts ends. Delimiters at the beginning of a part belong to
-/// it, as in `/registry/pods`.
+/// Returns the length of the first `depth` delimiter-terminated components of `suffix`. Leading
+/// delimiters belong to the component, as in `/registry/pods`.
 pub(crate) fn components_len(suffix: &[u8], depth: u32, delimiters: &[u8]) -> usize {
     let is_delimiter = |byte: &u8| delimiters.contains(byte);
     let mut end = 0;

@@ -1,4 +1,4 @@
-//! Formats the commands of clients, as the log holds them.
+//! Formats logged client commands as text and JSON.
 
 use raft_state::kv::{
     Action, Command, ExpectedState, ExpiryPolicy, Operation, SessionId, Transaction,
@@ -42,10 +42,10 @@ pub(super) fn custom_json(machine: &str, command: &[u8]) -> Value {
     json!({ "machine": machine, "command": decoded, "payload": Blob(command) })
 }
 
-/// The command of another machine is shown as JSON if it is CBOR, else as bytes.
+/// Formats a custom state machine's command as JSON if it is CBOR, and otherwise as escaped bytes.
 pub(super) fn custom_text(machine: &str, command: &[u8]) -> String {
     let formatted = match custom::from_cbor::<Value>(command) {
-        // JSON leaves some control characters as they are.
+        // JSON leaves some control characters unescaped.
         Ok(value) => value.to_string().replace(char::is_control, "?"),
         Err(_) => command.escape_ascii().to_string(),
     };

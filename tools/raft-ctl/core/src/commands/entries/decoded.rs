@@ -1,4 +1,5 @@
-//! Decodes an entry without copying or formatting it, which is all that filters and statistics need.
+//! Zero-copy decoding of a log entry. Filters and statistics work on this form, without formatting
+//! it.
 
 use std::borrow::Cow;
 
@@ -11,30 +12,30 @@ use raft_state::machine::custom;
 
 pub(in crate::commands) struct DecodedEntry<'a> {
     pub(in crate::commands) entry: EntryRef<'a>,
-    /// Entries name their user only while permissions are on.
+    /// Entries record their user only while permissions are enabled.
     pub(in crate::commands) user: Option<&'a str>,
     pub(super) body: EntryBody<'a>,
 }
 
 pub(super) enum EntryBody<'a> {
-    /// A command of the store, which each node evaluates.
+    /// A key-value store command, which each node evaluates.
     Command(Command<'a>),
-    /// The effects of what the leader has executed.
+    /// The effects of a command that the leader executed.
     Executed(ExecutedCommand<'a>),
-    /// A command of a program's own machine.
+    /// A command of a custom state machine.
     Custom { machine: &'a str, session: Option<SessionHeader<'a>>, command: &'a [u8] },
-    /// Anything else, including what this version can't read.
+    /// Any other entry, including those that this version can't decode.
     Internal,
 }
 
-/// A write that an entry asks for.
+/// A write that an entry requests.
 #[derive(Clone, Copy)]
 pub(in crate::commands) enum KeyWrite<'a> {
     Key {
         key: &'a [u8],
         value_bytes: usize,
     },
-    /// The deletion of a range. An empty `to` means that it has no end.
+    /// A range deletion. An empty `to` means that the range is unbounded.
     Range {
         from: &'a [u8],
         to: &'a [u8],
@@ -58,7 +59,7 @@ impl<'a> DecodedEntry<'a> {
         }
     }
 
-    /// The name of the command, or else of the kind of entry.
+    /// Returns the command name, or else the name of the entry kind.
     pub(in crate::commands) fn type_name(&self) -> Cow<'static, str> {
         let kind = self.entry.kind();
         let name = match &self.body {
@@ -84,7 +85,7 @@ impl<'a> DecodedEntry<'a> {
         }
     }
 
-    /// Calls `visit` for the writes, in both branches of a transaction.
+    /// Calls `visit` for each write, including those in both branches of a transaction.
     pub(in crate::commands) fn for_each_write(&self, visit: &mut impl FnMut(KeyWrite<'a>)) {
         match &self.body {
             EntryBody::Command(Command::Change { operation, .. }) => {
@@ -100,7 +101,7 @@ impl<'a> DecodedEntry<'a> {
         }
     }
 
-    /// Whether it depends on the keys' values that its writes happen.
+    /// Whether the entry's writes depend on the current values of keys.
     pub(super) fn is_conditional(&self) -> bool {
         match self.body {
             EntryBody::Command(Command::Change { operation, .. }) => {
@@ -119,7 +120,7 @@ impl<'a> EntryBody<'a> {
         if ExecutedCommand::matches_tag(command) {
             return ExecutedCommand::decode(command).ok().map(EntryBody::Executed);
         }
-        // A command of another machine begins with that machine's name.
+        // A custom state machine's commands are prefixed with its name.
         let (Some(machine), rest) = custom::split_name(command).ok()? else {
             return Command::decode(command).ok().map(EntryBody::Command);
         };

@@ -1,4 +1,5 @@
-//! Recognizes requests that a client has sent again or too late, without the state of its session.
+//! Detects requests that a client retried, or sent after closing its session, without the session's
+//! state.
 
 use std::collections::HashMap;
 use std::mem;
@@ -6,13 +7,15 @@ use std::mem;
 use raft_model::{Hash128, Index};
 use raft_state::kv::SessionId;
 
-/// At least so many of the latest requests are remembered. A retry follows its first attempt closely.
+/// The minimum number of recent requests that are tracked. A retry follows its first attempt
+/// closely.
 pub(super) const DUPLICATE_WINDOW: usize = 50_000;
 
-/// Stands for the closing of a session. Its requests are numbered from 1.
+/// The sequence number that represents closing a session. Real sequence numbers start at 1.
 const CLOSE_SEQ: u64 = 0;
 
-/// The first entry of each request, by the hash of its session and number.
+/// Maps the hash of a request's session and sequence number to the index of its first entry. Two
+/// generations of the map bound the memory use.
 #[derive(Default)]
 pub(super) struct DuplicateDetector {
     current: HashMap<u128, Index>,
@@ -20,7 +23,8 @@ pub(super) struct DuplicateDetector {
 }
 
 impl DuplicateDetector {
-    /// Notes the request of the entry `index`. Returns an earlier entry with the same request.
+    /// Records the request at `index`. Returns the index of an earlier entry with the same request,
+    /// if any.
     pub(super) fn record_request(
         &mut self,
         session: SessionId<'_>,

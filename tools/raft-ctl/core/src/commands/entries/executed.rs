@@ -1,5 +1,5 @@
-//! Formats what a leader has executed: the effects of Redis commands and of etcd's calls, and the replies
-//! to the former.
+//! Formats entries that the leader executed: the effects of Redis commands and etcd calls, and the
+//! Redis replies.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use super::style::LineStyle;
 use crate::commands::redis_replies;
 use crate::output::{self, Blob};
 
-/// A part of an entry's text.
+/// One item in the text of an entry: a single effect, or a summarized flush.
 pub(super) enum DisplayItem<'a> {
     Effect(&'a [u8], Effect<'a>),
     Flush(FlushSummary),
@@ -28,7 +28,7 @@ pub(super) fn to_json(executed: &ExecutedCommand<'_>) -> Value {
     json!({ "effects": effects, "replies": replies })
 }
 
-/// `time` is the log time of the entry.
+/// Formats the effects that match the filter. `time` is the entry's log time.
 pub(super) fn to_text(
     executed: &ExecutedCommand<'_>,
     time: LogTime,
@@ -59,7 +59,8 @@ pub(super) fn to_text(
     }
 }
 
-/// The effects on the wanted keys, with the deletions of a flush as one part.
+/// Returns the effects on keys that match the filter, with the deletions of a flush collapsed into
+/// one item.
 pub(super) fn display_items<'a>(
     executed: &ExecutedCommand<'a>,
     filter: &EntryFilter,
@@ -97,7 +98,7 @@ fn add_flush(items: &mut Vec<DisplayItem<'_>>, flush: FlushSummary) {
 
 fn effect_text(key: &[u8], effect: Effect<'_>, time: LogTime, style: LineStyle<'_>) -> String {
     let quote = |bytes| style.quote(bytes);
-    // An expiry is a log time, which isn't a date.
+    // An expiry is in log time rather than wall-clock time, so print the remaining TTL.
     let format_ttl = |expiry: LogTime| {
         output::format_duration(Duration::from_nanos(expiry.0.saturating_sub(time.0)))
     };

@@ -1,4 +1,4 @@
-//! Decides which entries the options of a command ask for.
+//! Filters log entries by index, time, key, user and type, as given on the command line.
 
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -13,14 +13,15 @@ use super::type_filter;
 use crate::archive::WallTime;
 use crate::error::CliError;
 
-/// The type of the keys that an entry has deleted because their time had ended.
+/// The pseudo-type for keys that expired while an entry was applied.
 pub(super) const EXPIRED_TYPE: &str = "expired";
 
-/// When an entry was made.
+/// When an entry was created.
 #[derive(Clone, Copy)]
 pub(in crate::commands) enum EntryDate {
     WallClock(WallTime),
-    /// The log has no clock for the entry. Its log time may be much earlier than its date.
+    /// The log has no wall-clock time for the entry. Its log time may be much earlier than the real
+    /// date.
     LogTime(WallTime),
 }
 
@@ -47,7 +48,7 @@ impl fmt::Display for EntryDate {
     }
 }
 
-/// An empty list admits everything.
+/// The criteria that an entry must meet. An empty list matches everything.
 #[derive(Clone)]
 pub(in crate::commands) struct EntryFilter {
     pub(in crate::commands) indexes: RangeInclusive<Index>,
@@ -97,7 +98,7 @@ impl EntryFilter {
         }
     }
 
-    /// Refuses a range that ends before it begins.
+    /// Rejects a range that ends before it starts.
     pub(in crate::commands) fn validate(self) -> Result<EntryFilter, CliError> {
         let reversed_error = |from: &dyn fmt::Display, to: &dyn fmt::Display| {
             Err(CliError::usage(format!("--from {from} is greater than --to {to}")))
@@ -130,7 +131,7 @@ impl EntryFilter {
         !self.users.is_empty()
     }
 
-    /// Whether this place is before the wanted part of the log.
+    /// Whether an entry with this index and time precedes the requested range.
     pub(in crate::commands) fn is_before_range(&self, index: Index, time: WallTime) -> bool {
         index < *self.indexes.start() || time < *self.times.start()
     }
@@ -159,7 +160,7 @@ impl EntryFilter {
         is_match
     }
 
-    /// Calls `visit` for the writes that have both a wanted type and a wanted key.
+    /// Calls `visit` for each write whose type and key both match.
     pub(in crate::commands) fn for_each_matching_write<'a>(
         &self,
         decoded: &DecodedEntry<'a>,
@@ -193,7 +194,7 @@ impl EntryFilter {
         self.types.iter().any(|name| name == EXPIRED_TYPE)
     }
 
-    /// An expiry has no user.
+    /// Whether expired keys can match. An expiry has no user, so a user filter excludes it.
     pub(super) fn matches_expiries(&self) -> bool {
         self.users.is_empty() && (self.types.is_empty() || self.requests_expiries())
     }

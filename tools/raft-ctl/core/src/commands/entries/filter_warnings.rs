@@ -1,4 +1,4 @@
-//! Notices that a filter asks for users or dates which the log doesn't have.
+//! Warns when a filter selects by user or date, but the log lacks that information.
 
 use super::decoded::DecodedEntry;
 use super::filter::{EntryDate, EntryFilter};
@@ -19,7 +19,7 @@ impl FilterWarnings {
         self.has_seen_undated |= date.wall_clock().is_none();
     }
 
-    /// Says why the filter may have missed entries.
+    /// Prints why the filter may have missed entries.
     pub(in crate::commands) fn print(&self, filter: &EntryFilter) {
         if filter.filters_by_time() && self.has_seen_undated {
             log::warn!(

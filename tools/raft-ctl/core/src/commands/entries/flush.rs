@@ -1,4 +1,5 @@
-//! Sums up the deletions of a `FLUSHALL` or `FLUSHDB`. The log doesn't say which of the two it was.
+//! Summarizes the deletions of a `FLUSHALL` or `FLUSHDB`. The log doesn't record which of the two
+//! it was.
 //!
 //! A flush deletes keys in ascending order, a page at a time, and marks the end of each page.
 
@@ -18,8 +19,9 @@ pub(super) fn is_flush_marker(key: &[u8], effect: Effect<'_>) -> bool {
     matches!(effect, Effect::Publish(_)) && key == FLUSH_CHANNEL
 }
 
-/// The effects, each with its key and whether it continues a *run*: deletions in ascending order. A run
-/// that ends with a mark is a page of a flush. Any other effect is a run of its own.
+/// Yields each effect with its key, and whether it continues a *run* of deletions in ascending key
+/// order. A run that ends with a flush marker is one page of a flush. Any other effect is a run of
+/// its own.
 pub(super) fn effects_in_runs<'a>(
     executed: &ExecutedCommand<'a>,
 ) -> impl Iterator<Item = (&'a [u8], Effect<'a>, bool)> {

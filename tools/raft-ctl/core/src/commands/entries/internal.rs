@@ -1,4 +1,5 @@
-//! Formats the entries that aren't commands: members, settings, users and the like.
+//! Formats internal entries, which aren't client commands: membership, settings, permissions and so
+//! on.
 
 use std::time::Duration;
 
@@ -40,7 +41,7 @@ impl EntryDescription {
     }
 }
 
-/// An entry of a kind or layout that this version doesn't know.
+/// Describes an entry whose kind or layout this version doesn't know.
 fn describe_unknown(payload: &[u8]) -> EntryDescription {
     let text = format!("unknown to this version: {}", output::quote_short(payload));
     EntryDescription::new(text, json!({ "payload": Blob(payload), "known": false }))

@@ -1,25 +1,25 @@
-//! The columns of a listing of entries.
+//! The column layout of an entry listing.
 
 use raft_storage::LocatedEntry;
 
 use super::selected::SelectedEntry;
 use crate::output::{self, Output};
 
-/// At least this many columns of data are shown, even if the line is too long then.
+/// The minimum width of the `data` column, even if the line then overflows.
 const MIN_DATA_WIDTH: usize = 24;
 
-/// The width of the column `type`. A longer name takes its space from the data.
+/// The width of the `type` column. A longer name takes space from the `data` column.
 const TYPE_WIDTH: usize = 5;
 
-/// A narrower terminal gets no size, checksum and position, to make room for the data.
+/// A narrower terminal omits the size, checksum and location, to leave more space for the data.
 const WIDE_LAYOUT_MIN_WIDTH: usize = 160;
 
-/// How many of the last digits of a segment's name are shown.
+/// How many trailing digits of a segment's name are displayed.
 const SEGMENT_DIGITS: usize = 6;
 
 #[derive(Clone, Copy)]
 pub(in crate::commands) struct ColumnLayout {
-    /// The width of a line; `None` for all columns and whole values.
+    /// The line width, or `None` to print all columns and untruncated values.
     width: Option<usize>,
 }
 
@@ -33,7 +33,7 @@ impl ColumnLayout {
             + "data"
     }
 
-    /// The columns before the data. An archived entry has no place.
+    /// Formats the columns before `data`. `located` is `None` for an archived entry.
     pub(super) fn line_prefix(
         self,
         selected: &SelectedEntry<'_>,
@@ -60,7 +60,7 @@ impl ColumnLayout {
         ])
     }
 
-    /// How many columns the data after `prefix` may take.
+    /// Returns the width that remains for the data after `prefix`.
     pub(super) fn data_width(self, prefix: &str) -> Option<usize> {
         self.width
             .map(|width| width.saturating_sub(output::display_width(prefix)).max(MIN_DATA_WIDTH))
@@ -78,7 +78,8 @@ impl ColumnLayout {
     }
 }
 
-/// `...880001:0x00ffe10`: the end of the segment's first index, and the offset in it.
+/// Formats a location as `...880001:0x00ffe10`: the last digits of the segment's first index, and
+/// the offset in the segment.
 fn format_location(located: LocatedEntry<'_>) -> String {
     let name = located.segment.strip_suffix(".seg").unwrap_or(located.segment);
     let hidden_digits = name.chars().count().saturating_sub(SEGMENT_DIGITS);

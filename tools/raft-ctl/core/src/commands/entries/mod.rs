@@ -1,7 +1,7 @@
-//! Chooses and prints entries, whether they come from a node's log or from an archive.
+//! Filters and prints log entries, from either a node's log or an archive.
 //!
-//! An entry is [`DecodedEntry`], passes a [`EntrySelector`], which filters it and finds out what it has done, and
-//! goes to a [`EntryPrinter`].
+//! Each entry is parsed into a [`DecodedEntry`]. An [`EntrySelector`] filters it and determines its
+//! outcome, and an [`EntryPrinter`] prints it.
 
 mod command;
 mod decoded;

@@ -1,4 +1,4 @@
-//! Prints selected entries, one per line, and explains the marks that it has used.
+//! Prints selected entries, one per line, followed by notes that explain the markers used.
 
 use raft_model::{EntryKind, Index};
 use raft_storage::LocatedEntry;
@@ -19,30 +19,31 @@ pub(in crate::commands) const UNDATED_NOTE: &str =
 const UNCERTAIN_NOTE: &str =
     "note: ? marks a write that may have failed; --replay shows the outcome";
 
-/// The pages of one flush follow each other within this time.
+/// The maximum time between two pages of the same flush.
 const MAX_FLUSH_PAGE_GAP_MS: u64 = 1000;
 
-/// The most lines that wait for the end of a flush.
+/// The maximum number of lines that are deferred until a flush ends.
 const MAX_DEFERRED_LINES: usize = 1000;
 
 pub(in crate::commands) struct EntryPrinter {
     layout: ColumnLayout,
     filter: EntryFilter,
     pending_flush: Option<PendingFlush>,
-    /// The notes that the lines so far need, and how many of them were printed.
+    /// The notes required by the lines printed so far.
     notes: Vec<&'static str>,
+    /// How many of `notes` have been printed.
     printed_notes: usize,
 }
 
-/// The line of a flush that further entries may continue.
+/// The unprinted line of a `FLUSHALL` or `FLUSHDB` that later entries may continue.
 struct PendingFlush {
     prefix: String,
     user: String,
     summary: FlushSummary,
-    /// The last entry, if there are several.
+    /// The index of the last entry, if the flush spans several.
     last_index: Option<Index>,
     date_ms: u64,
-    /// The lines of the checkpoints between its pages.
+    /// The lines of checkpoint entries between the pages of the flush.
     deferred_lines: Vec<String>,
 }
 
@@ -78,7 +79,7 @@ impl EntryPrinter {
         self.print_expired(&prefix, after, out)
     }
 
-    /// Says in their place what has happened to entries that can't be printed.
+    /// Prints why a range of entries can't be displayed, in place of those entries.
     pub(in crate::commands) fn print_gap(
         &mut self,
         (first, last): (Index, Index),
@@ -98,7 +99,7 @@ impl EntryPrinter {
         out.print_line(styled(WARN, format!("# {text}")))
     }
 
-    /// Prints all that is held back. More entries may follow.
+    /// Prints all deferred output. More entries may follow.
     pub(in crate::commands) fn finish(&mut self, out: &mut Output) -> Result<(), CliError> {
         self.print_pending_flush(out)?;
         out.flush()?;
@@ -147,7 +148,7 @@ impl EntryPrinter {
         Ok(())
     }
 
-    /// The deletions of an entry that has nothing but a flush.
+    /// Returns the deletions of an entry that consists only of a flush.
     fn parse_flush_page(&self, selected: &SelectedEntry<'_>) -> Option<FlushSummary> {
         let EntryBody::Executed(executed) = &selected.decoded.body else { return None };
         match <[DisplayItem<'_>; 1]>::try_from(display_items(executed, &self.filter)) {

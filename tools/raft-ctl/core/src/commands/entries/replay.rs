@@ -1,4 +1,4 @@
-//! Applies entries to the store, to learn what they have done.
+//! Replays entries against the store to determine their outcomes.
 
 use bytes::BytesMut;
 use raft_model::{EntryKind, Index, LogId};
@@ -15,23 +15,23 @@ pub(in crate::commands) struct EntryReplayer {
     response: BytesMut,
 }
 
-/// What an entry has done.
+/// The result of applying one entry.
 pub(super) struct ReplayResult {
     pub(super) outcome: EntryOutcome,
-    /// The writes of a command. Executed entries have theirs in the log.
+    /// The keys that a command changed. Empty for executed entries, whose effects are in the log.
     pub(super) changes: Vec<KeyChange>,
-    /// The keys that have expired before the entry's own work, and after it.
+    /// The keys that expired before and after the entry's own writes.
     pub(super) expired: [Vec<Vec<u8>>; 2],
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum EntryOutcome {
     Applied,
-    /// A comparison has failed, or the key was absent.
+    /// A comparison failed, or the key was absent.
     Unchanged,
-    /// With the name of the reason.
+    /// The request was rejected for this reason.
     Rejected(&'static str),
-    /// This earlier entry has carried the request out.
+    /// The earlier entry at this index already executed the request.
     DuplicateOf(Index),
 }
 
@@ -47,7 +47,6 @@ impl EntryReplayer {
         EntryReplayer { machine, response: BytesMut::new() }
     }
 
-    /// The last entry that the state has.
     pub(in crate::commands) fn last_applied(&self) -> LogId {
         self.machine.applied()
     }
@@ -98,7 +97,8 @@ impl EntryReplayer {
         if self.response == FOREIGN_SESSION_RESPONSE {
             return Some("permission_denied");
         }
-        // The leader logs only effects that happen. Their answer is a refusal if it is too long to keep.
+        // The leader logs only effects that happen. Their response is a rejection if it is too
+        // large to cache.
         if matches!(decoded.body, EntryBody::Executed(_)) || !changes.is_empty() {
             return None;
         }

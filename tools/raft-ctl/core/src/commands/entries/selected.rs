@@ -1,4 +1,4 @@
-//! An entry with its date and its outcome, as text and as JSON.
+//! A selected entry with its date and outcome, and its text and JSON formats.
 
 use raft_model::{EntryRef, Index};
 use raft_state::kv::{Command, Operation};
@@ -18,12 +18,12 @@ use crate::output::{self, Blob};
 pub(in crate::commands) struct SelectedEntry<'a> {
     pub(in crate::commands) decoded: DecodedEntry<'a>,
     pub(in crate::commands) date: EntryDate,
-    /// An earlier entry with the same request.
+    /// The index of an earlier entry with the same request.
     pub(super) duplicate_of: Option<Index>,
-    /// Whether an earlier entry has asked to close its session.
+    /// Whether an earlier entry requested to close this entry's session.
     pub(super) is_session_closed: bool,
     pub(super) replay_result: Option<ReplayResult>,
-    /// False if it was selected only for the keys that have expired with it.
+    /// False if the entry was selected only for the keys that expired when it was applied.
     pub(super) matches_filter: bool,
 }
 
@@ -32,7 +32,7 @@ pub(in crate::commands) struct SelectedEntry<'a> {
 pub(in crate::commands) struct EntryJson<'a> {
     index: u64,
     term: u64,
-    /// Log time in a node's log, and the date in an archive.
+    /// The log time for a node's log, or the wall-clock time for an archive.
     time: WallTime,
     #[serde(skip_serializing_if = "Option::is_none")]
     time_nanoseconds: Option<u64>,
@@ -44,7 +44,7 @@ pub(in crate::commands) struct EntryJson<'a> {
     fields: Map<String, Value>,
 }
 
-/// What only the entries of a node's log have.
+/// The fields that only entries from a node's log have.
 #[derive(Serialize)]
 struct StorageJson<'a> {
     bytes: usize,
@@ -56,7 +56,7 @@ struct StorageJson<'a> {
 }
 
 impl<'a> SelectedEntry<'a> {
-    /// An entry on its own, whose outcome is unknown.
+    /// Wraps a single entry whose outcome is unknown.
     pub(in crate::commands) fn without_outcome(
         entry: EntryRef<'a>,
         date: EntryDate,
@@ -71,7 +71,7 @@ impl<'a> SelectedEntry<'a> {
         }
     }
 
-    /// Whether only a replay can tell if its writes have happened.
+    /// Whether only a replay can determine if the entry's writes took effect.
     pub(super) fn is_uncertain(&self) -> bool {
         self.replay_result.is_none()
             && self.duplicate_of.is_none()
@@ -99,7 +99,7 @@ impl<'a> SelectedEntry<'a> {
         }
     }
 
-    /// The keys of its JSON that depend on its type.
+    /// Returns the JSON fields that depend on the entry type.
     pub(in crate::commands) fn json_fields(&self) -> Map<String, Value> {
         let mut fields = match &self.decoded.body {
             EntryBody::Command(command) => command::to_json(command),
@@ -126,12 +126,12 @@ impl<'a> SelectedEntry<'a> {
         fields
     }
 
-    /// `ann: ` for an entry of that user.
+    /// Returns a prefix such as `ann: `, or an empty string if the entry has no user.
     pub(super) fn user_prefix(&self) -> String {
         self.decoded.user.map_or_else(String::new, |user| format!("{user}: "))
     }
 
-    /// The user, the outcome unless it is the expected one, the content, and the session if there is room.
+    /// Formats the user, any unexpected outcome, the content and, if it fits, the session.
     pub(super) fn to_text(&self, style: LineStyle<'_>) -> String {
         let mut text = self.user_prefix();
         text += &match (self.duplicate_of, self.outcome(style)) {
@@ -154,7 +154,7 @@ impl<'a> SelectedEntry<'a> {
         text
     }
 
-    /// The outcome for the wanted keys.
+    /// Returns the outcome with respect to the keys that match the filter.
     fn outcome(&self, style: LineStyle<'_>) -> Option<EntryOutcome> {
         let result = self.replay_result.as_ref()?;
         let only_other_keys_changed =
@@ -170,7 +170,7 @@ impl<'a> SelectedEntry<'a> {
     fn content_text(&self, style: LineStyle<'_>) -> String {
         let first_change = self.matching_changes(style).next();
         match (&self.decoded.body, first_change) {
-            // Some of its steps may have failed, so it is shown by its result.
+            // Some steps of the transaction may have failed, so display the resulting changes.
             (EntryBody::Command(Command::Transact { .. }), Some(_)) => style.join(
                 self.matching_changes(style).map(|change| change_text(change, style.half_width())),
             ),

@@ -1,4 +1,5 @@
-//! Takes all entries in order, and returns the wanted ones with what is known of their outcome.
+//! Consumes entries in log order, and returns those that match the filter, with their outcomes if
+//! known.
 
 use raft_model::{EntryRef, Index};
 use raft_state::kv::Command;
@@ -32,7 +33,8 @@ impl EntrySelector {
         Ok(EntrySelector { filter, duplicates, replayer, warnings: FilterWarnings::default() })
     }
 
-    /// The first entry that it needs to see, in order to know the outcome of the wanted ones.
+    /// Returns the first index that the selector must see to determine the outcomes of the
+    /// requested entries.
     pub(in crate::commands) fn first_required_index(&self) -> Index {
         let first_requested = *self.filter.indexes.start();
         match &self.replayer {
@@ -85,7 +87,7 @@ impl EntrySelector {
         Ok((matches_filter || has_expiries).then_some(selected))
     }
 
-    /// Says why the filter may have missed entries.
+    /// Prints why the filter may have missed entries.
     pub(in crate::commands) fn print_warnings(&self) {
         self.warnings.print(&self.filter);
     }

@@ -1,4 +1,4 @@
-//! How much of an entry a line shows.
+//! Quotes and truncates the parts of an entry to fit a line.
 
 use super::filter::EntryFilter;
 use crate::output;
@@ -8,14 +8,15 @@ const ELLIPSIS: &str = "...";
 
 #[derive(Clone, Copy)]
 pub(super) struct LineStyle<'a> {
-    /// About how many columns the text may take; `None` for whole keys and values.
+    /// The approximate width available, or `None` for untruncated keys and values.
     pub(super) max_width: Option<usize>,
-    /// An entry of a gate has the writes of many clients. Only those of the wanted keys are shown.
+    /// An entry from a gate batches the writes of many clients. Only writes to matching keys are
+    /// displayed.
     pub(super) filter: &'a EntryFilter,
 }
 
 impl LineStyle<'_> {
-    /// The style for what is left beside `text`.
+    /// Returns a style whose width is reduced by the width of `text`.
     pub(super) fn reserve_for(self, text: &str) -> Self {
         LineStyle {
             max_width: self
@@ -34,7 +35,7 @@ impl LineStyle<'_> {
             .map_or_else(|| output::quote(bytes), |width| output::quote_truncated(bytes, width))
     }
 
-    /// A word of a Redis command, in quotation marks only if it needs them.
+    /// Formats an argument of a Redis command, quoting it only if necessary.
     pub(super) fn quote_arg(self, bytes: &[u8]) -> String {
         let is_plain = |byte: &u8| byte.is_ascii_graphic() && !b"\"'\\;[".contains(byte);
         let fits = !bytes.is_empty() && self.max_width.is_none_or(|width| bytes.len() <= width);
@@ -45,7 +46,7 @@ impl LineStyle<'_> {
         }
     }
 
-    /// Joins parts until they fill the room.
+    /// Joins parts until the maximum width is exceeded.
     pub(super) fn join(self, parts: impl Iterator<Item = String>) -> String {
         let mut text = String::new();
         for part in parts {
@@ -60,7 +61,7 @@ impl LineStyle<'_> {
         text
     }
 
-    /// Cuts a text that is longer than the room.
+    /// Truncates `text` with an ellipsis if it exceeds the maximum width.
     pub(super) fn truncate(self, text: String) -> String {
         let Some(width) = self.max_width.filter(|width| output::display_width(&text) > *width)
         else {

@@ -1,5 +1,5 @@
-//! The types that `--type` finds in an entry. Gates send their clients' writes within a `txn` or an
-//! `exec`, so these also have the types of their parts.
+//! Matches entries against `--type`. Gates batch their clients' writes into a `txn` or `exec`
+//! entry, so those entries also match the types of the writes that they contain.
 
 use raft_state::kv::{Action, Command, Effect, ExecutedCommand};
 
@@ -22,7 +22,8 @@ pub(super) fn matches_entry(decoded: &DecodedEntry<'_>, types: &[String]) -> boo
     has_write
 }
 
-/// Calls `visit` for the writes of these types. The type of the entry covers all its writes.
+/// Calls `visit` for each write of one of these types. If the entry's own type matches, so do all
+/// its writes.
 pub(super) fn for_each_write<'a>(
     decoded: &DecodedEntry<'a>,
     types: &[String],
@@ -66,7 +67,8 @@ fn for_each_effect_write<'a>(
     types: &[String],
     visit: &mut impl FnMut(KeyWrite<'a>),
 ) {
-    // The writes of this run that are wanted only if it turns out to be a flush.
+    // The writes in the current run of deletions that match only if the run turns out to be a
+    // flush.
     let mut maybe_flushed = Vec::new();
     for (key, effect, continues_run) in effects_in_runs(executed) {
         if !continues_run {
@@ -94,7 +96,7 @@ fn matches_effect(types: &[String], key: &[u8], effect: Effect<'_>) -> bool {
     matches_type(types, name)
 }
 
-/// An empty list includes all types.
+/// An empty list matches every type.
 fn matches_type(types: &[String], name: &str) -> bool {
     types.is_empty() || types.iter().any(|type_name| type_name == name)
 }

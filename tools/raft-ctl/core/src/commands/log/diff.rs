@@ -15,15 +15,15 @@ use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::{self, BAD, GOOD, Output, VERSION, WARN, styled};
 
-/// The logs are compared in steps of so many entries, which bounds the memory.
+/// The logs are compared in batches of this many entries, to bound memory use.
 const BATCH_ENTRIES: usize = 1 << 17;
 
 #[derive(Serialize)]
 struct DiffJson {
     v: u32,
-    /// `None` if they have no entry in common, or damage may hide a difference.
+    /// `None` if the logs have no entry in common, or if corruption may hide a difference.
     agree: Option<bool>,
-    /// The entries that both hold.
+    /// The index range that both logs contain.
     #[serde(flatten)]
     common: RangeJson,
     difference: Option<Divergence>,
@@ -39,7 +39,7 @@ struct Divergence {
     terms: [u64; 2],
 }
 
-/// Stands for an entry. The checksum covers all of it, including its time.
+/// Identifies an entry. The checksum covers the whole entry, including its timestamp.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct EntryFingerprint {
     index: Index,
@@ -112,7 +112,8 @@ pub(super) fn run(
     outcome
 }
 
-/// The ids of the two clusters, if they aren't one. With `ClusterId`, only their first entries differ.
+/// Returns both cluster ids if the logs belong to different clusters. With `ClusterId` configured,
+/// the ids may be equal, and only the bootstrap entries differ.
 fn find_cluster_mismatch(
     [left, right]: &[LogSource; 2],
 ) -> Result<Option<[ClusterId; 2]>, CliError> {
@@ -170,7 +171,7 @@ fn find_divergence(
     }
 }
 
-/// One step of the intact entries from `first` to `last`.
+/// Reads one batch of the intact entries in `first..=last`.
 fn read_fingerprints(
     source: &LogSource,
     first: Index,
@@ -206,7 +207,7 @@ fn read_fingerprints(
     }
 }
 
-/// Prints the entry of both logs, and what the difference means.
+/// Prints the diverging entry of each log, and explains what the difference means.
 fn print_divergence(
     Divergence { index, terms }: Divergence,
     sources: &[LogSource; 2],

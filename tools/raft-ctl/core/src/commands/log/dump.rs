@@ -27,7 +27,7 @@ pub(super) fn run(
     lister.print_warnings();
     source.print_compaction_note(&filter);
     source.warn_if_out_of_range([args.range.from, args.range.to]);
-    // Damage is named even if `head` has closed the pipe.
+    // Report corruption even if a reader such as head(1) has closed the pipe.
     source.check_integrity_up_to(last).and(print_result)?;
     source.warn_if_live(out)?;
     Ok(Exit::Success)

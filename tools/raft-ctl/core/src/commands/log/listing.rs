@@ -40,7 +40,7 @@ impl EntryLister {
         })
     }
 
-    /// Goes on up to the entry `last`.
+    /// Continues the listing up to and including index `last`.
     pub(super) fn print_up_to(
         &mut self,
         source: &LogSource,
@@ -93,13 +93,14 @@ pub(super) fn build_selector(
     EntrySelector::new(filter.clone(), machine.map(EntryReplayer::new))
 }
 
-/// The latest state before the entry `first` from which the log goes on, or else the earliest.
+/// Loads the latest state before index `first` from which the log continues, or else the earliest
+/// such state.
 fn load_state_before(source: &LogSource, first: Index) -> Result<Machine, CliError> {
     let base = source.view.base();
     let mut snapshots =
         source.directory.as_ref().map_or(Ok(Vec::new()), |directory| directory.snapshots())?;
     snapshots.retain(|snapshot| snapshot.last.index >= base.index);
-    // The newest comes first.
+    // Snapshots are sorted newest first.
     let (later, earlier) =
         snapshots.split_at(snapshots.partition_point(|snapshot| snapshot.last.index >= first));
     let later = if base == LogId::ORIGIN { &[] } else { later };
@@ -117,7 +118,7 @@ fn load_state_before(source: &LogSource, first: Index) -> Result<Machine, CliErr
                 }
                 return Ok(machine);
             }
-            // It may be damaged, or the node may have just removed it.
+            // The snapshot may be corrupt, or the node may have just removed it.
             Err(error) if error.code() != Code::Usage => {
                 log::warn!("{}", error.summary());
                 last_error = error;

@@ -71,7 +71,7 @@ pub(super) fn run(
     }
     let mut table = Table::new(COLUMNS);
     for (i, segment) in source.view.segments().enumerate() {
-        // Every log begins with such a segment; only a later one replaces something.
+        // Every log starts with a reset segment. Only a later reset replaces other segments.
         let replaces_earlier = segment.reset && (i > 0 || segment.before.index > Index::ZERO);
         let is_corrupt = source
             .view

@@ -1,4 +1,4 @@
-//! Commands that read a log on disk. They change nothing, and the node may be running.
+//! Commands that inspect a log on disk. They are read-only, so the node may be running.
 
 mod diff;
 mod dump;
@@ -24,7 +24,7 @@ use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::Output;
 
-/// The first and the last index of some entries, as `--json` prints them.
+/// An inclusive range of log indexes, as `--json` prints it.
 #[derive(Clone, Copy, Default, Serialize)]
 struct RangeJson {
     first: Option<u64>,
@@ -64,7 +64,7 @@ impl From<StorageError> for CliError {
     }
 }
 
-/// Explains a storage error to the user of a tool, which only reads the files of a node.
+/// Converts a storage error into a CLI error, with a hint that suits a read-only tool.
 pub(super) fn storage_error(error: &StorageError) -> CliError {
     let code = match error.class() {
         ErrorClass::Corrupt => Code::Corrupt,
@@ -90,7 +90,7 @@ pub(super) fn storage_error(error: &StorageError) -> CliError {
     }
 }
 
-/// What to do about a failed file operation. Most often the name or the user is wrong.
+/// Returns the hint for a failed file operation. Usually the path or the user is wrong.
 const fn io_error_hint(kind: ErrorKind) -> &'static str {
     match kind {
         ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::IsADirectory => {

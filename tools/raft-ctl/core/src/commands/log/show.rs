@@ -13,7 +13,7 @@ use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::{self, BOLD, Output, OwnedBlob, styled};
 
-/// How many bytes of a payload are shown without `--full`.
+/// How many payload bytes are displayed without `--full`.
 const PAYLOAD_PREVIEW_BYTES: usize = 512;
 
 pub(super) fn run(
@@ -104,7 +104,7 @@ fn print_text(
     Ok(())
 }
 
-/// The lines of one field.
+/// Formats a JSON field's value as lines of text.
 fn format_field(value: &Value, max_width: usize) -> Vec<String> {
     let format_scalar = |value: &Value| match OwnedBlob::deserialize(value) {
         Ok(OwnedBlob(bytes)) if !bytes.is_empty() && bytes.iter().all(u8::is_ascii_graphic) => {

@@ -1,4 +1,5 @@
-//! The log that a command reads. Each command ends through this module, so none can hide damage.
+//! The log that a `log` subcommand reads: a data directory or a single segment. Every subcommand
+//! finishes through this module, so none can hide corruption.
 
 use std::ops::{ControlFlow, RangeInclusive};
 use std::path::{Path, PathBuf};
@@ -17,7 +18,7 @@ use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::{self, DIM, Output, WARN, styled};
 
-/// An error names at most so many damaged places.
+/// The maximum number of corrupt locations that an error lists.
 const MAX_LISTED_CORRUPTIONS: usize = 10;
 
 pub(super) struct LogSource {
@@ -25,7 +26,7 @@ pub(super) struct LogSource {
     /// `None` for a single segment.
     pub(super) directory: Option<Inspector<RealDisk>>,
     pub(super) view: LogView<RealDisk>,
-    /// What is wrong with the identity and the hard state.
+    /// Problems with the directory's identity and hard state.
     pub(super) meta_issues: Vec<VerifyIssue>,
 }
 
@@ -53,7 +54,7 @@ impl LogSource {
         self.directory.as_ref().is_some_and(Inspector::is_live)
     }
 
-    /// The last entry, or the one after which an empty log begins.
+    /// Returns the index of the last entry, or the base index if the log is empty.
     pub(super) fn last_index(&self) -> Index {
         self.view.range().map_or(self.view.base().index, |(_, last)| last)
     }
@@ -81,12 +82,12 @@ impl LogSource {
         first_error.map_or(Ok(()), Err)
     }
 
-    /// Fails if anything is damaged.
+    /// Fails if anything is corrupt.
     pub(super) fn check_integrity(&self) -> Result<(), CliError> {
         self.check_integrity_up_to(Index(u64::MAX))
     }
 
-    /// The same, but only warns of damage after the entry `last`.
+    /// Like `check_integrity`, but only warns about corruption after index `last`.
     pub(super) fn check_integrity_up_to(&self, last: Index) -> Result<(), CliError> {
         if let Some(torn) = self.view.torn_tail() {
             let location = format!("{}: offset {:#x}", torn.segment, torn.offset);
@@ -122,7 +123,8 @@ impl LogSource {
         Err(error)
     }
 
-    /// Says where the log begins, so that an empty answer isn't taken for "never".
+    /// Prints where a compacted log starts, so that an empty result isn't mistaken for "it never
+    /// happened".
     pub(super) fn print_compaction_note(&self, filter: &EntryFilter) {
         let base = self.view.base().index;
         let is_search = !filter.matches_all() || filter.indexes != EntryFilter::ALL.indexes;
@@ -134,7 +136,7 @@ impl LogSource {
         }
     }
 
-    /// Warns of indexes that the log hasn't reached, or that may be meant as times.
+    /// Warns about indexes that the log hasn't reached, or that may have been meant as timestamps.
     pub(super) fn warn_if_out_of_range(&self, points: [Option<RestorePoint>; 2]) {
         warn_if_out_of_range(points, self.view.base().index, self.last_index());
     }
@@ -164,7 +166,8 @@ fn describe_corruption(corruption: &Corruption) -> String {
     )
 }
 
-/// Prints the one object of a command. After damage, that has the keys of a failure too.
+/// Prints a command's JSON result. If `outcome` is an error, the error's fields are merged into the
+/// same object.
 pub(super) fn print_json_result(
     object: &impl Serialize,
     outcome: Result<Exit, CliError>,

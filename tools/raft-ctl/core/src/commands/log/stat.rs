@@ -19,7 +19,7 @@ use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::{self, Blob, Output, Table, VERSION};
 
-/// A longer prefix is cut in the table.
+/// Longer prefixes are truncated in the table.
 const MAX_PREFIX_WIDTH: usize = 28;
 
 #[derive(Serialize)]
@@ -65,7 +65,7 @@ struct LogStats {
     blocks: u64,
     types: SizeTally,
     users: SizeTally,
-    /// The bytes of keys and values.
+    /// Counts the bytes of keys and values, rather than of whole entries.
     prefixes: SizeTally,
 }
 
@@ -112,7 +112,8 @@ pub(super) fn run(
     outcome
 }
 
-/// As in `du`, the parts are counted after the prefix that was asked for.
+/// Returns the prefix that `key` is grouped under. As in `du`, the depth is counted after the
+/// requested prefix.
 fn group_prefix<'a>(key: &'a [u8], args: &StatArgs) -> &'a [u8] {
     let requested = args.filter.prefixes.iter().find(|prefix| key.starts_with(prefix.as_bytes()));
     let common_len = requested.map_or(0, |prefix| prefix.len());
@@ -250,7 +251,7 @@ fn entries_by_name(tally: &SizeTally) -> BTreeMap<String, EntryStatsJson> {
     tally.sorted_by_size().map(to_json).collect()
 }
 
-/// Prints nothing without rows.
+/// Prints a table, or nothing if there are no rows.
 fn print_table(
     [name, count]: [&'static str; 2],
     rows: impl Iterator<Item = (String, SizeStats)>,

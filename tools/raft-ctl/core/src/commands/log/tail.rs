@@ -50,7 +50,7 @@ pub(super) fn run(
         let last_seen = source.last_index();
         let first_new = source.view.advance(directory)?;
         if first_new <= last_seen.max(source.view.base().index) {
-            // A replay can neither go back nor skip entries, so everything begins anew.
+            // A replay can neither rewind nor skip entries, so start over.
             source = LogSource::from_path(source.path)?;
             for (last, reason) in
                 [(last_seen, REPLACED_MESSAGE), (source.view.base().index, COMPACTED_MESSAGE)]
@@ -70,7 +70,7 @@ pub(super) fn run(
     Ok(Exit::Success)
 }
 
-/// The first of the last entries that pass the filter.
+/// Returns the index of the first of the last `args.lines` entries that match the filter.
 fn tail_start_index(
     source: &LogSource,
     filter: &EntryFilter,

@@ -1,9 +1,10 @@
-//! Sums up bytes by name, in bounded memory.
+//! Aggregates sizes by name, in bounded memory.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
 
-/// With more names than this, the smaller half is dropped. Large ones then still stand out.
+/// Beyond this many names, the half with the fewest bytes is evicted. Heavy hitters still stand
+/// out.
 const MAX_NAMES: usize = 1 << 14;
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
@@ -17,9 +18,10 @@ pub(super) struct SizeStats {
 pub(super) struct SizeTally {
     buckets: Vec<(Vec<u8>, SizeStats)>,
     positions: HashMap<Vec<u8>, usize>,
-    /// The position of the last name. The next one is often the same, which saves hashing it.
+    /// The position of the most recent name. The next name is often the same, which saves a hash
+    /// lookup.
     last_position: usize,
-    /// Whether names were dropped, so that sums may be too low.
+    /// Whether names were evicted, so that per-name totals may be too low.
     pub(super) is_approximate: bool,
     pub(super) total: SizeStats,
 }
@@ -41,7 +43,7 @@ impl SizeTally {
         self.total.record(bytes as u64);
     }
 
-    /// The names with the most bytes first.
+    /// Returns the names by descending total size.
     pub(super) fn sorted_by_size(&self) -> impl Iterator<Item = (&[u8], SizeStats)> {
         let mut sorted: Vec<_> =
             self.buckets.iter().map(|(name, stats)| (&name[..], *stats)).collect();

@@ -1,4 +1,4 @@
-//! `log verify`: check every byte, and tell damage from a torn end.
+//! `log verify`: check every byte, and distinguish corruption from a torn tail.
 
 use raft_ctl_args::{DataDirArgs, GlobalArgs};
 use raft_storage::{Corruption, Integrity, SegmentSummary, TornTail, VerifyIssue, VerifyReport};

@@ -1,4 +1,4 @@
-//! `recover apply`: carry out the plan, one directory after the other.
+//! `recover apply`: apply the plan to one data directory after another.
 
 use std::fs;
 use std::os::unix::ffi::OsStrExt;
@@ -34,11 +34,11 @@ struct ApplyJson<'a> {
 struct NodeJson<'a> {
     node: u16,
     directory: Blob<'a>,
-    /// Whether the directory was in the new epoch already.
+    /// Whether the directory was already in the new epoch.
     before: bool,
 }
 
-/// A directory, and what has to be done in it.
+/// A data directory, and the epoch change to apply to it.
 struct RecoveryTask<'a> {
     directory: &'a Path,
     survivor: &'a RetainedNode,
@@ -81,7 +81,8 @@ fn partial_failure_error(error: CliError, completed: usize) -> CliError {
     .detail("run the same command again once this is fixed")
 }
 
-/// The plan with the given hash: from a file, from a directory where it has begun, or made again.
+/// Finds the plan with the given hash: in a file, in a directory that it was already applied to, or
+/// by building it again.
 fn find_plan(args: &RecoverApplyArgs) -> Result<RecoveryPlan, CliError> {
     if let Some(path) = &args.from {
         let bytes = fs::read(path).map_err(|error| CliError::file_io(path, "read", &error))?;
@@ -118,7 +119,7 @@ fn check_plan_hash(plan: RecoveryPlan, args: &RecoverApplyArgs) -> Result<Recove
     Err(CliError::new(Code::PlanChanged, message).hint(hint))
 }
 
-/// The plan with this hash, if the directory keeps it.
+/// Returns the plan with this hash, if the directory has a copy of it.
 fn find_stored_plan(directory: &Path, hash: &str) -> Option<RecoveryPlan> {
     let paths = fs::read_dir(directory).ok()?.flatten().map(|entry| entry.path());
     let is_plan_file = |path: &PathBuf| {
@@ -130,7 +131,7 @@ fn find_stored_plan(directory: &Path, hash: &str) -> Option<RecoveryPlan> {
     plans.into_iter().find(|plan| plan.hash() == hash)
 }
 
-/// What has to be done in each directory, beginning with the one whose log the others take over.
+/// Builds one task per directory, starting with the base node, whose log the other nodes adopt.
 fn build_tasks<'a>(
     args: &'a RecoverApplyArgs,
     plan: &'a RecoveryPlan,

@@ -1,4 +1,4 @@
-//! Plans and surveys as text.
+//! Prints recovery plans and surveys as text.
 
 use raft_ctl_args::RecoverPlanArgs;
 
@@ -110,7 +110,7 @@ fn node_row(plan: &RecoveryPlan, retained: &RetainedNode) -> Vec<String> {
     ]
 }
 
-/// What happens to the data, one sentence each.
+/// Describes the plan's effects on the data, one sentence per effect.
 fn describe_consequences(plan: &RecoveryPlan) -> Vec<String> {
     let base = plan.base;
     let last = output::format_count(plan.last.index);
@@ -167,7 +167,8 @@ fn describe_consequences(plan: &RecoveryPlan) -> Vec<String> {
     lines
 }
 
-/// An archiver may have fetched entries that no survivor has received.
+/// Advises checking the archive first, since an archiver may have fetched entries that no survivor
+/// received.
 fn archive_advice(plan: &RecoveryPlan) -> String {
     format!(
         "first: if you have a continuous backup, run `raft-ctl backup ls TARGET`. If the archive \
@@ -177,7 +178,7 @@ fn archive_advice(plan: &RecoveryPlan) -> String {
     )
 }
 
-/// The further arguments of the next command.
+/// Returns the remaining arguments of the suggested `recover apply` command.
 fn apply_args(args: &RecoverPlanArgs) -> String {
     let quote = |path: &std::path::Path| output::shell_quote(path.as_os_str().as_encoded_bytes());
     if args.survivors.iter().all(|path| path.is_dir()) {
@@ -194,7 +195,7 @@ fn apply_args(args: &RecoverPlanArgs) -> String {
     }
 }
 
-/// What is left to do after the plan was carried out here.
+/// Prints what remains to be done after the plan was applied on this host.
 pub(super) fn print_next_steps(
     plan: &RecoveryPlan,
     missing: &[u16],

@@ -1,4 +1,7 @@
-//! `recover`: restart a cluster that lost its majority for good.
+//! `recover`: restart a cluster that has permanently lost its majority.
+//!
+//! `survey` summarizes a surviving data directory, `plan` decides which log and members to keep,
+//! and `apply` starts a new *epoch* (a generation of the cluster) in the surviving directories.
 
 mod apply;
 mod display;
@@ -79,16 +82,16 @@ fn run_plan(args: &RecoverPlanArgs, dry_run: bool, out: &mut Output) -> Result<E
     Ok(Exit::Success)
 }
 
-/// The content of the file of a survey or a plan.
+/// Serializes a survey or a plan as it is stored in a file.
 fn to_json_bytes(value: &impl Serialize) -> Vec<u8> {
     (serde_json::to_string(value).expect("texts and numbers have a JSON form") + "\n").into_bytes()
 }
 
-/// Writes a new file durably. If that fails, nothing is left of it.
+/// Writes a new file durably, and removes it if that fails.
 fn write_new_file(path: &Path, bytes: &[u8]) -> Result<(), CliError> {
     let result = File::create_new(path).and_then(|mut file| {
         let result = file.write_all(bytes).and_then(|()| file.sync_all());
-        // The first error is the one to report.
+        // Report the write error, not a failure to clean up.
         result.inspect_err(|_| _ = fs::remove_file(path))
     });
     result.map_err(|error| match error.kind() {

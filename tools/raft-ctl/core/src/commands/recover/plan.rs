@@ -1,4 +1,7 @@
-//! The plan of a new epoch: made from what the surviving nodes hold, and identified by its hash.
+//! The recovery plan for a new epoch. It is built from the state of the surviving nodes, and
+//! identified by its hash.
+//!
+//! The *base* is the survivor with the most up-to-date log. The other survivors adopt that log.
 
 use std::cmp::Reverse;
 
@@ -16,8 +19,8 @@ use crate::codes::Code;
 use crate::error::CliError;
 use crate::output::VERSION;
 
-/// What to do, and why. The hash is of its bytes, which every directory keeps as
-/// `recovery-<epoch>.json`.
+/// What a recovery will do, and why. The hash covers the serialized plan, which every directory
+/// stores as `recovery-<epoch>.json`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct RecoveryPlan {
@@ -27,23 +30,25 @@ pub(super) struct RecoveryPlan {
     pub(super) epoch: u64,
     /// The term of the first entry of the epoch.
     pub(super) term: u64,
-    /// The node whose log the others take over.
+    /// The id of the node whose log the other survivors adopt.
     pub(super) base: u16,
-    /// The last entry of that log.
+    /// The last entry of the base's log.
     pub(super) last: LogPosition,
     pub(super) last_time_nanoseconds: u64,
-    /// What was certainly committed: the newest snapshot's last entry.
+    /// The highest index known to be committed: the last entry of the newest snapshot.
     pub(super) committed: u64,
-    /// Whether the lost nodes may have acknowledged more than is kept.
+    /// Whether the lost nodes may have acknowledged writes that the plan doesn't retain.
     pub(super) may_lose: bool,
     /// The members of the new epoch.
     pub(super) seats: Vec<MemberRecord>,
     pub(super) survivors: Vec<RetainedNode>,
+    /// The members that are permanently removed.
     pub(super) given_up: Vec<MemberRecord>,
-    /// Surviving nodes that aren't kept.
+    /// Surviving nodes that `--keep` excludes.
     pub(super) left_out: Vec<u16>,
 }
 
+/// A survivor that becomes a voter in the new epoch.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct RetainedNode {
@@ -56,24 +61,26 @@ pub(super) struct RetainedNode {
     pub(super) last_time_nanoseconds: u64,
     pub(super) snapshot: Option<LogPosition>,
     pub(super) torn_bytes: u64,
-    /// The last entry that it has in common with the base, or `None` if it needs a snapshot.
+    /// The last index that this node's log shares with the base, or `None` if the node needs a
+    /// snapshot.
     pub(super) common: Option<u64>,
 }
 
 impl RetainedNode {
-    /// How many entries it gets from the base.
+    /// Returns how many entries this node will receive from the base.
     pub(super) fn entries_behind(&self, plan: &RecoveryPlan) -> u64 {
         plan.last.index - self.common.unwrap_or(self.last.index).min(plan.last.index)
     }
 
-    /// Its entries that the base doesn't hold. None of them was ever committed.
+    /// Returns the range of this node's entries that the base lacks. None of them was ever
+    /// committed.
     pub(super) fn replaced_range(&self) -> Option<(u64, u64)> {
         let common = self.common?;
         (common < self.last.index).then_some((common + 1, self.last.index))
     }
 }
 
-/// Makes a plan that keeps the `survivors` that `keep` names, or all of them if it is empty.
+/// Builds a plan that retains the survivors listed in `keep`, or all survivors if `keep` is empty.
 pub(super) fn build_plan(survivors: &[Survivor], keep: &[u16]) -> Result<RecoveryPlan, CliError> {
     check_same_cluster(survivors)?;
     check_no_fork(survivors)?;
@@ -149,7 +156,7 @@ fn no_plan_error(message: impl Into<String>) -> CliError {
     CliError::new(Code::NoPlan, message)
 }
 
-/// Checks that these are different nodes of one cluster, in one epoch.
+/// Checks that the survivors are distinct nodes of the same cluster and epoch.
 fn check_same_cluster(survivors: &[Survivor]) -> Result<(), CliError> {
     let first = &survivors[0];
     for (i, survivor) in survivors.iter().enumerate() {
@@ -181,7 +188,8 @@ fn check_same_cluster(survivors: &[Survivor]) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Checks that no two logs have forked. The base's log would replace the other, with its acknowledged writes.
+/// Checks that no two logs have forked. The base's log would replace the other branch and its
+/// acknowledged writes.
 fn check_no_fork(survivors: &[Survivor]) -> Result<(), CliError> {
     for (i, survivor) in survivors.iter().enumerate() {
         for other in &survivors[i + 1..] {
@@ -214,7 +222,7 @@ fn select_retained<'a>(
     Ok(retained)
 }
 
-/// Checks that the majority is lost: otherwise nothing has to be given up.
+/// Checks that the majority is really lost, since no recovery is needed otherwise.
 fn check_majority_lost(base: &Survivor, survivors: &[Survivor]) -> Result<(), CliError> {
     let has_survived =
         |member: Member| survivors.iter().any(|survivor| survivor.member() == member);
@@ -227,7 +235,7 @@ fn check_majority_lost(base: &Survivor, survivors: &[Survivor]) -> Result<(), Cl
     let voters = configuration.members().iter().filter(|info| info.standing.votes());
     let surviving_voters =
         voters.clone().filter(|info| info.identity().is_some_and(has_survived)).count();
-    // Nodes in doubt vote again when all voters answer each other.
+    // Nodes in doubt resume voting once all voters can reach each other.
     let all_voters_survived = surviving_voters == voters.clone().count() && survivors.len() > 1;
     if !all_voters_survived && !is_quorum(&configuration, would_vote) {
         return Ok(());
@@ -238,8 +246,8 @@ fn check_majority_lost(base: &Survivor, survivors: &[Survivor]) -> Result<(), Cl
         .hint("start them: the cluster continues without any loss; nothing was changed"))
 }
 
-/// Checks that the nodes without the first entry of the epoch can't elect one of themselves. The nodes
-/// that hold it don't vote for them, since their logs are less up to date.
+/// Checks that the nodes that lack the new epoch's first entry can't elect a leader among
+/// themselves. Nodes that have the entry don't vote for them, since their logs are less up to date.
 fn check_followers(base: &Survivor, retained: &[&Survivor]) -> Result<(), CliError> {
     for survivor in retained.iter().filter(|survivor| survivor.node != base.node) {
         let snapshot =
@@ -270,7 +278,7 @@ fn check_followers(base: &Survivor, retained: &[&Survivor]) -> Result<(), CliErr
     Ok(())
 }
 
-/// The kept nodes as voters, at their known addresses.
+/// Returns the retained nodes as voters, at their known addresses.
 fn retained_members(
     configuration: &Configuration,
     retained: &[&Survivor],
@@ -305,7 +313,7 @@ impl RecoveryPlan {
         format!("{:016x}", Hash128::new().bytes(&to_json_bytes(self)).finish() as u64)
     }
 
-    /// Reads the content of a plan's file.
+    /// Parses and validates the contents of a plan file.
     pub(super) fn parse(bytes: &[u8]) -> Option<RecoveryPlan> {
         serde_json::from_slice(bytes).ok().filter(RecoveryPlan::is_valid)
     }
@@ -330,7 +338,7 @@ impl RecoveryPlan {
             && survivor::parse_configuration(&self.seats).is_some()
     }
 
-    /// What to do in the directory of `retained`.
+    /// Returns the epoch change for the data directory of `retained`.
     pub(super) fn new_epoch_for(&self, retained: &RetainedNode, seed: u64) -> EpochPlan {
         let invariant = "it was checked when it was read";
         EpochPlan {

@@ -1,4 +1,5 @@
-//! Check that nothing listens at the addresses of the members: a running node must not be given up.
+//! Checks that nothing listens at the members' addresses, since a running node must not be treated
+//! as lost.
 
 use std::net::{TcpStream, ToSocketAddrs};
 use std::time::Duration;
@@ -8,10 +9,9 @@ use crate::codes::Code;
 use crate::error::CliError;
 use crate::parallel::parallel_map;
 
-/// How long to try each address.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Fails if something listens at one of these addresses.
+/// Fails if something is listening at any member's address.
 pub(super) fn ensure_unreachable<'a>(
     members: impl Iterator<Item = &'a MemberRecord>,
 ) -> Result<(), CliError> {

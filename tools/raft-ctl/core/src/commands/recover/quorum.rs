@@ -1,9 +1,9 @@
-//! Majorities: of the voters, or of both sets of voters in a joint configuration.
+//! Quorum checks for simple and joint configurations.
 
 use raft_model::{Configuration, Member, MemberInfo};
 
-/// Whether the members that `is_present` could have committed entries by themselves, as a majority
-/// of each set. A vacancy counts as a voter that is absent.
+/// Whether the members selected by `is_present` are a majority of each voter set, and so could
+/// commit entries on their own. A vacancy counts as an absent voter.
 pub(super) fn is_quorum(
     configuration: &Configuration,
     is_present: impl Fn(Member) -> bool,
@@ -11,8 +11,8 @@ pub(super) fn is_quorum(
     voter_sets(configuration).into_iter().all(|voters| is_majority(&voters, &is_present))
 }
 
-/// Whether they are a majority of at least one set. That may have been enough if the joint
-/// configuration wasn't committed.
+/// Whether the members selected by `is_present` are a majority of at least one voter set. That may
+/// have been enough if the joint configuration wasn't committed.
 pub(super) fn may_have_committed(
     configuration: &Configuration,
     is_present: impl Fn(Member) -> bool,

@@ -1,4 +1,5 @@
-//! What a surviving node holds, read from its directory or from a file of `recover survey`.
+//! The persistent state of a surviving node, read from its data directory or from a
+//! `recover survey` file.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -18,18 +19,18 @@ use crate::commands::member_list::member_role_name;
 use crate::error::CliError;
 use crate::output::VERSION;
 
-/// The highest term, index or epoch that a file may name: what a data directory may hold.
+/// The upper bound on a term, index or epoch in a file. A data directory has the same limit.
 const COUNTER_LIMIT: u64 = 1 << 62;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct LogPosition {
-    /// Terms are compared first, as for a vote.
+    /// Declared first, so that positions are ordered as in an election.
     pub(super) term: u64,
     pub(super) index: u64,
 }
 
-/// The entries of one term: up to the first entry of the next.
+/// A run of entries of the same term. It ends where the next run starts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct TermRunRecord {
@@ -42,11 +43,13 @@ pub(super) struct TermRunRecord {
 pub(super) struct MemberRecord {
     pub(super) id: u16,
     pub(super) incarnation: Option<String>,
+    /// The member's role.
     pub(super) standing: String,
     pub(super) address: String,
 }
 
-/// What a surviving node holds.
+/// A summary of a surviving node's data directory. The field names are part of the survey file
+/// format.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Survivor {
@@ -58,6 +61,7 @@ pub(super) struct Survivor {
     pub(super) boot: u64,
     pub(super) term: u64,
     pub(super) voted_for: Option<u16>,
+    /// The position just before the first entry in the log.
     pub(super) base: LogPosition,
     pub(super) terms: Vec<TermRunRecord>,
     pub(super) last: LogPosition,
@@ -65,14 +69,15 @@ pub(super) struct Survivor {
     pub(super) snapshots: Vec<LogPosition>,
     pub(super) torn_bytes: u64,
     pub(super) configuration_index: u64,
+    /// The cluster's members.
     pub(super) seats: Vec<MemberRecord>,
-    /// Whether it has no vote until the other voters answer.
+    /// Whether the node abstains from voting until the other voters respond.
     #[serde(default)]
     pub(super) in_doubt: bool,
-    /// An entry that it lacks, and without which a candidate doesn't get its vote.
+    /// An entry that the node lacks, but that a candidate must have to get its vote.
     #[serde(default)]
     pub(super) election_floor: Option<LogPosition>,
-    /// Its encoded [`Lineage`], in base64. Files of earlier releases have none.
+    /// The log's [`Lineage`], encoded as base64. Empty in files from earlier releases.
     #[serde(default)]
     pub(super) lineage: String,
 }
@@ -120,7 +125,7 @@ impl MemberRecord {
     }
 }
 
-/// The configuration of these members, if they make one.
+/// Builds a configuration from member records, or returns `None` if they are invalid.
 pub(super) fn parse_configuration(members: &[MemberRecord]) -> Option<Configuration> {
     let members: Vec<MemberInfo> =
         members.iter().map(MemberRecord::to_member_info).collect::<Option<_>>()?;
@@ -130,7 +135,7 @@ pub(super) fn parse_configuration(members: &[MemberRecord]) -> Option<Configurat
     is_valid.then(|| Configuration::new(members))
 }
 
-/// The 128 bits that a text of 32 hexadecimal digits stands for.
+/// Parses exactly 32 hexadecimal digits.
 fn parse_hex_u128(text: &str) -> Option<u128> {
     let is_hex = text.len() == 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
     u128::from_str_radix(text, 16).ok().filter(|_| is_hex)
@@ -148,13 +153,13 @@ pub(super) fn parse_member(node: u16, incarnation: &str) -> Option<Member> {
     Some(Member { id: NodeId::new(node)?, incarnation: parse_incarnation(incarnation)? })
 }
 
-/// Whether a number from a file can be one of a log.
+/// Whether a term, index or epoch from a file is within the range that a log allows.
 pub(super) fn is_valid_counter(value: u64) -> bool {
     value < COUNTER_LIMIT
 }
 
 impl Survivor {
-    /// Looks at a directory, or reads the file that was made of one.
+    /// Loads a survivor from a data directory or a survey file.
     pub(super) fn load(path: &Path) -> Result<Survivor, CliError> {
         if path.is_dir() {
             return Survivor::from_directory(path);
@@ -166,7 +171,7 @@ impl Survivor {
         })
     }
 
-    /// Reads every byte of a directory.
+    /// Summarizes a data directory, reading every byte of it.
     pub(super) fn from_directory(directory: &Path) -> Result<Survivor, CliError> {
         let inspector = Inspector::open(RealDisk, directory);
         let summary = inspector.and_then(|inspector| inspector.summarize());
@@ -241,7 +246,7 @@ impl Survivor {
         parse_member(self.node, &self.incarnation).expect("it was checked when it was read")
     }
 
-    /// The members, as this node knows them.
+    /// The latest configuration that this node knows.
     pub(super) fn configuration(&self) -> Configuration {
         parse_configuration(&self.seats).expect("it was checked when it was read")
     }
@@ -255,7 +260,7 @@ impl Survivor {
         self.lineage()?.find_fork(&other.lineage()?)
     }
 
-    /// Whether it would vote for the log of `base` while a voter is missing.
+    /// Whether this node would vote for `base` while a voter is missing.
     pub(super) fn would_vote_for(&self, base: &Survivor) -> bool {
         !self.in_doubt && self.election_floor <= Some(base.last)
     }
@@ -275,14 +280,15 @@ impl Survivor {
         run.filter(|_| is_in_log).map(|run| run.term)
     }
 
-    /// The last entry that this log and the other have in common, as far as both reach back.
+    /// Returns the last index at which the two logs match, within the range that both retain.
     pub(super) fn last_common_index(&self, other: &Survivor) -> Option<u64> {
         let mut low = self.base.index.max(other.base.index);
         let mut high = self.last.index.min(other.last.index);
         if low > high || self.term_at(low) != other.term_at(low) {
             return None;
         }
-        // Logs that agree at an entry agree at all before it (paper, section 5.3).
+        // Log Matching: logs that agree at an index agree at all earlier indexes (paper, section
+        // 5.3).
         while low < high {
             let middle = low + (high - low).div_ceil(2);
             if self.term_at(middle) == other.term_at(middle) {
@@ -295,7 +301,7 @@ impl Survivor {
     }
 }
 
-/// What an error of the storage means for a command that needs a stopped node.
+/// Converts a storage error into a CLI error for a command that needs a stopped node.
 pub(super) fn recovery_error(error: &StorageError) -> CliError {
     match error {
         StorageError::InUse { .. } => CliError::new(Code::InUse, error.to_string())

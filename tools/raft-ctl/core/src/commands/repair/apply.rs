@@ -1,4 +1,4 @@
-//! `repair apply`: repair the damage.
+//! `repair apply`: rebuild the corrupt segments.
 
 use std::path::Path;
 
@@ -15,7 +15,7 @@ use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::{self, GOOD, Output, VERSION, styled};
 
-/// How many segments one command rebuilds at most.
+/// The maximum number of segments that one invocation rebuilds.
 const MAX_REPAIRS: usize = 64;
 
 #[derive(Serialize)]
@@ -30,6 +30,7 @@ struct ApplyJson {
 #[derive(Serialize)]
 struct RepairedSegmentJson {
     segment: String,
+    /// The name under which the corrupt file was retained.
     kept: Option<String>,
     fetched: u64,
 }
@@ -60,7 +61,7 @@ pub(super) fn run(
         repaired.push(repair_segment(next_repair, context, repaired.len())?);
         let previous_hash = current_plan.hash;
         (current_plan, repair) = plan::build_plan(directory)?;
-        // Damage that stays the same would be repaired forever.
+        // Stop if the repair changed nothing, to avoid an endless loop.
         repair = repair.filter(|_| current_plan.hash != previous_hash);
     }
     if !current_plan.corruption.is_empty() {
@@ -70,7 +71,6 @@ pub(super) fn run(
     Ok(Exit::Success)
 }
 
-/// Damage is left that can't be repaired.
 fn unrepairable_error(plan: &RepairPlan, repaired: usize) -> CliError {
     let details = plan
         .corruption
@@ -89,7 +89,7 @@ fn unrepairable_error(plan: &RepairPlan, repaired: usize) -> CliError {
         .hint(REJOIN_ADVICE)
 }
 
-/// Repairs one damage, after `repaired_count` others.
+/// Repairs one corrupt segment. `repaired_count` is the number of segments repaired before it.
 fn repair_segment(
     repair: LogRepair<RealDisk>,
     context: &Context,

@@ -1,4 +1,4 @@
-//! `repair`: replace what is damaged in the log of a stopped node with what other nodes hold.
+//! `repair`: replace corrupt parts of a stopped node's log with entries from other nodes.
 
 mod apply;
 mod plan;
@@ -31,7 +31,7 @@ fn repair_error(error: StorageError) -> CliError {
     }
 }
 
-/// The nodes of the cluster that are up, and why the others can't help.
+/// Returns the reachable peers in the same cluster, and a message for each node that can't be used.
 fn find_sources(
     repair: &LogRepair<RealDisk>,
     context: &Context,
@@ -40,7 +40,7 @@ fn find_sources(
     let mut sources = Vec::new();
     let mut diagnostics = Vec::new();
     let nodes = ClusterStatus::query(context).nodes;
-    // The damaged node is stopped.
+    // Skip the node under repair, which is stopped.
     for node in nodes.iter().filter(|node| node.id() != Some(local_id)) {
         let name = node.name();
         match node.status() {

@@ -1,4 +1,4 @@
-//! `repair plan`: show the damage, and which nodes hold the lost entries.
+//! `repair plan`: show the corruption, and which nodes have the lost entries.
 
 use std::path::Path;
 
@@ -15,7 +15,7 @@ use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::{self, BAD, GOOD, Output, VERSION, WARN, styled};
 
-/// The damage in a directory, and the first step of its repair.
+/// The corruption in a data directory, and the first step of its repair.
 pub(super) struct RepairPlan {
     pub(super) node: u16,
     pub(super) corruption: Vec<Corruption>,
@@ -33,7 +33,7 @@ struct PlanJson {
     step: Option<&'static str>,
     until_index: Option<u64>,
     until_term: Option<u64>,
-    /// Whether a node that is up has the lost entries.
+    /// Whether a reachable node has the lost entries.
     possible: bool,
     nodes: Vec<String>,
 }
@@ -47,7 +47,7 @@ struct CorruptionJson {
     message: String,
 }
 
-/// Checks a directory. The repair is there if something can be repaired.
+/// Inspects a data directory. Also returns the pending repair, if anything can be repaired.
 pub(super) fn build_plan(
     directory: &Path,
 ) -> Result<(RepairPlan, Option<LogRepair<RealDisk>>), CliError> {
@@ -90,7 +90,8 @@ pub(super) fn build_plan(
     Ok((RepairPlan { node: options.node.number(), corruption, need, hash }, repair))
 }
 
-/// Accepts any state: only the node, whose version may differ, can say whether it can be loaded.
+/// Accepts any snapshot state. Only the node, whose version may differ, can determine whether it
+/// loads.
 #[derive(Debug)]
 struct DiscardSink;
 
@@ -118,7 +119,7 @@ pub(super) fn run(directory: &Path, context: &Context, out: &mut Output) -> Resu
     Ok(exit)
 }
 
-/// Whether a node has the lost entries, and what each node answered.
+/// Returns whether any node has the lost entries, and a description of each node's response.
 fn query_sources(
     plan: &RepairPlan,
     repair: &LogRepair<RealDisk>,

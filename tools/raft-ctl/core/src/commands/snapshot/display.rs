@@ -1,11 +1,11 @@
-//! Formats the identity of a snapshot.
+//! Formats a snapshot id as text and JSON.
 
 use raft_model::{LogTime, SnapshotId};
 use serde::Serialize;
 
 use crate::output;
 
-/// A snapshot, as `--json` prints it. All fields are null if it isn't known.
+/// A snapshot, as `--json` prints it. All fields are null if the snapshot is unknown.
 #[derive(Default, Serialize)]
 pub(super) struct SnapshotJson {
     index: Option<u64>,
@@ -29,12 +29,12 @@ impl SnapshotJson {
     }
 }
 
-/// `120,000@4`
+/// Formats the last index and term, as in `120,000@4`.
 pub(super) fn format_id(id: SnapshotId) -> String {
     format!("{}@{}", output::format_count(id.last.index.0), id.last.term)
 }
 
-/// The hash, in hexadecimal digits.
+/// Formats the hash in hexadecimal.
 pub(super) fn format_hash(id: SnapshotId) -> String {
     format!("{:032x}", id.hash)
 }

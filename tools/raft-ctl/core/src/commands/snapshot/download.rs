@@ -1,8 +1,8 @@
-//! Reads a snapshot chunk by chunk, from any node that keeps it.
+//! Downloads a snapshot chunk by chunk from any node that has it.
 //!
-//! It stays with one node while that works. After a failure, the next node continues at the same
-//! offset. When all have failed, which ends a *round*, it asks the cluster again which nodes keep
-//! the snapshot.
+//! The download stays with one node until that node fails, and then resumes from the next node at
+//! the same offset. A *round* ends when all nodes have failed. The download then queries the
+//! cluster again for nodes that have the snapshot.
 
 use std::collections::VecDeque;
 use std::thread;
@@ -20,30 +20,29 @@ use crate::error::CliError;
 use crate::output;
 use crate::progress::Progress;
 
-/// How long no data may arrive, unless `--timeout` is given.
+/// How long to wait without receiving data, unless `--timeout` is given.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A single request gets the timeout divided by this, which leaves time to try other nodes.
+/// Request timeout = timeout / `ATTEMPTS_PER_TIMEOUT`, which leaves time to try other nodes.
 const ATTEMPTS_PER_TIMEOUT: u32 = 3;
 
 const ROUND_BACKOFF: Duration = Duration::from_millis(100);
 
-/// A snapshot that is being read.
 struct SnapshotDownload<'a> {
     context: &'a Context,
     id: SnapshotId,
-    /// The nodes to read from, beginning with the present one. It is never empty between two chunks.
+    /// The nodes to read from, the current one first. Never empty between chunks.
     sources: VecDeque<DownloadSource>,
-    /// Connected to the first of them.
+    /// The client for the current source.
     client: Client,
-    /// Nodes that no longer keep the snapshot, or can never send it.
+    /// Nodes that no longer have the snapshot, or that failed permanently.
     excluded: Vec<DownloadSource>,
     /// How many bytes were read and passed on.
     offset: u64,
 }
 
-/// Copies a snapshot from the first of `sources`, which has at least one, and from the others if
-/// that fails. Returns the nodes that sent bytes, in the order in which they began to.
+/// Downloads a snapshot from the first of `sources`, and fails over to the others. `sources` must
+/// not be empty. Returns the nodes that sent data, in order of first use.
 pub(in crate::commands) fn download_snapshot<E: From<CliError>>(
     id: SnapshotId,
     sources: Vec<DownloadSource>,
@@ -77,8 +76,8 @@ pub(in crate::commands) fn download_snapshot<E: From<CliError>>(
 }
 
 impl SnapshotDownload<'_> {
-    /// The bytes at the offset. When a node fails, it continues at another node or retries the same
-    /// one, until no data has arrived for `--timeout`.
+    /// Fetches the chunk at the current offset. On failure, it tries another node or retries the
+    /// same one, until no data has arrived for `--timeout`.
     fn next_chunk(&mut self) -> Result<Bytes, CliError> {
         let deadline = Instant::now() + self.context.timeout_or(DEFAULT_TIMEOUT);
         // This counts only sources that are still in the queue, so that it can be compared with its
@@ -105,12 +104,12 @@ impl SnapshotDownload<'_> {
         }
     }
 
-    /// No node could send anything. After a pause, asks all nodes again which of them keep the
-    /// snapshot, since some may have it only now. Fails if no source is left, or after the deadline.
+    /// Backs off after a failed round, and then queries all nodes again, since some may have only
+    /// just got the snapshot. Fails if no source remains or the deadline has passed.
     fn refresh_sources(&mut self, last_error: CliError, deadline: Instant) -> Result<(), CliError> {
         if Instant::now() < deadline {
             thread::sleep(ROUND_BACKOFF);
-            // If no node answers, the previous list stays.
+            // If no node responds, keep the previous list.
             if let Ok(inventory) = SnapshotInventory::query(self.context) {
                 let mut sources = inventory.sources(self.id);
                 sources.retain(|source| {
@@ -150,7 +149,7 @@ impl SnapshotDownload<'_> {
     }
 }
 
-/// A client that asks only this node.
+/// Returns a client that is pinned to `source`.
 fn client_for(source: &DownloadSource, context: &Context) -> Client {
     let timeout = context.timeout_or(DEFAULT_TIMEOUT) / ATTEMPTS_PER_TIMEOUT;
     context.direct_client(&source.endpoint, timeout)

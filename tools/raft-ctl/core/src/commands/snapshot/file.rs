@@ -1,4 +1,5 @@
-//! The file that a snapshot is saved to. It gets its name once all of it is durable and verified.
+//! Saves a snapshot atomically: it is written to a temporary file, which is renamed once it is
+//! durable and verified.
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -24,7 +25,7 @@ pub(in crate::commands) struct SaveTarget {
     force: bool,
 }
 
-/// A file without its final name. It is removed unless it gets that name.
+/// A temporary file, which is removed on drop unless it was published.
 pub(in crate::commands) struct TempSnapshotFile {
     target: SaveTarget,
     path: PathBuf,
@@ -33,7 +34,8 @@ pub(in crate::commands) struct TempSnapshotFile {
 }
 
 impl SaveTarget {
-    /// The file that the command line names. Fails if it can't be written or exists already.
+    /// Validates the path from the command line. Fails if it can't be written, or if it exists and
+    /// `force` is false.
     pub(in crate::commands) fn new(path: &Path, force: bool) -> Result<SaveTarget, CliError> {
         if path == Path::new("-") {
             return Err(CliError::usage("a snapshot can't be saved to standard output")
@@ -93,12 +95,12 @@ impl TempSnapshotFile {
         })
     }
 
-    /// Where another writer finds the file.
+    /// The temporary path, for a writer that opens the file itself.
     pub(in crate::commands) fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Syncs the file, and verifies every byte of it past the page cache.
+    /// Syncs the file, and verifies every byte of it, bypassing the page cache.
     pub(in crate::commands) fn read_back(
         &self,
     ) -> Result<Result<SnapshotId, SnapshotFileError>, CliError> {
@@ -113,7 +115,7 @@ impl TempSnapshotFile {
         Ok(snapshot.read(&mut |_| Ok(()))?.map(|()| id))
     }
 
-    /// Checks that the disk has the snapshot `id`.
+    /// Checks that the file on disk is the snapshot `id`.
     pub(super) fn verify(&self, id: SnapshotId, sender: &str) -> Result<(), CliError> {
         match self.read_back()? {
             Ok(actual) if actual == id => Ok(()),
@@ -124,7 +126,7 @@ impl TempSnapshotFile {
         }
     }
 
-    /// Gives the file its name, durably.
+    /// Durably renames the file to its final name.
     pub(in crate::commands) fn publish(mut self) -> Result<(), CliError> {
         let SaveTarget { path, directory, force } = &self.target;
         let result =
@@ -147,17 +149,17 @@ impl TempSnapshotFile {
 impl Drop for TempSnapshotFile {
     fn drop(&mut self) {
         if !self.is_published {
-            // The first error is the one to report.
+            // Best effort: the original error is the one to report.
             let _ = fs::remove_file(&self.path);
         }
     }
 }
 
-/// From now on a signal that ends the process removes this file first.
+/// Installs a handler that removes this file before a signal terminates the process.
 fn remove_on_signal(path: &Path) -> Result<(), CliError> {
     let path = path.to_owned();
     signals::on_termination(move |signal| {
-        // It may not exist yet, or have its final name by now.
+        // The file may not exist yet, or may already have been renamed.
         let _ = fs::remove_file(&path);
         let _ = emulate_default_handler(signal);
     })
@@ -171,7 +173,7 @@ fn rename_no_replace(from: &Path, to: &Path) -> io::Result<()> {
     }
 }
 
-/// The received bytes aren't the snapshot.
+/// Returns the error for received data that isn't the requested snapshot.
 fn mismatch_error(id: SnapshotId, sender: &str, reason: &str) -> CliError {
     let message =
         format!("{sender} sent something else than snapshot {}: {reason}", describe_snapshot(id));

@@ -1,4 +1,4 @@
-//! Ask all nodes at once which snapshots they keep, and compare them.
+//! Queries all nodes concurrently for their retained snapshots, and compares them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,11 +15,11 @@ use crate::error::CliError;
 /// The snapshots of all nodes.
 pub(in crate::commands) struct SnapshotInventory {
     nodes: ClusterStatus,
-    /// The snapshots of each node, or why it didn't answer, in the order of the nodes.
+    /// Each node's snapshots, or why the query failed, in the same order as `nodes`.
     responses: Vec<Result<Vec<RetainedSnapshot>, String>>,
 }
 
-/// A node that keeps a snapshot.
+/// A node that a snapshot can be downloaded from.
 #[derive(Clone, Debug)]
 pub(in crate::commands) struct DownloadSource {
     pub(super) id: Option<u16>,
@@ -28,7 +28,7 @@ pub(in crate::commands) struct DownloadSource {
 }
 
 impl SnapshotInventory {
-    /// Asks the nodes. Fails if none answers, or if they only refuse for lack of a permission.
+    /// Queries the nodes. Fails if none responds, or if none succeeds and one denies permission.
     pub(in crate::commands) fn query(context: &Context) -> Result<SnapshotInventory, CliError> {
         let nodes = ClusterStatus::query_reachable(context)?;
         let results = nodes.request_each(context, |client| client.snapshots());
@@ -46,7 +46,7 @@ impl SnapshotInventory {
         Ok(SnapshotInventory { responses: responses.collect(), nodes })
     }
 
-    /// Each node with its snapshots, or why it didn't answer.
+    /// Returns each node with its snapshots, or with the reason why the query failed.
     pub(super) fn by_node(
         &self,
     ) -> impl Iterator<Item = (&QueriedNode, Result<&[RetainedSnapshot], &str>)> {
@@ -55,14 +55,14 @@ impl SnapshotInventory {
         self.nodes.nodes.iter().zip(responses)
     }
 
-    /// Each snapshot with the node that keeps it.
+    /// Returns each snapshot with the node that has it.
     pub(super) fn snapshots(&self) -> impl Iterator<Item = (&QueriedNode, RetainedSnapshot)> {
         self.by_node().flat_map(|(node, snapshots)| {
             snapshots.unwrap_or_default().iter().map(move |snapshot| (node, *snapshot))
         })
     }
 
-    /// The snapshots of this entry, the leader's first.
+    /// Returns the snapshots taken at `index`, the leader's first.
     pub(super) fn at_index(&self, index: Index) -> Vec<(&QueriedNode, RetainedSnapshot)> {
         let leader = self.nodes.leader().map(|leader| leader.node.id);
         let mut snapshots: Vec<_> =
@@ -71,7 +71,7 @@ impl SnapshotInventory {
         snapshots
     }
 
-    /// The nodes that keep this snapshot, the leader first.
+    /// Returns the nodes that have this snapshot, the leader first.
     pub(in crate::commands) fn sources(&self, id: SnapshotId) -> Vec<DownloadSource> {
         let holders =
             self.at_index(id.last.index).into_iter().filter(|(_, snapshot)| snapshot.id == id);
@@ -89,17 +89,17 @@ impl SnapshotInventory {
 
     /// Whether two snapshots count as the same state.
     ///
-    /// A program's own machine may write other bytes on each node. But the nodes compare their state hashes at each
-    /// snapshot's entry: one that differs from the majority sets its snapshots aside, and without a majority all report
-    /// a dispute.
+    /// A custom state machine may serialize the same state differently on each node. But the nodes
+    /// compare state hashes at each snapshot's index: a node that differs from the majority
+    /// quarantines its snapshots, and without a majority all nodes report a dispute.
     pub(super) fn is_same_state(&self, left: SnapshotId, right: SnapshotId) -> bool {
         let mut reasons = self.nodes.live_statuses().flat_map(|status| &status.reasons);
         let is_disputed = reasons.any(|reason| reason.code == "state_disputed");
         left == right || (left.last == right.last && self.has_custom_machine() && !is_disputed)
     }
 
-    /// Whether all snapshots of the same entry agree, or `None` if no two are of the same entry;
-    /// and the entries whose snapshots differ.
+    /// Returns whether all snapshots at the same index agree (`None` if no two share an index), and
+    /// the indexes at which they differ.
     pub(super) fn compare(&self) -> (Option<bool>, BTreeSet<Index>) {
         let mut ids_by_index: BTreeMap<Index, Vec<SnapshotId>> = BTreeMap::new();
         for (_, snapshot) in self.snapshots() {
@@ -116,7 +116,7 @@ impl SnapshotInventory {
         (is_comparable.then_some(mismatches.is_empty()), mismatches)
     }
 
-    /// The present log time, in nanoseconds; 0 if no node tells it.
+    /// Returns the current log time in nanoseconds, or 0 if no node reports it.
     pub(super) fn log_time(&self) -> u64 {
         self.nodes.live_statuses().map(|status| status.log_time.0).max().unwrap_or(0)
     }

@@ -1,4 +1,4 @@
-//! `snapshot ls`: list the snapshots that the nodes keep, and compare them.
+//! `snapshot ls`: list and compare the snapshots that the nodes retain.
 
 use std::collections::BTreeSet;
 
@@ -79,7 +79,7 @@ fn print_text(
 ) -> Result<(), CliError> {
     let mut table = Table::new(&["NODE", ">INDEX", ">TERM", ">AGE", ">SIZE", "HASH", ""]);
     let mut snapshots: Vec<(&QueriedNode, RetainedSnapshot)> = inventory.snapshots().collect();
-    // The nodes are in order already.
+    // The nodes are already in order, and the sort is stable.
     snapshots.sort_by_key(|(_, snapshot)| std::cmp::Reverse(snapshot.id.last.index));
     for (node, snapshot) in &snapshots {
         let differs = mismatches.contains(&snapshot.id.last.index);
@@ -122,7 +122,7 @@ fn print_text(
     Ok(())
 }
 
-/// The number of a node, or its address if the number isn't known.
+/// Returns the node id, or the address if the id is unknown.
 fn node_cell(node: &QueriedNode) -> String {
     node.id().map_or_else(|| node.endpoint.address.to_string(), |id| id.to_string())
 }

@@ -20,7 +20,7 @@ use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::Output;
 
-/// Runs the commands that need the nodes.
+/// Runs the subcommands that need a running cluster.
 pub fn run(
     command: &SnapshotCommand,
     context: &Context,

@@ -95,8 +95,8 @@ pub(super) fn run(
     Ok(Exit::Success)
 }
 
-/// The snapshot that was just taken, the one of the given entry, or else the newest, with the nodes
-/// that keep it: at least one, the leader first.
+/// Selects the snapshot that was just triggered, the one at the given index, or else the newest.
+/// Also returns the nodes that have it: at least one, the leader first.
 fn select_snapshot(
     args: &SnapshotSaveArgs,
     triggered: Option<RetainedSnapshot>,

@@ -1,4 +1,4 @@
-//! `snapshot show`: print the head of a snapshot file, or its keys.
+//! `snapshot show`: print the header of a snapshot file, or its keys.
 
 use std::os::unix::ffi::OsStrExt;
 
@@ -30,8 +30,9 @@ struct ShowJson<'a> {
     chunks: u64,
     content_bytes: u64,
     configuration_index: u64,
+    /// The cluster's members.
     seats: Value,
-    /// The snapshot of another cluster that the cluster began with.
+    /// The snapshot of another cluster that this cluster was bootstrapped from.
     restored_from: Option<RestoredFromJson>,
 }
 

@@ -1,4 +1,4 @@
-//! Loads the store from a snapshot file, and goes through its keys.
+//! Loads the store from a snapshot file, and iterates over its keys.
 
 use std::path::Path;
 
@@ -16,7 +16,7 @@ use crate::progress::Progress;
 
 const PAGE_BYTES: u32 = 1 << 20;
 
-/// Reads the head and the foot.
+/// Opens a snapshot file, reading only its header and footer.
 pub(super) fn open_snapshot(path: &Path) -> Result<SnapshotFile<RealDisk>, CliError> {
     SnapshotFile::open(&RealDisk, path)?.map_err(|error| corruption_error(path, &error))
 }
@@ -44,7 +44,7 @@ pub(in crate::commands) fn load_store(path: &Path) -> Result<Machine, CliError> 
     loader.finish().map_err(|error| load_error(path, &error))
 }
 
-/// Calls `visit` for the keys of a scan, in order.
+/// Calls `visit` for each record of a scan, in key order.
 pub(in crate::commands) fn for_each_record(
     state: &State,
     scan: Scan<'_>,

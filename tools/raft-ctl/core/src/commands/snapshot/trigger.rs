@@ -73,7 +73,7 @@ pub(super) fn take_snapshot(context: &Context) -> Result<RetainedSnapshot, CliEr
     take_snapshot_with_timeout(context.timeout_or(DEFAULT_TIMEOUT), context)
 }
 
-/// Like [`take_snapshot`], for a caller that knows that there is a leader.
+/// Like [`take_snapshot`], but doesn't check first that there is a leader.
 pub(in crate::commands) fn take_snapshot_with_timeout(
     timeout: Duration,
     context: &Context,

@@ -37,12 +37,12 @@ struct FindingJson<'a> {
     message: String,
 }
 
-/// The result of reading a file.
+/// The result of verifying a snapshot file.
 struct VerificationReport {
-    /// `None` if head or foot can't be read.
+    /// `None` if the header or footer can't be read.
     header: Option<(SnapshotId, SnapshotHeader)>,
     machine: Option<Machine>,
-    /// What is wrong, and where in the file, if that is known.
+    /// Each problem's file offset, if known, and its description.
     findings: Vec<(Option<u64>, String)>,
 }
 
@@ -56,7 +56,7 @@ pub fn run(args: &SnapshotFileArgs, out: &mut Output) -> Result<Exit, CliError> 
     Ok(if report.findings.is_empty() { Exit::Success } else { Exit::Corrupt })
 }
 
-/// Reads the whole file. Damage is a finding, not an error.
+/// Reads the whole file. Corruption goes into the report instead of being returned as an error.
 fn verify_file(path: &Path) -> Result<VerificationReport, CliError> {
     let file = SnapshotFile::open(&RealDisk, path)?.ok();
     let header = file.as_ref().map(|file| (file.id(), file.header().clone()));
@@ -70,7 +70,8 @@ fn verify_file(path: &Path) -> Result<VerificationReport, CliError> {
         bytes_read += payload.len() as u64;
         progress.set_position(bytes_read);
         if !is_kv_store {
-            // Only its own program can read another machine's state. The checksums are checked.
+            // Only its own program can decode a custom state machine's state. The checksums are
+            // still verified.
             return Ok(());
         }
         loader.feed(payload).map_err(|error| {
@@ -102,7 +103,8 @@ fn verify_file(path: &Path) -> Result<VerificationReport, CliError> {
     Ok(report)
 }
 
-/// Content of a newer version isn't damaged, but this program can't check it.
+/// Returns the message for corrupt content. Fails for content from a newer version, which isn't
+/// corrupt but can't be verified by this program.
 fn classify_load_error(error: &LoadError) -> Result<String, CliError> {
     match error {
         LoadError::UnknownLayout { .. } | LoadError::NewerLevel { .. } => {
@@ -113,7 +115,7 @@ fn classify_load_error(error: &LoadError) -> Result<String, CliError> {
     }
 }
 
-/// How the head contradicts the content.
+/// Describes how the header contradicts the content, if it does.
 fn find_header_mismatch(header: &SnapshotHeader, machine: &Machine) -> Option<String> {
     let expected = header.last;
     let actual = machine.applied();

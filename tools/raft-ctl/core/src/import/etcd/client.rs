@@ -1,4 +1,4 @@
-//! A blocking client for etcd's gRPC API. It connects and logs in when a call needs that.
+//! A blocking client for etcd's gRPC API. It connects and authenticates lazily.
 
 use std::sync::Arc;
 use std::thread;
@@ -21,17 +21,17 @@ use crate::codes::Code;
 use crate::error::CliError;
 use crate::import::remote::RemoteServer;
 
-/// How much etcd may send ahead in one call: the flow-control window of HTTP/2.
+/// The HTTP/2 flow-control window of one call.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 
-/// The same for all calls together. It is larger, so a watch that isn't read blocks no other call.
+/// The flow-control window of the whole connection. It is larger, so an unread watch can't block
+/// other calls.
 const CONNECTION_WINDOW_BYTES: u32 = 2 * STREAM_WINDOW_BYTES;
 
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 const NO_RESPONSE_MESSAGE: &str = "it doesn't answer";
 
-/// A handle of an HTTP/2 connection.
 type H2Connection = SendRequest<Bytes>;
 
 pub(super) struct EtcdClient {
@@ -41,14 +41,14 @@ pub(super) struct EtcdClient {
     runtime: Runtime,
     /// `None` before the first call, and after `disconnect`.
     connection: Option<H2Connection>,
-    /// What etcd has returned for the login. Each call carries it.
+    /// The auth token from etcd, which is sent with every call.
     token: Option<String>,
 }
 
 impl EtcdClient {
-    /// Makes a client that connects at its first call.
+    /// Creates a client that connects on its first call.
     pub(super) fn new(remote: RemoteServer, timeout: Duration) -> Result<EtcdClient, CliError> {
-        // The runtime has a thread of its own, which answers etcd's pings between calls.
+        // The runtime has its own thread, which responds to etcd's pings between calls.
         let runtime = runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .enable_all()
@@ -57,7 +57,7 @@ impl EtcdClient {
         Ok(EtcdClient { remote, timeout, runtime, connection: None, token: None })
     }
 
-    /// Turns the error of a call into one for the operator.
+    /// Converts an RPC error into a CLI error with a hint.
     pub(super) fn to_cli_error(&self, error: RpcError) -> CliError {
         let hint = match &error {
             RpcError::Transient(_) => {
@@ -102,20 +102,21 @@ impl EtcdClient {
         self.token = None;
     }
 
-    /// Makes a call with one request and one answer, without retries.
+    /// Makes a unary call, without retries.
     pub(super) fn call<Answer: Message + Default>(
         &mut self,
         method: &str,
         request: &impl Message,
     ) -> Result<Answer, RpcError> {
         let mut stream = self.open_stream(method)?;
-        // Sending fails if etcd has already refused the call. Its answer then says more than this error.
+        // Sending fails if etcd has already rejected the call. Its response is then more
+        // informative than this error.
         let _ = stream.send_last(request);
         let response = stream.receive(self.timeout)?;
         response.ok_or_else(|| transient_error(NO_RESPONSE_MESSAGE))
     }
 
-    /// Begins a call of a method such as `KV/Range`.
+    /// Starts a call to a method such as `KV/Range`.
     pub(super) fn open_stream(&mut self, method: &str) -> Result<GrpcStream, RpcError> {
         let connection = match self.connection.clone() {
             Some(connection) => connection,
@@ -133,7 +134,8 @@ impl EtcdClient {
         let mut request = Request::post(uri)
             .header("content-type", "application/grpc")
             .header("te", "trailers")
-            // A member without a leader then fails the call. Otherwise it would leave a watch silent.
+            // This makes a member without a leader fail the call, instead of leaving a watch
+            // silent.
             .header("hasleader", "true");
         if let Some(token) = &self.token {
             request = request.header("token", token);
@@ -143,7 +145,7 @@ impl EtcdClient {
 
     fn connect_and_authenticate(&mut self) -> Result<H2Connection, RpcError> {
         let connection = self.block_on(connect(&self.remote))?;
-        // The login is itself a call, which must find this connection.
+        // Store the connection first, since authentication is itself a call.
         self.connection = Some(connection.clone());
         if let Some(name) = self.remote.user.clone() {
             let password = self.remote.password.clone().unwrap_or_default();
@@ -157,7 +159,7 @@ impl EtcdClient {
         Ok(connection)
     }
 
-    /// Runs a task until it is done or the timeout has passed.
+    /// Runs a future until it completes or the timeout elapses.
     fn block_on<T>(
         &self,
         future: impl Future<Output = Result<T, RpcError>>,

@@ -1,7 +1,7 @@
-//! One gRPC call on an HTTP/2 connection: the framing of its messages, and its status.
+//! Message framing and status handling for one gRPC call on an HTTP/2 connection.
 //!
-//! Each message follows a prefix: one byte that says whether it is compressed, and its length in four
-//! bytes, big-endian. The status is in the trailers, or in the headers if the call has no messages.
+//! Each message has a prefix: a one-byte compression flag, and a four-byte big-endian length. The
+//! status is in the trailers, or in the headers if the call has no messages.
 
 use std::fmt;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use percent_encoding::percent_decode;
 use prost::Message;
 use tokio::runtime::Handle;
 
-/// The longest message that is read.
+/// The maximum size of a received message.
 pub(super) const MAX_MESSAGE_BYTES: usize = 32 << 20;
 
 const PREFIX_BYTES: usize = 5;
@@ -41,7 +41,7 @@ pub(super) fn transient_error(error: impl fmt::Display) -> RpcError {
     RpcError::Transient(error.to_string())
 }
 
-/// Runs a task, and returns `None` if it isn't done within `timeout`.
+/// Runs a future, and returns `None` if it doesn't complete within `timeout`.
 pub(super) fn block_on_with_timeout<T>(
     runtime: &Handle,
     timeout: Duration,
@@ -57,7 +57,7 @@ pub(super) struct GrpcStream {
     response: ResponseFuture,
     /// `None` until the headers of the response have arrived.
     response_body: Option<RecvStream>,
-    /// The bytes that have arrived of the next messages.
+    /// Received bytes that haven't been decoded yet.
     buffer: BytesMut,
 }
 
@@ -86,7 +86,7 @@ impl GrpcStream {
         self.request_body.send_data(encode_frame(message), end_of_stream).map_err(transient_error)
     }
 
-    /// Sends a message, and tells the server that it is the last.
+    /// Sends the last message, and closes the request stream.
     pub(super) fn send_last(&mut self, message: &impl Message) -> Result<(), RpcError> {
         let end_of_stream = true;
         self.request_body.send_data(encode_frame(message), end_of_stream).map_err(transient_error)
@@ -106,7 +106,7 @@ impl GrpcStream {
         Ok(Some(message))
     }
 
-    /// A timeout may cancel this at any `await`. That loses nothing, since all state is in `self`.
+    /// Cancel safe: a timeout at any `await` loses nothing, since all state is in `self`.
     async fn next_message(&mut self) -> Result<Bytes, RpcError> {
         let body = match &mut self.response_body {
             Some(body) => body,
@@ -126,14 +126,14 @@ impl GrpcStream {
                 return Err(transient_error("it has ended the call"));
             };
             let chunk = chunk.map_err(transient_error)?;
-            // This lets the server send as many further bytes.
+            // Reopen the flow-control window by the bytes consumed.
             body.flow_control().release_capacity(chunk.len()).map_err(transient_error)?;
             self.buffer.extend_from_slice(&chunk);
         }
     }
 }
 
-/// A message with its prefix.
+/// Encodes a message with its prefix.
 fn encode_frame(message: &impl Message) -> Bytes {
     let encoded = message.encode_to_vec();
     let length = (encoded.len() as u32).to_be_bytes();
@@ -164,7 +164,8 @@ fn check_status(headers: &HeaderMap) -> Result<(), RpcError> {
     match header("grpc-status") {
         None | Some(OK) => Ok(()),
         Some(DEADLINE_EXCEEDED | UNAVAILABLE) => Err(RpcError::Transient(message)),
-        // The token has expired, or is older than a change of etcd's users. A new login helps.
+        // The token has expired, or predates a change to etcd's users. Authenticating again fixes
+        // that.
         Some(UNAUTHENTICATED) => Err(RpcError::Transient(message)),
         Some(_) if message.contains("revision of auth store is old") => {
             Err(RpcError::Transient(message))

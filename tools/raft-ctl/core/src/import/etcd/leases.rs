@@ -1,14 +1,16 @@
-//! Copies etcd's leases to the cluster, with the same ids. There, a lease is a session.
+//! Copies etcd's leases to the cluster under the same ids. In the cluster, a lease is a session.
 //!
-//! While the import runs, only etcd decides when a lease ends. So the cluster *holds* each one: it gives
-//! it a day to live. When the import ends, it *releases* them: each gets its true time to live.
+//! While the import runs, only etcd decides when a lease expires. So the import *holds* each lease
+//! in the cluster by giving it a TTL of one day. When the import ends, it *releases* the leases by
+//! restoring their real TTLs.
 //!
-//! The life of a lease here:
+//! The lifecycle of a lease:
 //!
-//! 1. [`LeaseMirror::key_expiry`] asks etcd about it, when the first key with it is read.
-//! 2. [`LeaseMirror::hold`] creates it in the cluster, before that key is written.
-//! 3. During `--follow`, [`LeaseMirror::sweep`] revokes it if it has ended in etcd, and otherwise renews it.
-//! 4. [`LeaseMirror::release`] starts its true time to live.
+//! 1. [`LeaseMirror::key_expiry`] queries etcd when the lease's first key is read.
+//! 2. [`LeaseMirror::hold`] creates the lease in the cluster, before that key is written.
+//! 3. During `--follow`, [`LeaseMirror::sweep`] revokes it if it has ended in etcd, and otherwise
+//!    renews it.
+//! 4. [`LeaseMirror::release`] starts its real TTL.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -27,10 +29,10 @@ use crate::diagnose;
 use crate::error::CliError;
 use crate::import::source::RecordExpiry;
 
-/// The lease id of a key that has none.
+/// The lease id of a key without a lease.
 const NO_LEASE: i64 = 0;
 
-/// The time to live of a held lease. It expires only if the import was killed.
+/// The TTL of a held lease. It runs out only if the import is killed.
 const HOLD_TTL: Duration = Duration::from_secs(24 * 3600);
 
 /// The shortest timeout that a session can have.
@@ -39,57 +41,58 @@ const MIN_SESSION_TIMEOUT: Duration = Duration::from_secs(1);
 /// How many leases one sweep checks.
 const LEASES_PER_SWEEP: usize = 100;
 
-/// Many leases are changed over several connections at once.
+/// Large sets of leases are updated over several connections in parallel.
 const MAX_CONNECTIONS: usize = 32;
 const MIN_UPDATES_PER_CONNECTION: usize = 32;
 
-/// What etcd has said about a lease.
+/// A lease's state, as reported by etcd.
 enum LeaseState {
     Live(Lease),
-    /// It has expired or was revoked, so its keys count as expired.
+    /// The lease has expired or was revoked, so its keys count as expired.
     Expired,
 }
 
 struct Lease {
-    /// The time to live with which etcd has granted it.
     granted_ttl: Duration,
-    /// The time that it had left when etcd was first asked.
+    /// The remaining TTL when etcd was first queried.
     remaining_ttl: Duration,
-    /// When it last got [`HOLD_TTL`] in the cluster. `None` if the cluster doesn't have it yet.
+    /// When the lease was last extended by [`HOLD_TTL`] in the cluster, or `None` if it doesn't
+    /// exist there yet.
     held_at: Option<Instant>,
 }
 
 /// The leases of the keys that were read so far.
 #[derive(Default)]
 pub(super) struct LeaseMirror {
-    /// The state of each lease when etcd was first asked. A sweep removes those that have ended.
+    /// The state of each lease when etcd was first queried. A sweep removes expired leases.
     by_id: BTreeMap<i64, LeaseState>,
-    /// The next sweep begins after this id, or else at the first.
+    /// The next sweep starts after this id, or from the beginning if it is `None`.
     last_swept: Option<i64>,
 }
 
-/// The time to live with which a released lease starts.
+/// The TTL that a lease gets when it is released.
 #[derive(Clone, Copy)]
 pub(super) enum ReleaseTtl {
-    /// All that was granted, as after an election in etcd. This is for clients that go on renewing it.
+    /// The full granted TTL, as after an etcd election. This is for clients that keep renewing the
+    /// lease.
     Granted,
-    /// What it had left in the snapshot.
+    /// The TTL that remained at the time of the snapshot.
     Remaining,
 }
 
-/// A change of a lease in the cluster.
+/// An update to a lease in the cluster.
 #[derive(Clone, Copy)]
 enum LeaseUpdate {
-    /// Create the lease, or renew it, with this time to live.
+    /// Creates or renews the lease with this TTL.
     Extend(Duration),
-    /// Give it this time to live, although it has a longer one.
+    /// Replaces the lease's TTL with this shorter one.
     Shorten(Duration),
-    /// End it, and delete its keys.
+    /// Revokes the lease, and deletes its keys.
     Revoke,
 }
 
 impl LeaseMirror {
-    /// The life of a key with this lease. etcd is asked about each lease only once.
+    /// Returns the expiry of a key with this lease. etcd is queried only once per lease.
     pub(super) fn key_expiry(
         &mut self,
         id: i64,
@@ -112,8 +115,8 @@ impl LeaseMirror {
         self.by_id.keys().copied().collect()
     }
 
-    /// Holds these leases in the cluster. It skips unknown and ended ones, and those that still
-    /// have half of [`HOLD_TTL`].
+    /// Holds these leases in the cluster. Skips unknown and expired leases, and those with at least
+    /// half of [`HOLD_TTL`] remaining.
     pub(super) fn hold(&mut self, ids: Vec<i64>, context: &Context) -> Result<(), CliError> {
         let mut updates = Vec::new();
         for id in ids {
@@ -128,8 +131,8 @@ impl LeaseMirror {
         apply_updates(&updates, context)
     }
 
-    /// Asks etcd about the next few leases. It revokes those that have ended there, and keeps holding
-    /// the others. Repeated sweeps go through all leases in turn.
+    /// Queries etcd for the next few leases, revokes those that have expired there, and keeps
+    /// holding the rest. Repeated sweeps cycle through all leases.
     pub(super) fn sweep(
         &mut self,
         etcd: &mut EtcdClient,
@@ -147,7 +150,7 @@ impl LeaseMirror {
             if matches!(current_state, LeaseState::Live(_)) {
                 continue;
             }
-            // A lease that had already ended when etcd was first asked never got into the cluster.
+            // A lease that had already expired when first queried was never created in the cluster.
             let previous_state = self.by_id.remove(&id);
             if matches!(previous_state, Some(LeaseState::Live(_))) {
                 revocations.push((id, LeaseUpdate::Revoke));
@@ -157,7 +160,7 @@ impl LeaseMirror {
         self.hold(ids, context)
     }
 
-    /// Gives the held leases their true times to live, so that they expire unless clients renew them.
+    /// Restores the real TTLs of the held leases, so that they expire unless clients renew them.
     pub(super) fn release(
         &mut self,
         policy: ReleaseTtl,
@@ -180,17 +183,17 @@ impl LeaseMirror {
     }
 }
 
-/// Asks etcd about a lease.
 fn fetch_lease(id: i64, etcd: &mut EtcdClient) -> Result<LeaseState, RpcError> {
     let LeaseTimeToLiveResponse { ttl, granted_ttl, .. } = etcd.with_retries(|etcd| {
         etcd.call("Lease/LeaseTimeToLive", &LeaseRequest { id, keys: false })
     })?;
-    // Only `granted_ttl` shows the end: `ttl` is also negative while etcd is late in revoking a lease.
+    // Only `granted_ttl` shows that the lease is gone: `ttl` is also negative while etcd is late in
+    // revoking it.
     if granted_ttl <= 0 {
         return Ok(LeaseState::Expired);
     }
     let granted = Duration::from_secs(granted_ttl.cast_unsigned());
-    // etcd rounds down, and a lease must not end early.
+    // etcd rounds down, and a lease must not expire early.
     let rounded_up = Duration::from_secs(ttl.max(0).cast_unsigned() + 1);
     Ok(LeaseState::Live(Lease {
         granted_ttl: granted,
@@ -199,7 +202,7 @@ fn fetch_lease(id: i64, etcd: &mut EtcdClient) -> Result<LeaseState, RpcError> {
     }))
 }
 
-/// Applies each change to the lease with its id, on several threads.
+/// Applies `(lease id, update)` pairs on several threads.
 fn apply_updates(updates: &[(i64, LeaseUpdate)], context: &Context) -> Result<(), CliError> {
     let chunk_size = updates.len().div_ceil(MAX_CONNECTIONS).max(MIN_UPDATES_PER_CONNECTION);
     let result = thread::scope(|scope| {
@@ -217,7 +220,7 @@ fn apply_chunk(updates: &[(i64, LeaseUpdate)], context: &Context) -> Result<(), 
     for &(id, update) in updates {
         let session = lease_session_name(id);
         match apply_update(update, &session, &mut client) {
-            // The leader may have changed. A change does no harm if it takes effect twice.
+            // The leader may have changed. Updates are idempotent, so a retry is safe.
             Err(ClientError::Unknown(_)) => apply_update(update, &session, &mut client)?,
             result => result?,
         }

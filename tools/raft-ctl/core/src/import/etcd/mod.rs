@@ -1,9 +1,9 @@
-//! A running etcd as the source of an import.
+//! An import source for a running etcd cluster.
 //!
-//! The first pass downloads all keys at one revision, page by page (`paginator.rs`), and keeps the
-//! pages in a temporary file: the *snapshot*. The later passes, which write and compare, read that
-//! file. With `--follow`, a watch then applies the changes since that revision (`watch.rs`). The
-//! leases of the keys are kept alive in the cluster until the import ends (`leases.rs`).
+//! The first pass downloads all keys at one revision, page by page (`paginator.rs`), and stores the
+//! pages in a temporary file: the *snapshot*. The write and compare passes read that file. With
+//! `--follow`, a watch then applies the changes since that revision (`watch.rs`). The keys' leases
+//! are kept alive in the cluster until the import ends (`leases.rs`).
 
 mod client;
 mod grpc;
@@ -34,7 +34,7 @@ use crate::error::CliError;
 
 const RANGE_METHOD: &str = "KV/Range";
 
-/// In a request, this revision stands for the newest one.
+/// In a request, revision 0 means the latest revision.
 const LATEST_REVISION: i64 = 0;
 
 pub(super) struct EtcdSource {
@@ -45,7 +45,8 @@ pub(super) struct EtcdSource {
     /// The pages that the first pass has read. Later passes read this file, because etcd may compact
     /// their revision meanwhile. While it is `None`, the next pass downloads the keys.
     snapshot: Option<File>,
-    /// The revision of the snapshot, and later the one up to which the cluster has all changes.
+    /// Initially the snapshot's revision, and later the revision up to which the cluster has all
+    /// changes.
     revision: i64,
     /// How many connections write to the cluster.
     connections: u16,
@@ -78,8 +79,8 @@ impl EtcdSource {
         })
     }
 
-    /// The first pass: reads all keys at the newest revision, passes them on, and returns a copy of the
-    /// pages in a temporary file.
+    /// The first pass: reads all keys at the latest revision, sends them to `sink`, and returns a
+    /// temporary file with a copy of the pages.
     fn download(&mut self, sink: &mut ItemSink<'_>) -> Result<File, CliError> {
         let mut file = tempfile::tempfile().map_err(spool_io_error)?;
         let mut paginator = RangePaginator::new(&self.prefix);
@@ -111,7 +112,7 @@ impl EtcdSource {
         Ok(file)
     }
 
-    /// Gives the sink a record for each key of the page.
+    /// Sends one record to `sink` for each key in the page.
     fn emit_records(
         &mut self,
         page: RangeResponse,
@@ -124,7 +125,7 @@ impl EtcdSource {
         Ok(())
     }
 
-    /// Converts a key of etcd. This asks etcd about the key's lease, if that is a new one.
+    /// Converts an etcd key into a record, querying etcd for the key's lease if it isn't cached.
     fn make_record(&mut self, kv: KeyValue) -> Result<ImportRecord, CliError> {
         let expiry = self.leases.key_expiry(kv.lease, &mut self.client);
         let expiry = expiry.map_err(|error| self.client.to_cli_error(error))?;
@@ -198,8 +199,8 @@ fn read_page(file: &mut BufReader<File>) -> io::Result<Option<RangeResponse>> {
     Ok(Some(page))
 }
 
-/// Learns etcd's revision from a linearizable read. It reads the prefix as a key, since the user may
-/// have no permission outside it.
+/// Gets etcd's current revision with a linearizable read. It reads the prefix as a key, since the
+/// user may have no permission outside the prefix.
 fn fetch_latest_revision(client: &mut EtcdClient, prefix: &[u8]) -> Result<i64, RpcError> {
     let key = paginator::range_start(prefix);
     let request = RangeRequest { key, count_only: true, ..RangeRequest::default() };

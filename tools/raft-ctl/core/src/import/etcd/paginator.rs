@@ -1,9 +1,9 @@
-//! Divides a range of etcd's keys into requests.
+//! Paginates an etcd key range.
 //!
-//! etcd counts all keys up to the end of a request's range, whatever its limit. So asking for "the
-//! next 1,000 of all" again and again would take quadratic time. Instead, each request has a *scope*: it
-//! ends with the keys that share a prefix with its first key. That prefix gets longer if it has many keys,
-//! and shorter when all of them are read. For example:
+//! etcd counts all keys up to the end of a request's range, regardless of the limit. Repeatedly
+//! requesting the next 1,000 keys of the whole range would therefore take quadratic time. Instead,
+//! each request is limited to a *scope*: a prefix of its first key. The prefix gets longer if it
+//! has many keys, and shorter once they are all read. For example:
 //!
 //! ```text
 //! from            scope      answer
@@ -16,45 +16,44 @@ use bytes::Bytes;
 use raft_commands::etcd::messages::{KeyValue, RangeRequest, RangeResponse};
 use raft_state::kv::KeyRange;
 
-/// The most keys of a page. It starts low, since the size of the values is unknown.
+/// The maximum number of keys per page starts low, since the size of the values is unknown.
 const INITIAL_LIMIT: i64 = 16;
 const MAX_LIMIT: i64 = 8192;
 
 /// The limit grows by at most this factor from page to page.
 const GROWTH_FACTOR: i64 = 4;
 
-/// After an answer that was too large, the limit is divided by this.
+/// After an oversized response, the limit is divided by this factor.
 const SHRINK_FACTOR: i64 = 8;
 
-/// The size of a page that the limit aims at.
 const TARGET_PAGE_BYTES: usize = 1 << 20;
 
-/// About what a key takes in a page apart from its name and value.
+/// The approximate size of a key's metadata in a page.
 const KEY_OVERHEAD_BYTES: usize = 32;
 
 /// A scope with more pages than this is narrowed.
 const MAX_PAGES_IN_SCOPE: i64 = 8;
 
-/// How etcd writes a range without a lower or an upper bound.
+/// etcd's encoding of a missing lower or upper bound.
 const UNBOUNDED: &[u8] = b"\0";
 
 pub(super) struct RangePaginator {
     /// The lowest key that wasn't read yet; `None` after the last page.
     next_key: Option<Vec<u8>>,
-    /// The scope of the next request is this many of the first bytes of `next_key`.
+    /// The scope of the next request is `next_key[..scope_len]`.
     scope_len: usize,
-    /// The length of the prefix that all wanted keys have. No scope is shorter.
+    /// The length of the prefix being imported, which is the minimum `scope_len`.
     prefix_len: usize,
-    /// The most keys that the next request asks for.
+    /// The maximum number of keys in the next request.
     limit: i64,
 }
 
-/// The field `key` of a request for the keys from `from` on.
+/// Returns the `key` field for a range that starts at `from`.
 pub(super) fn range_start(from: &[u8]) -> Bytes {
     Bytes::copy_from_slice(if from.is_empty() { UNBOUNDED } else { from })
 }
 
-/// The field `range_end` of a request for the keys below `to`.
+/// Returns the `range_end` field for a range that ends before `to`.
 pub(super) fn range_end(to: Option<&[u8]>) -> Bytes {
     Bytes::copy_from_slice(to.unwrap_or(UNBOUNDED))
 }
@@ -86,19 +85,20 @@ impl RangePaginator {
         self.limit > 1
     }
 
-    /// Makes the next request ask for fewer keys.
+    /// Lowers the limit for the next request.
     pub(super) fn shrink(&mut self) {
         self.limit = (self.limit / SHRINK_FACTOR).max(1);
     }
 
-    /// Moves past the answer to the last request.
+    /// Advances past the response to the last request.
     pub(super) fn advance(&mut self, page: &RangeResponse) {
         let Some(requested_key) = self.next_key.take() else { return };
         match (page.kvs.first(), page.kvs.last()) {
             (Some(first), Some(last)) if page.more => {
                 // `count` is the number of keys from the first one to the end of the scope.
                 if page.count > MAX_PAGES_IN_SCOPE * self.limit {
-                    // The new scope is what the keys of this page share, but at least a byte longer.
+                    // Narrow the scope to the common prefix of this page's keys, and by at least
+                    // one byte.
                     let common_len = common_prefix_len(&first.key, &last.key);
                     self.scope_len = common_len.max(self.scope_len + 1);
                 }
@@ -112,12 +112,12 @@ impl RangePaginator {
         }
     }
 
-    /// Continues after a scope whose keys are all read, with a wider one. If no wanted key can
+    /// Continues with a wider scope after an exhausted one. If no key with the imported prefix can
     /// follow, `next_key` stays `None`.
     fn leave_scope(&mut self, scope: &[u8]) {
         let range = KeyRange::prefix(scope);
         let Some(end) = range.end() else { return };
-        // The end of "/pods/a" is "/pods/b": all but its last byte is what the two have in common.
+        // The end of "/pods/a" is "/pods/b", so the two share all but the last byte.
         self.scope_len = end.len() - 1;
         let is_within_prefix = self.scope_len >= self.prefix_len;
         self.next_key = is_within_prefix.then(|| end.to_vec());
@@ -147,7 +147,7 @@ mod tests {
 
     use super::*;
 
-    /// Answers a request as etcd would, if it had these sorted keys, all with the same value.
+    /// Responds as etcd would if it had these sorted keys, all with the same value.
     fn mock_response(request: &RangeRequest, keys: &[Bytes], value: &Bytes) -> RangeResponse {
         let is_unbounded = request.range_end == UNBOUNDED;
         let start = keys.partition_point(|key| *key < request.key);
@@ -163,7 +163,7 @@ mod tests {
         RangeResponse { header: None, kvs, more: count > request.limit, count }
     }
 
-    /// Reads all pages. Returns their keys, and how many keys etcd has counted for that.
+    /// Reads all pages. Returns the keys, and how many keys etcd had to count in total.
     fn read_all(keys: &BTreeSet<Vec<u8>>, prefix: &[u8], value_bytes: usize) -> (Vec<Bytes>, i64) {
         let keys: Vec<Bytes> = keys.iter().cloned().map(Bytes::from).collect();
         let value = Bytes::from(vec![0; value_bytes]);
@@ -179,7 +179,7 @@ mod tests {
         (read_keys, counted_keys)
     }
 
-    /// A key of the lowest and highest bytes, at which the ends of prefixes are special.
+    /// Returns a key made of the lowest and highest byte values, the edge cases for prefix ends.
     fn random_key(rng: &mut StdRng, lengths: Range<i32>) -> Vec<u8> {
         let length = rng.random_range(lengths);
         (0..length).map(|_| [0, 1, 254, 255][rng.random_range(0..4)]).collect()
@@ -202,7 +202,7 @@ mod tests {
     fn etcd_counts_each_key_only_a_few_times() {
         let key = |i| format!("/registry/pods/default/{i:07}").into();
         let keys = (0..50_000).map(key).collect();
-        // With 1,000 pages to the end of the range, it would count each 500 times.
+        // With 1,000 unscoped pages, etcd would count each key 500 times on average.
         let (read_keys, counted_keys) = read_all(&keys, b"", TARGET_PAGE_BYTES / 50);
         assert!(read_keys.len() == 50_000 && counted_keys < 25 * 50_000, "{counted_keys}");
     }

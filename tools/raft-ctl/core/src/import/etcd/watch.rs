@@ -1,12 +1,12 @@
-//! Follows etcd with a watch that begins after the snapshot's revision.
+//! Follows etcd with a watch that starts after the snapshot's revision.
 //!
-//! It works in rounds: ask etcd for its newest revision, apply events for a while, and report the lag.
-//! A revision that changes only keys outside the prefix causes no event. So the watch also asks etcd for
-//! *progress reports*, which say up to which revision all events were sent.
+//! Each round fetches etcd's latest revision, applies events for a while, and reports the lag. A
+//! revision that changes only keys outside the prefix causes no event. So the watch also requests
+//! *progress reports*, which give the revision up to which all events were sent.
 //!
-//! `etcd.revision` is the revision up to which all changes were given to the writer. It rises with
-//! each applied event, and with each progress report that has *settled*: no message has followed it
-//! for [`SETTLING_TIME`]. After a failure, a new watch begins there.
+//! `etcd.revision` is the revision up to which all changes were passed to the writer. It advances
+//! with each applied event, and with each progress report that has *settled*: no message has
+//! followed it for [`SETTLING_TIME`]. After a failure, a new watch resumes from that revision.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -60,11 +60,11 @@ struct ProgressReport {
 enum RoundError {
     /// The watch has failed. A new one may succeed.
     Etcd(RpcError),
-    /// An event can't be applied. That ends the import.
+    /// An event can't be applied, which aborts the import.
     Apply(CliError),
 }
 
-/// Applies etcd's changes to the cluster until the operator stops that.
+/// Applies etcd's changes to the cluster until the operator stops the import.
 pub(super) fn follow(
     etcd: &mut EtcdSource,
     context: &Context,
@@ -75,19 +75,21 @@ pub(super) fn follow(
     let mut watcher =
         EtcdWatcher { etcd, context, writer, probe, stream: None, progress: None, changes: 0 };
     let follow_result = watcher.run(observer);
-    // Also after a failure, the cluster gets all that came before it.
+    // Even after a failure, write all changes that preceded it.
     let finish_result = watcher.writer.finish();
     follow_result.and(finish_result)
 }
 
 impl EtcdWatcher<'_> {
-    /// Runs until `observer` is stopped, and the cluster has all that etcd had at that moment.
+    /// Runs until `observer` is stopped, and the cluster has every change that etcd had at that
+    /// moment.
     fn run(&mut self, observer: &mut dyn FollowObserver) -> Result<(), CliError> {
         // etcd's revision when the operator stopped the import.
         let mut final_revision = None;
         let mut last_success = Instant::now();
         while final_revision.is_none_or(|end| self.etcd.revision < end) {
-            // This is read before etcd is asked, so the answer covers all writes before the stop.
+            // Read the flag before querying etcd, so that the revision covers all writes before the
+            // stop.
             let is_stopped = observer.is_stopped();
             let latest = self.query_latest_revision()?;
             if is_stopped && final_revision.is_none() {
@@ -113,10 +115,11 @@ impl EtcdWatcher<'_> {
         Ok(())
     }
 
-    /// The lag after a round. `latest` is etcd's revision, and `changes_before` the count of
-    /// changes, when the round began.
+    /// Returns the lag after a round. `latest` and `changes_before` are etcd's revision and the
+    /// change count at the start of the round.
     fn lag(&self, latest: i64, changes_before: u64) -> ReplicationLag {
-        // If etcd has only reported progress, its later revisions concern other keys, and are no lag.
+        // If etcd has only reported progress, its later revisions concern other keys, and don't
+        // count as lag.
         let is_idle = self.changes == changes_before && self.progress.is_some();
         let missing_revisions = latest.saturating_sub(self.etcd.revision).max(0);
         let behind = if is_idle { 0 } else { missing_revisions.cast_unsigned() };
@@ -135,7 +138,7 @@ impl EtcdWatcher<'_> {
         self.etcd.client.disconnect();
     }
 
-    /// Applies what arrives during [`ROUND_DURATION`].
+    /// Applies the events that arrive during [`ROUND_DURATION`].
     fn run_round(&mut self, latest: i64) -> Result<(), RoundError> {
         let deadline = Instant::now() + ROUND_DURATION;
         let send_result =
@@ -166,7 +169,7 @@ impl EtcdWatcher<'_> {
         stream.send(&WatchRequest { create_request: Some(create), ..Default::default() })
     }
 
-    /// Asks for a progress report if etcd has revisions that the watch hasn't shown.
+    /// Requests a progress report if etcd has revisions that the watch hasn't delivered.
     fn request_progress(&mut self, latest: i64) -> Result<(), RpcError> {
         let is_behind = self.etcd.revision < latest;
         // A new report would start the settling time again.
@@ -201,7 +204,7 @@ impl EtcdWatcher<'_> {
         Ok(Some(response))
     }
 
-    /// Queues the events of a response for the cluster, or notes it as a progress report.
+    /// Queues a response's events for the cluster, or records the response as a progress report.
     fn handle_response(&mut self, response: WatchResponse) -> Result<(), CliError> {
         let WatchResponse { header, created, fragment: is_continued, events, .. } = response;
         // The response that confirms a new watch has no events either, but says nothing about
@@ -216,7 +219,7 @@ impl EtcdWatcher<'_> {
 
         let mut records = Vec::new();
         let mut lease_ids = Vec::new();
-        // The last revision of which all events have arrived.
+        // The last revision whose events have all arrived.
         let mut complete_revision = self.etcd.revision;
         for event in events {
             let Some(kv) = event.kv else { continue };
@@ -244,13 +247,13 @@ impl EtcdWatcher<'_> {
         Ok(())
     }
 
-    /// Queues a change. Fails if the cluster can't hold its key or value.
+    /// Queues a change. Fails if the cluster can't store its key or value.
     fn write_record(&mut self, record: ImportRecord) -> Result<(), CliError> {
         self.changes += 1;
         let Some(reason) = self.probe.rejection_reason(&record, Permission::ReadWrite)? else {
             return self.writer.write(record);
         };
-        // The cluster can't have a key that is unfit for it, so there is nothing to delete.
+        // The cluster can't have a key that it would reject, so there is nothing to delete.
         if record.value == RecordValue::Absent {
             return Ok(());
         }

@@ -1,4 +1,5 @@
-//! Parses an export of etcd or Consul. It is a single JSON value of any size, so it is read key by key.
+//! A streaming parser for etcd and Consul exports. An export is a single JSON value of unbounded
+//! size, so it is parsed one key at a time.
 //!
 //! ```text
 //! etcd    {"header":{...},"kvs":[{"key":"YQ==","mod_revision":2,"value":"Yg=="}],"more":true}
@@ -15,25 +16,25 @@ use serde::de::{self, DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqA
 use crate::encoding::{BYTE_ORDER_MARK, Utf8Reader};
 use crate::import::lines::MAX_LINE_BYTES;
 
-/// One key of an export. The aliases are the spellings of the HTTP APIs.
+/// One key of an export. The serde aliases are the field names that the HTTP APIs use.
 #[derive(Deserialize)]
 pub(super) struct ExportEntry {
-    /// etcd writes it in base64, and Consul as text.
+    /// Base64 in etcd exports, plain text in Consul exports.
     #[serde(alias = "Key")]
     pub(super) key: String,
-    /// In base64.
+    /// The base64-encoded value.
     #[serde(alias = "Value")]
     pub(super) value: Option<String>,
-    /// A number that Consul stores for the application.
+    /// An opaque number that Consul stores for the application.
     #[serde(alias = "Flags")]
     pub(super) flags: Option<u64>,
     #[serde(alias = "Namespace")]
     namespace: Option<String>,
     #[serde(alias = "modRevision")]
     mod_revision: Option<IgnoredAny>,
-    /// The id of etcd's lease. The HTTP API writes it as a string.
+    /// The etcd lease id. The HTTP API encodes it as a string.
     lease: Option<serde_json::Value>,
-    /// Consul's session that has locked the key.
+    /// The Consul session that holds a lock on the key.
     #[serde(rename = "Session")]
     pub(super) session: Option<IgnoredAny>,
 }
@@ -51,34 +52,36 @@ impl ExportEntry {
         self.lease.as_ref().is_some_and(|id| *id != 0 && *id != "0")
     }
 
-    /// Whether the key is in a namespace of Consul Enterprise other than the default one.
+    /// Whether the key is in a non-default Consul Enterprise namespace.
     pub(super) fn is_in_namespace(&self) -> bool {
         !matches!(self.namespace.as_deref(), None | Some("" | "default"))
     }
 }
 
-/// What the parser reports to its callback.
+/// An event that the parser passes to its callback.
 pub(super) enum ParseEvent {
     Entry(ExportEntry),
-    /// etcd's field `header`.
+    /// etcd's `header` field.
     Header,
-    /// etcd's note that it has left out keys.
+    /// etcd's `"more": true`, which means that keys were omitted.
     Truncated,
-    /// A field `key` outside a list, as JSON lines have it.
+    /// A `key` field outside a list, as in JSON Lines input.
     TopLevelKey,
 }
 
-/// An error of the callback ends the parsing, and becomes the message of the parser's error.
+/// Receives parse events. Returning an error aborts parsing, and the parser fails with that
+/// message.
 type Callback<'a> = dyn FnMut(ParseEvent) -> Result<(), &'static str> + 'a;
 
-/// The error with which a callback ends the parsing if nobody will read the message.
+/// The error that a callback returns to abort parsing when the message is unused.
 pub(super) const STOP_PARSING: &str = "";
 
-/// How far the parsing is. The reader, the parser and the caller share it.
+/// The parser's position in the input, shared between the reader, the parser and the caller.
 #[derive(Default)]
 pub(super) struct ParsePosition {
     bytes_read: Cell<u64>,
-    /// `bytes_read` at the end of the last entry. The reader bounds the length of the next one by it.
+    /// `bytes_read` at the end of the previous entry. The reader uses it to limit the size of the
+    /// next entry.
     last_entry_end: Cell<u64>,
     /// Set when a list of entries begins, and never cleared. [`is_export`] needs it after an error.
     has_entered_list: Cell<bool>,
@@ -90,7 +93,7 @@ impl ParsePosition {
     }
 }
 
-/// Whether the input begins like an export. It is read only as far as necessary.
+/// Whether the input starts like an export. Reads no more of it than necessary.
 pub(crate) fn is_export(input: impl BufRead) -> bool {
     // The first key decides.
     let mut detected = None;
@@ -117,8 +120,9 @@ pub(crate) fn is_export(input: impl BufRead) -> bool {
         // An export without keys is an empty list, or only a header.
         Ok(RootKind::List) => true,
         Ok(RootKind::Object) => has_header,
-        // The input is malformed before its first key is complete. It is a damaged export if a list
-        // has begun that follows etcd's header, or that spans lines, which no JSON line can.
+        // The input is malformed before its first key is complete. Treat it as a corrupt export if
+        // a list has started that either follows etcd's header or spans several lines, which JSON
+        // Lines input can't.
         Err(error) => {
             let spans_lines = error.line() > 1;
             position.has_entered_list.get() && (has_header || spans_lines)
@@ -126,7 +130,7 @@ pub(crate) fn is_export(input: impl BufRead) -> bool {
     }
 }
 
-/// Reads one export, or several that follow each other.
+/// Parses one or more concatenated exports.
 pub(super) fn parse(
     input: impl BufRead,
     position: &ParsePosition,
@@ -184,15 +188,15 @@ impl<R: BufRead> Read for BoundedReader<'_, R> {
     }
 }
 
-/// The outermost value of an export.
+/// The type of an export's top-level JSON value.
 enum RootKind {
     /// A list of entries.
     List,
-    /// An object that has such a list as `kvs`.
+    /// An object whose `kvs` field is the list of entries.
     Object,
 }
 
-/// The serde visitor for an export. It passes each entry to the callback, and keeps none.
+/// The serde visitor for an export. It streams the entries to the callback without collecting them.
 struct ExportVisitor<'a, 'callback> {
     position: &'a ParsePosition,
     callback: &'a mut Callback<'callback>,
@@ -249,7 +253,7 @@ impl<'de> Visitor<'de> for ExportVisitor<'_, '_> {
                         self.emit(ParseEvent::Truncated)?;
                     }
                 }
-                // The value needn't be read: both `is_export` and `parse` stop at a lone key.
+                // The value needn't be read: both `is_export` and `parse` stop at a top-level key.
                 "key" => self.emit(ParseEvent::TopLevelKey)?,
                 _ => {
                     object.next_value::<IgnoredAny>()?;

@@ -7,7 +7,7 @@ use serde_json::json;
 use super::*;
 use crate::encoding::BYTE_ORDER_MARK;
 
-/// Reads an export, and returns its items without those about progress.
+/// Reads an export and returns its items, except for progress updates.
 fn read_items(bytes: &[u8]) -> Result<Vec<SourceItem>, CliError> {
     let mut file = tempfile::tempfile().expect("a file can be made");
     file.write_all(bytes).expect("it can be written");
@@ -23,7 +23,8 @@ fn read_items(bytes: &[u8]) -> Result<Vec<SourceItem>, CliError> {
     Ok(items)
 }
 
-/// An export of etcd or Consul as some program may have saved it, and its items.
+/// Generates an etcd or Consul export with random formatting and encoding, along with the expected
+/// items.
 fn random_export(rng: &mut StdRng) -> (Vec<u8>, Vec<SourceItem>) {
     let is_etcd = rng.random();
     let mut entries = Vec::new();

@@ -1,4 +1,4 @@
-//! A connection to the Redis that is imported.
+//! A connection to the source Redis server.
 
 use std::io::{self, BufReader, ErrorKind, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
@@ -13,11 +13,11 @@ use crate::import::remote::RemoteServer;
 
 const READ_BUFFER_BYTES: usize = 64 << 10;
 
-/// Where Redis is, and how to connect to it.
+/// The address and connection settings of a Redis server.
 #[derive(Clone)]
 pub(super) struct RedisServer {
     pub(super) remote: RemoteServer,
-    /// How long to wait for a connection, or for an answer.
+    /// The timeout for connecting and for each reply.
     pub(super) timeout: Duration,
 }
 
@@ -26,19 +26,19 @@ pub(super) trait Transport: Read + Write + Send {}
 
 impl<T: Read + Write + Send> Transport for T {}
 
-/// An open connection that is logged in.
+/// An open, authenticated connection.
 pub(super) struct RedisConnection {
     /// Requests are written to the transport inside this reader.
     pub(super) reader: BufReader<Box<dyn Transport>>,
-    /// A second handle of the transport's socket, to change its timeouts.
+    /// A second handle to the transport's socket, used to change its timeouts.
     pub(super) socket: TcpStream,
 }
 
-/// The answer to `INFO`: lines of the form `name:value`.
+/// The reply to `INFO`: lines of the form `name:value`.
 pub(super) struct ServerInfo(String);
 
 impl RedisServer {
-    /// Connects, and logs in.
+    /// Connects and authenticates.
     pub(super) fn connect(&self) -> io::Result<RedisConnection> {
         let socket = self.open_socket()?;
         socket.set_nodelay(true)?;
@@ -74,7 +74,7 @@ impl RedisServer {
         Err(last_error)
     }
 
-    /// Turns an error of a connection into one for the operator.
+    /// Converts a connection error into a user-facing error.
     pub(super) fn explain_error(&self, error: &io::Error) -> CliError {
         let cause = match error.kind() {
             // This is how a blocking socket reports its timeout.
@@ -97,7 +97,7 @@ impl RedisConnection {
         transport.flush()
     }
 
-    /// Sends a command, and doesn't wait for its reply.
+    /// Sends a command without waiting for its reply.
     pub(super) fn send(&mut self, args: &[&str]) -> io::Result<()> {
         let mut request = Vec::new();
         encode_command(args, &mut request);
@@ -118,7 +118,7 @@ impl RedisConnection {
 }
 
 impl ServerInfo {
-    /// Fails for a replica that no longer gets the writes of its primary.
+    /// Fails if the server is a replica that is disconnected from its primary.
     pub(super) fn check_link_to_primary(&self) -> io::Result<()> {
         match self.get("master_link_status") {
             // A primary has no such field.

@@ -1,4 +1,4 @@
-//! Which of Redis' numbered databases an import takes, and where the cluster keeps their keys.
+//! Selects the Redis databases to import, and maps each to its key range in the cluster.
 
 use raft_commands::redis::{DATABASE_COUNT, Database};
 use raft_state::kv::KeyRange;
@@ -9,12 +9,12 @@ use crate::error::CliError;
 pub(super) enum DatabaseFilter {
     #[default]
     All,
-    /// The one that the URL names, as in `redis://HOST:PORT/3`.
+    /// Only the database in the URL, as in `redis://HOST:PORT/3`.
     Only(Database),
 }
 
 impl DatabaseFilter {
-    /// `path` is what follows the slash after the port.
+    /// Parses the part of the URL that follows `HOST:PORT/`.
     pub(super) fn from_url_path(path: &str) -> Result<DatabaseFilter, CliError> {
         if path.is_empty() {
             return Ok(DatabaseFilter::All);
@@ -25,7 +25,7 @@ impl DatabaseFilter {
         }
     }
 
-    /// The database with this number, if the cluster has it and the import takes it.
+    /// Returns the database with this number if the cluster supports it and the filter includes it.
     pub(super) fn get(self, number: i64) -> Option<Database> {
         let database = Database::new(number).ok()?;
         let is_selected = self == DatabaseFilter::All || self == DatabaseFilter::Only(database);
@@ -37,16 +37,16 @@ impl DatabaseFilter {
     }
 }
 
-/// The keys of the cluster that belong to a database.
+/// The range of cluster keys that belongs to a database.
 pub(super) fn key_range(database: Database) -> KeyRange {
     match database.number() {
-        // Database 0 has no prefix: it has all keys below those of the other databases.
+        // Database 0 has no prefix: it owns all keys that sort before the other databases.
         0 => KeyRange::between(b"", &database.upper_bound()),
         _ => KeyRange::prefix(&database.prefix()),
     }
 }
 
-/// The message for a database that Redis has, and the cluster doesn't.
+/// The error message for a Redis database that doesn't exist in the cluster.
 pub(super) fn no_such_database_message(number: i64) -> String {
     format!("the cluster has no database {number}, only 0 to {}", DATABASE_COUNT - 1)
 }

@@ -1,8 +1,8 @@
-//! Turns the keys of an RDB file into the items of an import.
+//! Converts the keys of an RDB file into import items.
 //!
-//! An import reads the file several times (*passes*): to check, to write and to compare. Each pass
-//! gives the items to a *sink*. A string becomes one record, and a collection one for each *part*,
-//! so that it needn't fit into memory. A key that the cluster can't hold is *unfit*, and is
+//! An import makes several passes over the file: to validate, to write and to compare. Each pass
+//! emits the items to a sink. A string becomes one record. A collection is split into *parts*, with
+//! one record each, so that it needn't fit into memory. A key that the cluster can't store is
 //! reported as unsupported.
 
 use std::collections::HashSet;
@@ -24,43 +24,44 @@ use crate::import::source::{
 };
 use crate::{input, output};
 
-/// A collection is passed on in parts, each with at most so many elements or bytes.
+/// The limits of one part of a collection.
 const MAX_PART_ELEMENTS: usize = 1000;
 const MAX_PART_BYTES: usize = 64 << 10;
 
-/// What a word adds to the size of a part, apart from its bytes.
+/// The overhead that each string of an element adds to the size of a part.
 const STRING_OVERHEAD_BYTES: usize = 4;
 
-/// Progress is reported after so many bytes of the file.
+/// The number of file bytes between progress updates.
 const PROGRESS_STEP_BYTES: u64 = 64 << 10;
 
 const READ_BUFFER_BYTES: usize = 64 << 10;
 
+/// An RDB file that is being imported.
 pub(super) struct DumpFile {
     reader: RdbReader<BufReader<File>>,
     databases: DatabaseFilter,
     mode: ImportMode,
-    /// Whether keys of the cluster may have [`postpone_expiry`] deadlines. With `--follow`, deadlines are
-    /// moved into the future, so that only Redis lets keys expire. The owner clears this when it
-    /// restores them.
+    /// Whether keys in the cluster may have postponed expiry times. With `--follow`,
+    /// [`postpone_expiry`] moves them into the future, so that only Redis expires keys. The owner
+    /// clears this flag when it restores them.
     pub(super) has_postponed_expiries: bool,
-    /// The file offsets of the collections that turned out to be unfit after their first part was
-    /// passed on. Later passes, such as the one that writes, pass on none of their parts.
+    /// The file offsets of the collections that turned out to be unsupported after their first part
+    /// was emitted. Later passes, such as the write pass, emit none of their parts.
     unsupported_collections: HashSet<u64>,
 }
 
-/// Where a key goes in the cluster, and for how long.
+/// The cluster key that a Redis key is imported to, and its expiry.
 struct TargetKey {
     database: Database,
-    /// The name with the prefix of the database.
+    /// The key name, including the database prefix.
     key: Vec<u8>,
     expiry: RecordExpiry,
 }
 
-/// What became of a key's value.
+/// The outcome of reading a key's value.
 enum ValueOutcome {
     Accepted,
-    /// The cluster can't hold it, for this reason.
+    /// The cluster can't store the value, for the given reason.
     Unsupported(String),
 }
 
@@ -103,8 +104,8 @@ impl DumpFile {
         }
     }
 
-    /// Passes on the items of a key. Each path reads or skips its value, since the next key follows
-    /// that.
+    /// Emits the items for a key. Every code path must read or skip the value, since the next key
+    /// follows it.
     fn read_key(&mut self, key: &RdbKey, sink: &mut ItemSink<'_>) -> Result<(), CliError> {
         let is_excluded = self.databases != DatabaseFilter::All
             && self.databases.get(key.database.cast_signed()).is_none();
@@ -123,7 +124,7 @@ impl DumpFile {
         if expiry.is_expired() {
             self.skip_value(key)?;
             // An expired key is deleted, not just skipped: an interrupted import may have left its
-            // first parts, which have no deadline yet.
+            // first parts, which have no expiry yet.
             if let Ok(target) = target
                 && input::validate_key(&target.key).is_ok()
             {
@@ -151,15 +152,15 @@ impl DumpFile {
         Ok(())
     }
 
-    /// Passes on the records of a key.
+    /// Reads a key's value and emits its records.
     fn read_value(
         &mut self,
         key: &RdbKey,
         target: &TargetKey,
         sink: &mut ItemSink<'_>,
     ) -> Result<ValueOutcome, CliError> {
-        // A collection that an earlier pass has found unfit is parsed again, but its parts are
-        // discarded.
+        // A collection that an earlier pass found to be unsupported is parsed again, but its parts
+        // are discarded.
         let start = self.reader.position();
         let discard = &mut |_item| Ok(());
         let is_known_unsupported = self.unsupported_collections.contains(&start);
@@ -188,7 +189,7 @@ impl DumpFile {
     }
 }
 
-/// Names a key in a message.
+/// Formats a key for use in a message.
 fn describe_key(key: &RdbKey) -> String {
     let name = output::quote_short(&key.name);
     match key.database.cast_signed() {
@@ -198,7 +199,7 @@ fn describe_key(key: &RdbKey) -> String {
 }
 
 impl TargetKey {
-    /// The error says why the cluster has no place for the key.
+    /// Fails with the reason if the cluster can't store the key.
     fn new(key: &RdbKey, expiry: RecordExpiry) -> Result<TargetKey, String> {
         let number = key.database.cast_signed();
         let database = Database::new(number).map_err(|_| no_such_database_message(number))?;
@@ -211,13 +212,13 @@ impl TargetKey {
     }
 }
 
-/// Gathers the elements of a collection into parts.
+/// Groups the elements of a collection into parts.
 struct PartBuilder<'a> {
     target: &'a TargetKey,
     /// The part that is being filled, and its size.
     part: CollectionPart,
     part_bytes: usize,
-    /// What is wrong with the first invalid element. No element is added from then on.
+    /// The error for the first invalid element. No more elements are added once it is set.
     first_error: Option<&'static str>,
 }
 
@@ -233,7 +234,8 @@ impl PartBuilder<'_> {
         PartBuilder { target, part, part_bytes: 0, first_error: None }
     }
 
-    /// A full part is passed on only when the next element arrives, so the last part is never empty.
+    /// Adds an element. A full part is emitted only when the next element arrives, so the last part
+    /// is never empty.
     fn push(
         &mut self,
         kind: MapKind,
@@ -258,7 +260,7 @@ impl PartBuilder<'_> {
         Ok(())
     }
 
-    /// Passes on the last part.
+    /// Emits the last part.
     fn finish(mut self, sink: &mut ItemSink<'_>) -> Result<(), CliError> {
         // Some versions of Redis wrote empty collections, which Redis ignores.
         if self.part.elements.is_empty() {
@@ -268,7 +270,7 @@ impl PartBuilder<'_> {
         self.emit_part(sink)
     }
 
-    /// Passes on the current part, and begins the next.
+    /// Emits the current part and starts the next.
     fn emit_part(&mut self, sink: &mut ItemSink<'_>) -> Result<(), CliError> {
         let elements = mem::take(&mut self.part.elements);
         let full_part = CollectionPart { elements, ..self.part };

@@ -1,11 +1,12 @@
-//! Postpones the deadlines of keys while Redis is followed, and restores them at the end.
+//! Postpones key expiry during `--follow`, and restores it afterwards.
 //!
-//! During `--follow`, only Redis may let keys expire: the cluster lags, and would delete a key whose
-//! time to live Redis has just extended. So each key gets a deadline that is a year too late. The
-//! cluster thus remembers the true deadline, and the import needs no list of such keys.
+//! While Redis is being followed, only Redis may expire keys: the cluster lags behind, and could
+//! delete a key whose TTL Redis has just extended. So each expiry time is postponed by one year.
+//! The original time can be computed from the stored one, so the import needs no list of the
+//! affected keys.
 //!
-//! [`restore_expiries`] scans the cluster's keys. For each one whose time to live looks postponed, it sends a
-//! *correction*: a `PEXPIREAT` that is a year earlier.
+//! [`restore_expiries`] scans the cluster's keys. For each key whose TTL looks postponed, it sends
+//! a *correction*: a `PEXPIREAT` with a time one year earlier.
 
 use std::thread;
 use std::time::Duration;
@@ -27,23 +28,24 @@ use crate::progress::Progress;
 /// A year.
 const POSTPONEMENT_MS: i64 = 365 * 24 * 3_600_000;
 
-/// A key with less time to live wasn't postponed: a client of the cluster has set it.
+/// A shorter TTL wasn't postponed: a client of the cluster set it.
 const MIN_POSTPONED_TTL_MS: i64 = POSTPONEMENT_MS / 2;
 
-/// A key with more time to live was cut to the longest that the cluster allows, and stays so.
+/// A longer TTL was clamped to the cluster's maximum, and is left unchanged.
 const MAX_POSTPONED_TTL_MS: i64 = MAX_TIME_TO_LIVE.as_millis() as i64 - POSTPONEMENT_MS / 2;
 
 const KEYS_PER_PAGE: u32 = 10_000;
 
-/// How many connections correct the keys of a page.
+/// The number of connections that send a page's corrections in parallel.
 const CONNECTIONS: usize = 4;
 
-/// The deadline that the cluster gets in place of the true one. Both are in milliseconds since 1970.
+/// Returns the expiry time to store in place of the original one. Both are Unix times in
+/// milliseconds.
 pub(super) fn postpone_expiry(expires_at_ms: i64) -> i64 {
     expires_at_ms.saturating_add(POSTPONEMENT_MS)
 }
 
-/// Gives the keys of these databases their true deadlines.
+/// Restores the original expiry times of the keys in `databases`.
 pub(super) fn restore_expiries(
     databases: DatabaseFilter,
     context: &Context,
@@ -67,7 +69,8 @@ pub(super) fn restore_expiries(
     runners.into_iter().try_for_each(BatchRunner::close)
 }
 
-/// Executes `calls` on a thread for each runner while this thread runs `task`. Returns the task's result.
+/// Executes `calls` on one thread per runner while the current thread runs `task`. Returns the
+/// task's result.
 fn execute_concurrently<T>(
     calls: &[Call],
     runners: &mut [BatchRunner<'_>],
@@ -95,10 +98,10 @@ fn execute_calls(calls: &[Call], runner: &mut BatchRunner<'_>) -> Result<(), Cli
     Ok(())
 }
 
-/// A cursor over the cluster's keys of one database.
+/// A paging cursor over the keys of one database in the cluster.
 struct PageCursor {
     database: Database,
-    /// Where the next page begins; `None` after the last one.
+    /// The start key of the next page, or `None` after the last page.
     next_key: Option<Vec<u8>>,
 }
 
@@ -111,7 +114,7 @@ impl PageCursor {
         self.next_key.is_some()
     }
 
-    /// Reads the next page, and returns the calls that restore the deadlines of its keys.
+    /// Reads the next page, and returns the calls that restore the expiry times of its keys.
     fn next_corrections(
         &mut self,
         client: &mut Client,
@@ -142,7 +145,8 @@ impl PageCursor {
     }
 }
 
-/// `None` if the key has no postponed deadline. The result is negative if the true one has passed.
+/// Returns `None` if the key's expiry wasn't postponed. The result is negative if the original
+/// expiry time has passed.
 fn original_ttl_ms(key: &InspectedKey, now: LogTime) -> Option<i64> {
     let KeyExpiry::Until(expires_at) = key.life else { return None };
     let remaining_ms = Duration::from_nanos(expires_at.0.saturating_sub(now.0)).as_millis() as i64;
@@ -152,7 +156,7 @@ fn original_ttl_ms(key: &InspectedKey, now: LogTime) -> Option<i64> {
 
 /// The lowest valid key above `key`.
 fn successor(key: &[u8]) -> Vec<u8> {
-    // A key of the greatest length can't be extended, so no other key has it as a prefix.
+    // A key of maximum length can't be extended, so no other key has it as a prefix.
     if key.len() == MAX_KEY_BYTES as usize
         && let Some(prefix_end) = KeyRange::prefix(key).end()
     {

@@ -1,14 +1,15 @@
-//! Receives the replication stream of Redis, and buffers it on the disk.
+//! Receives the Redis replication stream and buffers it on disk.
 //!
-//! Redis drops a replica that reads too slowly. So a thread reads the stream as it arrives, and appends
-//! it to temporary files, however far the cluster lags. If the link breaks, the thread reconnects.
+//! Redis disconnects a replica that reads too slowly. So a receiver thread appends the stream to
+//! temporary files as it arrives, however far the cluster lags. If the connection is lost, the
+//! thread reconnects.
 //!
-//! All offsets count bytes of the stream, as Redis does. Three of them follow each other:
+//! As in Redis, all offsets are byte offsets into the stream. Three are tracked, in this order:
 //!
 //! ```text
-//! ---- applied_offset ---------- Feed::offset ---------- received.offset ---->
-//!      the cluster has these     the reader has          the thread has written
-//!      changes; Redis is told    taken these bytes       these to the files
+//! ---- applied_offset ---------- ReplicationFeed::offset ---- received.offset ---->
+//!      applied to the cluster,   consumed by the reader       written to the files
+//!      acknowledged to Redis                                  by the receiver thread
 //! ```
 
 use std::collections::VecDeque;
@@ -24,14 +25,15 @@ use super::replication::{self, ReplicationPosition};
 use super::resp::connection_closed;
 use super::spool::{TEMP_FILE_ERROR_KIND, temp_file_error};
 
-/// A segment takes no more bytes once it has this size. It is deleted when all of it was read.
+/// A new segment is started once the current one reaches this size. A segment is deleted once it is
+/// fully read.
 const MAX_SEGMENT_BYTES: u64 = 256 << 20;
 
-/// How often Redis is told how far the cluster is.
+/// How often the applied offset is acknowledged to Redis.
 const ACK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// A link that is silent for this long counts as lost. It is Redis' default for `repl-timeout`; Redis
-/// sends a ping every 10 s.
+/// A connection that is idle for this long is considered lost. This is Redis' default
+/// `repl-timeout`; Redis sends a ping every 10 s.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long, and how often, the thread tries to reconnect.
@@ -41,31 +43,32 @@ const RECONNECT_DELAY: Duration = Duration::from_millis(250);
 const BACKLOG_GAP_MESSAGE: &str = "the link was lost, and Redis no longer has the changes since: \
                                    it was restarted, or its repl-backlog-size is too small";
 
-/// The reading end of the stream, from the snapshot on. A read blocks until there are bytes. If the
-/// thread has given up, it fails after the last byte that was received.
+/// The read end of the replication stream, starting at the snapshot. Reads block until data is
+/// available. If the receiver thread has failed, reads fail once all received data is consumed.
 pub(super) struct ReplicationFeed {
     shared: Arc<SharedState>,
     /// The offset of the next byte to read.
     pub(super) offset: u64,
 }
 
-/// What the reader and the receiving thread share.
+/// State shared between the reader and the receiver thread.
 struct SharedState {
     buffer: Mutex<StreamBuffer>,
-    /// Notified when bytes arrive, and when the thread ends.
+    /// Notified when data arrives, and when the receiver thread exits.
     changed: Condvar,
 }
 
-/// The part of the stream that has arrived, and the state of the thread.
+/// The received part of the stream, and the status of the receiver thread.
 struct StreamBuffer {
-    /// The end of what has arrived.
+    /// The end of the received data.
     received: ReplicationPosition,
-    /// The offset up to which the cluster has the changes.
+    /// The offset up to which the cluster has applied the stream.
     applied_offset: u64,
-    /// The files with the bytes that weren't read yet, oldest first. The thread appends to the last
-    /// one, and the reader removes the first one when it reaches the second.
+    /// The files that hold unread data, oldest first. The receiver thread appends to the last
+    /// segment, and the reader removes the first segment when it reaches the second.
     segments: VecDeque<Segment>,
-    /// Why the thread has given up. Once it is set, it stays set, and no more bytes arrive.
+    /// The error that stopped the receiver thread. Once set, it stays set, and no more data
+    /// arrives.
     error: Option<io::Error>,
     /// Whether the [`ReplicationFeed`] was dropped. The thread then exits.
     is_reader_dropped: bool,
@@ -73,13 +76,14 @@ struct StreamBuffer {
 
 /// A temporary file with a part of the stream.
 struct Segment {
-    /// The offset of its first byte in the stream.
+    /// The stream offset of the segment's first byte.
     start: u64,
     file: File,
 }
 
 impl ReplicationFeed {
-    /// Starts the thread. `connection` has just delivered a snapshot that was taken at `start`.
+    /// Starts the receiver thread. `connection` has just delivered a snapshot that was taken at
+    /// `start`.
     pub(super) fn start(
         server: RedisServer,
         connection: RedisConnection,
@@ -103,7 +107,7 @@ impl ReplicationFeed {
         ReplicationFeed { shared, offset }
     }
 
-    /// The end of what has arrived.
+    /// The end of the received data.
     pub(super) fn received_position(&self) -> ReplicationPosition {
         self.shared.lock().received.clone()
     }
@@ -113,7 +117,7 @@ impl ReplicationFeed {
         self.shared.lock().applied_offset = offset;
     }
 
-    /// Whether a read would return at once, with bytes or with an error.
+    /// Whether a read would return immediately, with data or with an error.
     pub(super) fn is_readable(&self) -> bool {
         self.shared.lock().is_readable_at(self.offset)
     }
@@ -134,8 +138,8 @@ impl Read for ReplicationFeed {
         let mut state = self.shared.lock();
         let unread_bytes = state.received.offset - self.offset;
         if unread_bytes == 0 {
-            // The feed is readable without bytes, so the thread has failed. An error can't be
-            // cloned, so later reads get a general one.
+            // The feed is readable but has no data, so the receiver thread has failed. `io::Error`
+            // can't be cloned, so later reads get a generic error.
             let error = state.error.replace(connection_closed());
             return Err(error.unwrap_or_else(connection_closed));
         }
@@ -144,7 +148,7 @@ impl Read for ReplicationFeed {
         if has_reached_next_segment {
             state.segments.pop_front();
         }
-        // The file's length is no limit: a write that failed may have left more bytes in it.
+        // Don't rely on the file's length: a failed write may have left extra bytes in it.
         let read_len = unread_bytes.min(buffer.len() as u64) as usize;
         let Segment { start, file } = &state.segments[0];
         let bytes_read = file.read_at(&mut buffer[..read_len], self.offset - start)?;
@@ -164,7 +168,7 @@ impl SharedState {
         self.buffer.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The body of the thread. It succeeds when the [`ReplicationFeed`] is dropped.
+    /// The main loop of the receiver thread. Returns `Ok` when the [`ReplicationFeed`] is dropped.
     fn run_receiver(
         &self,
         server: &RedisServer,
@@ -173,7 +177,7 @@ impl SharedState {
         loop {
             let error = match self.receive_from(&mut connection) {
                 Ok(()) => return Ok(()),
-                // A new link doesn't help against a full disk.
+                // Reconnecting doesn't help if the disk is full.
                 Err(error) if error.kind() == TEMP_FILE_ERROR_KIND => return Err(error),
                 Err(error) => error,
             };
@@ -184,8 +188,8 @@ impl SharedState {
         }
     }
 
-    /// Buffers what arrives on one link, and sends acknowledgements, until the link or the disk
-    /// fails. It succeeds when the [`ReplicationFeed`] is dropped.
+    /// Buffers the data from one connection and sends acknowledgements, until the connection or the
+    /// disk fails. Returns `Ok` when the [`ReplicationFeed`] is dropped.
     fn receive_from(&self, connection: &mut RedisConnection) -> io::Result<()> {
         // A read must time out when the next acknowledgement is due.
         connection.socket.set_read_timeout(Some(ACK_INTERVAL))?;
@@ -217,7 +221,7 @@ impl SharedState {
         Ok(())
     }
 
-    /// Opens a new link that continues after the last byte that has arrived.
+    /// Opens a new connection that resumes after the last received byte.
     fn reconnect(&self, server: &RedisServer) -> io::Result<RedisConnection> {
         let lost_at = Instant::now();
         let position = self.lock().received.clone();
@@ -231,7 +235,7 @@ impl SharedState {
                     self.lock().received.id = stream_id;
                     return Ok(connection);
                 }
-                // Redis answers, but can't continue at that position.
+                // Redis is reachable, but can't resume at that position.
                 Ok((_, None)) => return Err(io::Error::other(BACKLOG_GAP_MESSAGE)),
                 Err(error)
                     if lost_at.elapsed() > RECONNECT_TIMEOUT || self.lock().is_reader_dropped =>
@@ -250,7 +254,7 @@ fn is_transient(error: &io::Error) -> bool {
 }
 
 impl StreamBuffer {
-    /// Whether there are bytes or a failure for a reader at `offset`.
+    /// Whether a reader at `offset` would get data or an error.
     fn is_readable_at(&self, offset: u64) -> bool {
         self.received.offset != offset || self.error.is_some()
     }

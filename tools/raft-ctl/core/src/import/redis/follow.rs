@@ -1,9 +1,8 @@
-//! Applies the replication stream of Redis to the cluster, and reports the lag.
+//! Applies the Redis replication stream to the cluster, and reports the lag.
 //!
-//! It works in rounds of [`REPORT_INTERVAL`]: ask Redis how long its stream is, report the
-//! difference as the lag, and apply commands until the next round. When the operator stops the
-//! import, the length at that moment becomes the final offset, and the rounds go on until that is
-//! reached.
+//! Each round lasts [`REPORT_INTERVAL`]: query Redis for its replication offset, report the lag,
+//! and apply commands until the next round. When the operator stops the import, Redis' offset at
+//! that moment becomes the final offset, and the rounds continue until it is reached.
 
 use std::io::{self, BufReader};
 use std::time::{Duration, Instant};
@@ -22,16 +21,17 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(250);
 
 const READ_BUFFER_BYTES: usize = 256 << 10;
 
-/// The import in the role of a replica of Redis. All offsets here count bytes of the stream.
+/// Acts as a Redis replica on behalf of the cluster. All offsets are byte offsets into the
+/// replication stream.
 pub(super) struct RedisReplica<'a> {
     server: &'a RedisServer,
-    /// A second connection, for `INFO`: that of the stream answers no commands. It is `None` before
-    /// its first use, and after a failure.
+    /// A second connection for `INFO`, since the replication connection doesn't reply to commands.
+    /// It is `None` before its first use and after a failure.
     control_connection: Option<RedisConnection>,
     stream: BufReader<ReplicationFeed>,
     /// Turns each command of the stream into steps for the cluster.
     translator: &'a mut CommandTranslator,
-    /// Queues these steps, and has the cluster execute them in batches.
+    /// Queues the steps, and executes them on the cluster in batches.
     runner: BatchRunner<'a>,
 }
 
@@ -52,14 +52,16 @@ impl<'a> RedisReplica<'a> {
         }
     }
 
-    /// Runs until `follower` is stopped, and the cluster has all that Redis had at that moment.
+    /// Runs until `follower` is stopped and the cluster has applied every write that Redis had at
+    /// that moment.
     pub(super) fn run(mut self, follower: &mut dyn FollowObserver) -> Result<(), CliError> {
-        // How far Redis was when the operator stopped the import.
+        // Redis' offset when the operator stopped the import.
         let mut final_offset = None;
-        // A series of failures to reach Redis gets only one warning.
+        // Warn only once for consecutive failures to reach Redis.
         let mut has_warned = false;
         while final_offset.is_none_or(|end_offset| self.offset() < end_offset) {
-            // This is read before Redis is asked, so the answer covers all writes before the stop.
+            // Check this before querying Redis, so that the offset covers all writes made before
+            // the stop.
             let was_just_stopped = final_offset.is_none() && follower.is_stopped();
             match self.query_redis_offset() {
                 Ok(redis_offset) => {
@@ -69,7 +71,7 @@ impl<'a> RedisReplica<'a> {
                     }
                     self.report_lag(final_offset.unwrap_or(redis_offset), follower);
                 }
-                // Without the final offset, nobody can tell whether the cluster has everything.
+                // Without the final offset, it is unknown whether the cluster has every write.
                 Err(error) if was_just_stopped => {
                     self.apply_all_received()?;
                     return Err(self.server.explain_error(&error).detail(
@@ -81,7 +83,8 @@ impl<'a> RedisReplica<'a> {
                         log::warn!("{}", self.server.explain_error(&error).message());
                         has_warned = true;
                     }
-                    // An unknown lag counts as a byte, so that the switch isn't called safe.
+                    // Report an unknown lag as at least one byte, so that the cutover isn't
+                    // declared safe.
                     self.report_lag(self.feed().received_position().offset + 1, follower);
                 }
             }
@@ -95,7 +98,7 @@ impl<'a> RedisReplica<'a> {
         self.stream.get_ref()
     }
 
-    /// The offset of the next command. The feed is ahead of that by what `stream` has buffered.
+    /// The offset of the next command: the feed's offset minus the bytes buffered in `stream`.
     fn offset(&self) -> u64 {
         self.feed().offset - self.stream.buffer().len() as u64
     }
@@ -109,14 +112,14 @@ impl<'a> RedisReplica<'a> {
         });
     }
 
-    /// How much of the stream Redis has produced.
+    /// Returns Redis' current replication offset.
     fn query_redis_offset(&mut self) -> io::Result<u64> {
         let mut connection = match self.control_connection.take() {
             Some(connection) => connection,
             None => self.server.connect()?,
         };
         let info = connection.info("replication")?;
-        // Only a link that has answered is kept.
+        // Keep the connection only if the query succeeded.
         self.control_connection = Some(connection);
         info.check_link_to_primary()?;
         let stream_id = self.feed().received_position().id;
@@ -135,7 +138,7 @@ impl<'a> RedisReplica<'a> {
         Ok(())
     }
 
-    /// Applies commands as they arrive, up to the offset `end_offset` or until the next report is due.
+    /// Applies commands as they arrive, up to `end_offset` or until the next report is due.
     fn apply_until_next_report(&mut self, end_offset: u64) -> Result<(), CliError> {
         let next_report_at = Instant::now() + REPORT_INTERVAL;
         while self.offset() < end_offset && Instant::now() < next_report_at {
@@ -146,7 +149,7 @@ impl<'a> RedisReplica<'a> {
                 continue;
             }
             if let Err(error) = self.translate_next_command() {
-                // The cluster still gets all that came before the failure.
+                // Still apply all commands that preceded the failure.
                 self.flush()?;
                 return Err(error);
             }
@@ -166,7 +169,7 @@ impl<'a> RedisReplica<'a> {
         self.translator.translate(command)
     }
 
-    /// Has the cluster execute the queued calls, so that their offset can be acknowledged to Redis.
+    /// Executes the queued calls, so that their offset can be acknowledged to Redis.
     fn flush(&mut self) -> Result<(), CliError> {
         self.runner.flush()?;
         self.feed().set_applied_offset(self.offset());

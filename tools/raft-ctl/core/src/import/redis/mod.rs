@@ -1,12 +1,12 @@
-//! Redis as the source of an import, and as the target of an export.
+//! Importing from Redis, and exporting to it.
 //!
-//! The keys of a running Redis are first copied into a temporary RDB file, by replication
-//! (`replication.rs`) or else one by one (`scan.rs`). So there is one parser (`rdb/`), and a snapshot
-//! that can be read again.
+//! The keys of a running Redis server are first copied into a temporary RDB file, through
+//! replication (`replication.rs`) or, failing that, one by one (`scan.rs`). That way a single
+//! parser (`rdb/`) serves all cases, and the snapshot can be read repeatedly.
 //!
-//! With `--follow`, the replication stream then takes this path: `feed.rs` receives it, `follow.rs`
-//! reads its commands, `translate.rs` turns them into calls, and `runner.rs` has the cluster execute
-//! those.
+//! With `--follow`, the replication stream is then processed in stages: `feed.rs` receives it,
+//! `follow.rs` parses its commands, `translate.rs` adapts them to the cluster, and `runner.rs`
+//! executes them there.
 
 mod connection;
 mod databases;
@@ -44,25 +44,25 @@ use super::source::{FollowObserver, ImportSource, ItemSink, SourceItem};
 use crate::context::Context;
 use crate::error::CliError;
 
-/// What an import takes from Redis.
+/// Which data an import fetches from Redis.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum ImportMode {
     /// Only a snapshot.
     Snapshot,
-    /// A snapshot, and all changes after it: `--follow`.
+    /// A snapshot and all later writes (`--follow`).
     Follow,
 }
 
-/// A snapshot of Redis, from a file or from a server.
+/// An import source backed by a Redis snapshot, from a file or from a server.
 struct RedisSource {
     name: String,
     file: DumpFile,
     databases: DatabaseFilter,
-    /// What the operator should know about the server. Each pass begins with these.
+    /// Warnings about the server, emitted at the start of each pass over the snapshot.
     warnings: Vec<String>,
     /// `None` for a file.
     server: Option<RedisServer>,
-    /// With `--follow`: the changes since the snapshot, until `follow` takes them.
+    /// With `--follow`, the stream of writes since the snapshot. `follow` takes ownership of it.
     feed: Option<ReplicationFeed>,
 }
 
@@ -91,8 +91,8 @@ pub(super) fn connect(
 }
 
 impl RedisSource {
-    /// Copies the server's keys into a temporary file: by replication, or one by one if it refuses
-    /// that.
+    /// Copies the server's keys into a temporary file. Uses replication, and falls back to copying
+    /// key by key if the server rejects it.
     fn fetch(
         server: RedisServer,
         databases: DatabaseFilter,
@@ -128,7 +128,7 @@ impl RedisSource {
                 let database_numbers =
                     databases_to_scan(databases, &mut connection, &info, &mut warnings)
                         .map_err(to_cli_error)?;
-                // The old link may have selected another database than 0 by now.
+                // The old connection may no longer have database 0 selected.
                 let mut new_connection = server.connect().map_err(to_cli_error)?;
                 scan::fetch_keys(&mut new_connection, &info, &database_numbers)
                     .map_err(to_cli_error)?
@@ -140,7 +140,7 @@ impl RedisSource {
     }
 }
 
-/// The numbers of those of these databases that may have keys.
+/// Returns the numbers of the selected databases that may contain keys.
 fn databases_to_scan(
     databases: DatabaseFilter,
     connection: &mut RedisConnection,
@@ -187,7 +187,7 @@ impl ImportSource for RedisSource {
         };
         let mut translator = CommandTranslator::new(self.databases, self.file.stream_database());
         let result = RedisReplica::new(server, feed, &mut translator, context).run(follower);
-        // Also after a failure, `finish` must restore what was postponed until then.
+        // Even after a failure, `finish` must restore the expiry times that were postponed so far.
         self.file.has_postponed_expiries |= translator.has_postponed_expiries;
         result.map_err(|error| {
             error.hint(
@@ -198,7 +198,7 @@ impl ImportSource for RedisSource {
     }
 
     fn finish(&mut self, context: &Context) -> Result<(), CliError> {
-        // If `follow` never ran, this ends the thread that receives the stream.
+        // If `follow` never ran, this stops the thread that receives the stream.
         self.feed = None;
         if !self.file.has_postponed_expiries {
             return Ok(());

@@ -1,4 +1,4 @@
-//! Encodes keys of the cluster as the commands that `redis-cli --pipe` sends to a Redis.
+//! Encodes the cluster's keys as Redis commands, for use with `redis-cli --pipe`.
 
 use std::mem;
 
@@ -11,26 +11,27 @@ use raft_state::kv::MapKind;
 
 use super::resp::encode_command;
 
-/// Encodes the records of a scan in their order.
+/// Encodes the records of a scan, which must be passed in scan order.
 #[derive(Default)]
 pub(crate) struct PipeEncoder {
     /// The database of the last `SELECT`.
     selected_database: Option<Database>,
     /// The consumer groups of the stream that is being written. They are collected from its parts,
-    /// and taken at the last one, where their counters are set.
+    /// and their counters are set after the last part.
     groups: Vec<Element>,
     /// The commands for the current record.
     out: Vec<u8>,
 }
 
 impl PipeEncoder {
-    /// Returns the commands for a record. The first record of a key replaces what Redis has.
+    /// Returns the commands for a record. The first record of a key overwrites any existing value
+    /// in Redis.
     pub(crate) fn encode_record(
         &mut self,
         record: &TypedRecord,
         expires_at_ms: Option<i64>,
     ) -> Vec<u8> {
-        // To a client of Redis, this is a setting.
+        // Redis clients see this key as a setting, not as data.
         if record.key == SETTING_KEY {
             return Vec::new();
         }
@@ -41,11 +42,11 @@ impl PipeEncoder {
                 let target = RestoreTarget { database, name: name.clone(), kind: part.kind };
                 self.push_part(&target, part);
             }
-            // An export asks for contents, so it gets no lengths.
+            // An export requests contents, so it never receives lengths.
             RecordContent::Length(_) => {}
         }
-        // The deadline comes last. If a collection expired between two parts, the later parts would
-        // create it again, and stay for ever.
+        // Set the expiry last. If a collection expired between two parts, the later parts would
+        // recreate it without a TTL.
         let is_last_record_of_key = record.resume_position().is_none();
         if is_last_record_of_key && let Some(expiry_ms) = expires_at_ms {
             self.push_command(&[b"PEXPIREAT", &name, expiry_ms.to_string().as_bytes()]);
@@ -53,7 +54,7 @@ impl PipeEncoder {
         mem::take(&mut self.out)
     }
 
-    /// Returns the commands that delete a collection of which only some parts were written.
+    /// Returns the commands that delete a partially written collection.
     pub(crate) fn encode_delete(&mut self, key: &Bytes) -> Vec<u8> {
         let (_, name) = self.select_database_for(key);
         self.push_command(&[b"DEL", &name]);
@@ -66,7 +67,7 @@ impl PipeEncoder {
 
     /// Adds a `SELECT` if necessary. Returns the key's database, and its name there.
     fn select_database_for(&mut self, key: &Bytes) -> (Database, Bytes) {
-        // A key that belongs to no database goes to database 0 as it is.
+        // A key that belongs to no database is written to database 0 unchanged.
         let database = Database::from_key(key).unwrap_or_default();
         if self.selected_database != Some(database) {
             self.push_command(&[b"SELECT", database.number().to_string().as_bytes()]);
@@ -77,7 +78,7 @@ impl PipeEncoder {
 
     /// Adds the commands for one record of a collection. A large collection has several such parts.
     fn push_part(&mut self, target: &RestoreTarget, part: &CollectionChunk) {
-        // The first word of a stream's element says what it is.
+        // The first string of a stream element is a tag that identifies its type.
         let has_tag = |element: &Element, tag: &str| {
             part.kind == MapKind::Stream && element.first().is_some_and(|first| first == tag)
         };
@@ -105,8 +106,8 @@ impl PipeEncoder {
         }
     }
 
-    /// Sets how many entries each group has read. This must follow the last entry: newer versions of
-    /// Redis limit that count to the entries that the stream has had so far.
+    /// Sets each group's entries-read counter. This must follow the last entry, because newer Redis
+    /// versions clamp the counter to the number of entries added to the stream so far.
     fn push_group_counters(&mut self, stream: &[u8]) {
         for group in mem::take(&mut self.groups) {
             if let [_tag, name, last_id, read_count] = &group[..] {

@@ -1,4 +1,5 @@
-//! Checks before an import whether a running Redis is a fit source, and what its clients would miss.
+//! Pre-import checks: whether a running Redis server is a suitable source, and whether its clients
+//! rely on features that the cluster lacks.
 
 use std::io;
 
@@ -8,11 +9,11 @@ use crate::codes::Code;
 use crate::error::CliError;
 use crate::output;
 
-/// The prefixes of the commands that Redis has, and the cluster doesn't.
+/// Name prefixes of the Redis commands that the cluster doesn't support.
 const UNSUPPORTED_COMMAND_PREFIXES: [&str; 8] =
     ["pfdebug", "geo", "fcall", "restore", "swapdb", "hexpire", "hpexpire", "hsetex"];
 
-/// The most columns that the server's own words take in a warning.
+/// The maximum width, in columns, of server-supplied text in a warning.
 const MAX_POLICY_WIDTH: usize = 40;
 const MAX_COMMAND_LIST_WIDTH: usize = 200;
 
@@ -36,7 +37,8 @@ pub(super) fn check_role(info: &ServerInfo, server: &RedisServer) -> Result<(), 
     }
 }
 
-/// The ways in which the cluster would behave differently for this server's clients.
+/// Returns a warning for each way in which the cluster would behave differently for this server's
+/// clients.
 pub(super) fn collect_warnings(
     info: &ServerInfo,
     connection: &mut RedisConnection,

@@ -1,4 +1,4 @@
-//! Asks a running Redis for a snapshot, or for its changes, as a replica does.
+//! The replica's side of the Redis replication handshake: full and partial resynchronization.
 
 use std::fs::File;
 use std::io::{self, BufRead, Write};
@@ -21,22 +21,22 @@ pub(super) struct ReplicationPosition {
 }
 
 /// Fetches a snapshot into a temporary file, and returns the position at which it was taken. With
-/// [`ImportMode::Follow`], the link then carries the stream from that position on.
+/// [`ImportMode::Follow`], the connection then carries the replication stream from that position.
 pub(super) fn fetch_snapshot(
     connection: &mut RedisConnection,
     mode: ImportMode,
 ) -> io::Result<(File, ReplicationPosition)> {
     let mut spool = SpoolFile::new()?;
     if mode == ImportMode::Snapshot {
-        // Redis then buffers no changes for this link. Before 6.2 it doesn't know the option.
+        // Redis then buffers no writes for this connection. The option requires Redis 6.2.
         set_option_if_supported(connection, "rdb-only", "1")?;
     }
-    // These arguments say that the replica has nothing yet.
+    // These arguments request a full resynchronization.
     let reply = psync(connection, "?", "-1")?;
     let position = parse_full_resync(&reply).ok_or_else(|| unexpected_reply(&reply))?;
 
-    // The snapshot follows "$LENGTH". If Redis doesn't know the length yet, it sends "$EOF:MARK", and
-    // repeats the random mark at the end.
+    // The snapshot follows "$LENGTH". If Redis doesn't know the length yet, it sends "$EOF:MARKER",
+    // and repeats the random marker at the end.
     let header = connection.reader.read_text_line()?;
     if let Some(marker) = header.strip_prefix("$EOF:") {
         copy_until(marker.as_bytes(), &mut connection.reader, &mut spool)?;
@@ -48,8 +48,8 @@ pub(super) fn fetch_snapshot(
     Ok((spool.finish()?, position))
 }
 
-/// Asks for the stream from `position` on, and returns the id under which it continues: after a
-/// failover, that is a new one. Returns `None` if Redis can't continue there.
+/// Requests the stream from `position`, and returns its replication id, which changes after a
+/// failover. Returns `None` if Redis can't resume there.
 pub(super) fn resume_at(
     connection: &mut RedisConnection,
     position: &ReplicationPosition,
@@ -65,17 +65,18 @@ pub(super) fn resume_at(
     Ok(Some(id.to_owned()))
 }
 
-/// Introduces the link as a replica, sends `PSYNC`, and returns the answer.
+/// Announces the replica's capabilities, sends `PSYNC`, and returns the reply.
 fn psync(connection: &mut RedisConnection, id: &str, offset: &str) -> io::Result<String> {
-    // With `eof`, Redis needn't write the snapshot to its disk. With `psync2`, it tells a new id.
+    // With `eof`, Redis needn't write the snapshot to its disk. With `psync2`, it reports a new
+    // replication id.
     connection.request(&["REPLCONF", "capa", "eof", "capa", "psync2"])?;
-    // Without this, Valkey writes an older format, and hangs up if a key doesn't fit into it. Redis
-    // doesn't know the option.
+    // Without this option, Valkey writes an older format, and disconnects if a key can't be
+    // represented in it. Redis doesn't support the option.
     set_option_if_supported(connection, "version", VALKEY_VERSION)?;
     connection.request(&["PSYNC", id, offset])
 }
 
-/// Sets an option of the replication, unless the server refuses it.
+/// Sets a `REPLCONF` option, and ignores an error reply.
 fn set_option_if_supported(
     connection: &mut RedisConnection,
     option: &str,
@@ -95,10 +96,10 @@ fn parse_full_resync(reply: &str) -> Option<ReplicationPosition> {
     Some(ReplicationPosition { id: id.to_owned(), offset })
 }
 
-/// Copies all bytes before `marker`. It looks for the mark only at the end of what has arrived, since
-/// Redis sends nothing after it until the replica acknowledges the snapshot.
+/// Copies all bytes before `marker`. Only the end of the received data is checked for the marker,
+/// since Redis sends nothing after it until the replica acknowledges the snapshot.
 fn copy_until(marker: &[u8], source: &mut impl BufRead, target: &mut impl Write) -> io::Result<()> {
-    // The last bytes that have arrived. They are held back, because they may be part of the mark.
+    // The last bytes received. They are held back because they may be part of the marker.
     let mut tail = Vec::new();
     while tail != marker {
         let chunk = source.fill_buf()?;

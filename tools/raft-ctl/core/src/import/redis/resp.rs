@@ -1,11 +1,11 @@
-//! The part of Redis' protocol, RESP2, that imports and exports need.
+//! The subset of RESP2, the Redis protocol, that imports and exports need.
 //!
 //! ```text
-//! +OK\r\n          a status
-//! -ERR why\r\n     an error
-//! :42\r\n          an integer
-//! $3\r\nabc\r\n    a string of 3 bytes, here called a word; $-1 stands for none
-//! *2\r\n           an array: 2 values follow. A command is an array of words.
+//! +OK<CRLF>           a status
+//! -ERR reason<CRLF>   an error
+//! :42<CRLF>           an integer
+//! $3<CRLF>abc<CRLF>   a bulk string of 3 bytes; $-1 is null
+//! *2<CRLF>            an array: 2 values follow. A command is an array of bulk strings.
 //! ```
 
 use std::io::{self, BufRead, ErrorKind, Read};
@@ -14,7 +14,7 @@ use bytes::Bytes;
 
 use crate::output;
 
-// The first character of a value.
+// Type markers: the first character of a value.
 const ERROR: char = '-';
 pub(super) const INTEGER: char = ':';
 pub(super) const BULK_STRING: char = '$';
@@ -24,16 +24,16 @@ pub(super) const CRLF: &[u8] = b"\r\n";
 
 const MAX_LINE_BYTES: u64 = 64 << 10;
 
-/// The most memory for a reply, or for a command of the replication stream.
+/// The memory limit for one reply, or for one command of the replication stream.
 const MAX_MESSAGE_BYTES: u64 = 128 << 20;
 
-/// The memory that a word takes in addition to its bytes.
+/// The memory overhead of each bulk string.
 const BULK_OVERHEAD_BYTES: u64 = 64;
 
-/// The most columns that an error of Redis takes in a message.
+/// The maximum width, in columns, of a Redis error that is quoted in a message.
 const MAX_ERROR_WIDTH: usize = 200;
 
-/// The kind of the `io::Error` that stands for an error reply. A socket never fails with it.
+/// The `io::Error` kind that represents an error reply. A socket never fails with this kind.
 const ERROR_REPLY_KIND: ErrorKind = ErrorKind::Unsupported;
 
 /// Appends the encoding of a command to `out`.
@@ -46,7 +46,7 @@ pub(super) fn encode_command(args: &[impl AsRef<[u8]>], out: &mut Vec<u8>) {
     }
 }
 
-/// Whether Redis has answered with an error. The connection can still be used.
+/// Whether `error` is an error reply from Redis. If so, the connection is still usable.
 pub(super) fn is_error_reply(error: &io::Error) -> bool {
     error.kind() == ERROR_REPLY_KIND
 }
@@ -64,7 +64,7 @@ pub(super) fn connection_closed() -> io::Error {
 /// Reads the values of the protocol from any buffered reader. An error reply becomes an error for which
 /// [`is_error_reply`] holds.
 pub(super) trait ReadResp: BufRead + Sized {
-    /// Reads the next line that isn't empty, without its end.
+    /// Reads the next non-empty line, without its line terminator.
     fn read_text_line(&mut self) -> io::Result<String> {
         loop {
             let mut line = Vec::new();
@@ -106,17 +106,17 @@ pub(super) trait ReadResp: BufRead + Sized {
         self.read_bulk_with_budget(&mut budget_bytes)
     }
 
-    /// Reads an array of words.
+    /// Reads an array of bulk strings.
     fn read_bulk_array(&mut self) -> io::Result<Vec<Bytes>> {
         let mut budget_bytes = MAX_MESSAGE_BYTES;
         let count = self.read_number(ARRAY)?;
         (0..count).map(|_| self.read_bulk_with_budget(&mut budget_bytes)).collect()
     }
 
-    /// Reads a word, and subtracts its memory from the budget.
+    /// Reads a bulk string, and subtracts its memory use from the budget.
     fn read_bulk_with_budget(&mut self, budget_bytes: &mut u64) -> io::Result<Bytes> {
         let length = self.read_number(BULK_STRING)?;
-        // A negative length stands for no word, and no bytes follow it.
+        // A negative length denotes null, and no bytes follow it.
         let length = u64::try_from(length)
             .map_err(|_| unexpected_reply(&format!("{BULK_STRING}{length}")))?;
         let needed_bytes = length + BULK_OVERHEAD_BYTES;

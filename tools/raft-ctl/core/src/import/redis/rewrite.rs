@@ -1,8 +1,8 @@
-//! Adapts one command of the replication stream to the cluster: its form, and its size.
+//! Adapts a command from the replication stream so that the cluster can execute it.
 //!
-//! [`rewrite_command`] changes the form. Above all, it *postpones* each deadline by a year: while Redis is
-//! followed, only Redis may let keys expire. [`split_command`] divides a command that would make too large
-//! a log entry.
+//! [`rewrite_command`] converts it to a supported form. Most importantly, it postpones each expiry
+//! time by a year, because only Redis may expire keys while it is being followed. [`split_command`]
+//! splits a command whose log entry would be too large.
 
 use bytes::Bytes;
 use raft_commands::redis::{parse_integer, table};
@@ -15,23 +15,24 @@ use crate::import::source::now_ms;
 /// A command: its name and its arguments.
 pub(super) type Argv = Vec<Bytes>;
 
-/// A command or `MULTI` block with a greater [`estimated_size`] is split, to stay within the limits of a call.
+/// A command or `MULTI` block whose [`estimated_size`] exceeds this is split, to stay within the
+/// limits of a call.
 pub(super) const MAX_ESTIMATED_SIZE: usize = 1 << 20;
 
-/// What a word weighs in addition to its bytes, since each may become a change in the log entry.
+/// The overhead per argument, since each argument may become a separate change in the log entry.
 const ARG_OVERHEAD_BYTES: usize = 50;
 
 pub(super) const UNSUPPORTED_COMMAND: &str = "the cluster doesn't have it";
 
-/// Estimates the bytes that these words cause in a log entry.
+/// Estimates how many bytes these arguments add to a log entry.
 pub(super) fn estimated_size(args: &[Bytes]) -> usize {
     args.iter().map(|arg| arg.len() + ARG_OVERHEAD_BYTES).sum()
 }
 
-/// Returns the command in a form that the cluster has. `name` is its first word in lower case.
+/// Converts a command to a form that the cluster supports. `name` is the lowercase command name.
 ///
-/// Deadlines become absolute and [`postpone_expiry`]. Conditions such as `NX` and `GT` are dropped: Redis has
-/// found them to be met, but they might not be with postponed deadlines.
+/// Expiry times are made absolute and passed through [`postpone_expiry`]. Conditions such as `NX`
+/// and `GT` are dropped: they held in Redis, but might not hold with postponed expiry times.
 pub(super) fn rewrite_command(name: &[u8], command: Argv) -> Result<Argv, CliError> {
     let args = command.get(1..).unwrap_or_default();
     let rewritten = match (name, args) {
@@ -62,7 +63,8 @@ pub(super) fn rewrite_command(name: &[u8], command: Argv) -> Result<Argv, CliErr
     rewritten.ok_or_else(|| apply_error(&command, UNSUPPORTED_COMMAND))
 }
 
-/// `PEXPIREAT` with the postponed deadline. `unit` and `time` are as for [`postponed_expiry_arg`].
+/// Builds a `PEXPIREAT` with the postponed expiry time. See [`postponed_expiry_arg`] for `unit` and
+/// `time`.
 fn pexpireat(key: &Bytes, unit: &[u8], time: &[u8]) -> Option<Argv> {
     let expires_at = postponed_expiry_arg(unit, time)?;
     Some(vec!["PEXPIREAT".into(), key.clone(), expires_at])
@@ -73,12 +75,13 @@ fn set_with_expiry(key: &Bytes, value: &Bytes, unit: &[u8], time: &[u8]) -> Opti
     Some(vec!["SET".into(), key.clone(), value.clone(), "PXAT".into(), expires_at])
 }
 
-/// The postponed deadline in milliseconds since 1970. `unit` is the option of `SET` that says what
-/// `time` means. Returns `None` for any other option, or if `time` is no integer.
+/// Returns the postponed expiry as a Unix time in milliseconds. `unit` is the `SET` option that
+/// defines the meaning of `time`. Returns `None` for any other option, or if `time` isn't an
+/// integer.
 fn postponed_expiry_arg(unit: &[u8], time: &[u8]) -> Option<Bytes> {
     let time = parse_integer(time)?;
     let expires_at_ms = match &unit.to_ascii_lowercase()[..] {
-        // Before version 7, Redis replicates times that count from now.
+        // Before version 7, Redis replicates relative times.
         b"ex" => time.saturating_mul(1000).saturating_add(now_ms()),
         b"px" => time.saturating_add(now_ms()),
         b"exat" => time.saturating_mul(1000),
@@ -88,7 +91,7 @@ fn postponed_expiry_arg(unit: &[u8], time: &[u8]) -> Option<Bytes> {
     Some(postpone_expiry(expires_at_ms).to_string().into())
 }
 
-/// Keeps only those options of `SET` that concern the time to live.
+/// Keeps only the `SET` options that affect the TTL.
 fn rewrite_set_options(options: &[Bytes]) -> Argv {
     let mut kept = Vec::new();
     let mut options = options.iter();
@@ -98,7 +101,7 @@ fn rewrite_set_options(options: &[Bytes]) -> Argv {
         } else if !is_one_of(option, &["nx", "xx", "get"]) {
             // All other options have an argument: a time, or a value to compare with, as for IFEQ.
             let Some(argument) = options.next() else { break };
-            // A comparison gives no deadline, and is dropped like the other conditions.
+            // A comparison yields no expiry time, and is dropped like the other conditions.
             if let Some(expires_at) = postponed_expiry_arg(option, argument) {
                 kept.extend(["PXAT".into(), expires_at]);
             }
@@ -124,7 +127,7 @@ fn strip_unused_trim_options(command: &[Bytes]) -> Argv {
             b"maxlen" | b"minid" => {
                 let has_operator =
                     args.get(index + 1).is_some_and(|next| is_one_of(next, &["=", "~"]));
-                // This skips the option, its sign, and its threshold.
+                // Skip the option, its operator and its threshold.
                 index += if has_operator { 3 } else { 2 };
             }
             // Redis replicates an approximate trim as an exact one, but leaves its LIMIT for the
@@ -144,9 +147,10 @@ fn strip_unused_trim_options(command: &[Bytes]) -> Argv {
     args
 }
 
-/// The form of a command that does the same to many items, such as `HSET key field value ...`.
+/// The argument layout of a command that repeats an operation for many items, such as
+/// `HSET key field value ...`.
 struct VariadicLayout {
-    /// The words before the first item.
+    /// The number of arguments before the first item, including the command name.
     prefix_len: usize,
     args_per_item: usize,
 }
@@ -170,7 +174,8 @@ impl VariadicLayout {
     }
 }
 
-/// Splits a command that is too heavy into several with the same head, if its [`VariadicLayout`] allows that.
+/// Splits an oversized command into several with the same leading arguments, if it has a
+/// [`VariadicLayout`].
 pub(super) fn split_command(command: Argv) -> Vec<Argv> {
     if estimated_size(&command) <= MAX_ESTIMATED_SIZE {
         return vec![command];
@@ -182,7 +187,7 @@ pub(super) fn split_command(command: Argv) -> Vec<Argv> {
     };
     let (prefix, items) = command.split_at(layout.prefix_len);
     let mut chunks: Vec<Argv> = Vec::new();
-    // The weight that the last piece can still take.
+    // The remaining capacity of the last chunk.
     let mut remaining_bytes = 0;
     for item in items.chunks(layout.args_per_item) {
         match chunks.last_mut() {

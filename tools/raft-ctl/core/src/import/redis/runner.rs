@@ -1,7 +1,7 @@
-//! Has the cluster execute commands of Redis in order, each exactly once.
+//! Executes Redis commands on the cluster, in order and exactly once.
 //!
-//! A [`Call`] is one command, or all commands of a transaction. Calls are queued, and sent to the
-//! leader as a [`Batch`], as the gate would send them.
+//! A [`Call`] is one command, or all commands of a transaction. Calls are queued and sent to the
+//! leader as a [`Batch`], in the same way as the `raft-gate` proxy sends them.
 
 use std::time::Instant;
 
@@ -16,22 +16,22 @@ use crate::import::session::{self, MAX_IDLE_TIME};
 use crate::import::source::now_ms;
 use crate::{diagnose, output};
 
-/// The limits of a batch: about what a leader executes at once.
+/// The batch limits: roughly as much as a leader executes at once.
 const MAX_BATCH_CALLS: usize = 1000;
 const MAX_BATCH_BYTES: usize = 1 << 20;
 
-/// Gathers calls into batches. Only one batch is in flight at a time, because several could take effect
-/// in any order.
+/// Groups calls into batches. Only one batch is in flight at a time, because concurrent batches
+/// could take effect in any order.
 pub(super) struct BatchRunner<'a> {
     context: &'a Context,
-    /// It is opened for the first batch, and again after a failure or a long idle time.
+    /// Opened for the first batch, and reopened after a failure or a long idle period.
     connection: Option<SessionConnection>,
     /// The calls that the cluster hasn't executed yet, and their size.
     queued: Batch,
     queued_bytes: usize,
 }
 
-/// A connection with a session of its own, which makes a retried batch take effect once.
+/// A connection with a dedicated session, which deduplicates retried batches.
 struct SessionConnection {
     pipeline: Pipeline,
     last_used: Instant,
@@ -42,7 +42,7 @@ impl BatchRunner<'_> {
         BatchRunner { context, connection: None, queued: Batch::default(), queued_bytes: 0 }
     }
 
-    /// Queues a call. If the batch is full, it executes that first.
+    /// Queues a call, after flushing the batch if it is full.
     pub(super) fn enqueue(&mut self, call: Call) -> Result<(), CliError> {
         let call_bytes = call.encoded_len();
         if self.queued.calls.len() == MAX_BATCH_CALLS
@@ -122,7 +122,8 @@ impl BatchRunner<'_> {
     }
 }
 
-/// Redis replicates only commands that have succeeded, so an error means that the cluster differs.
+/// Redis replicates only successful commands, so an error reply means that the cluster has diverged
+/// from Redis.
 fn check_reply(call: &Call, reply: &Reply) -> Result<(), CliError> {
     let replies = match reply {
         Reply::Array(replies) if call.is_transaction => replies,
@@ -136,7 +137,7 @@ fn check_reply(call: &Call, reply: &Reply) -> Result<(), CliError> {
     Ok(())
 }
 
-/// The error for a command of the stream that the cluster can't apply.
+/// Builds the error for a replicated command that the cluster can't apply.
 pub(super) fn apply_error(command: &[Bytes], reason: &str) -> CliError {
     // Only the name and the key are shown, since a value may be secret.
     let name_and_key: Vec<_> = command.iter().take(2).map(|arg| output::quote_short(arg)).collect();

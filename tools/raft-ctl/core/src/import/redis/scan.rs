@@ -1,4 +1,4 @@
-//! Builds an RDB file from `SCAN` and `DUMP`, for a Redis that refuses replication.
+//! Builds an RDB file with `SCAN` and `DUMP`, for a Redis server that doesn't allow replication.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -18,11 +18,11 @@ const KEYS_PER_PAGE: &str = "256";
 /// A scan begins with this cursor, and has ended when Redis returns it.
 const FIRST_CURSOR: &str = "0";
 
-/// The reply to `DUMP` is a value type and a value as in an RDB file, and then a version and a checksum
-/// of this size.
+/// The size of the version and checksum at the end of a `DUMP` reply. They follow the value type
+/// and the value, which are encoded as in an RDB file.
 const DUMP_TRAILER_BYTES: u64 = 10;
 
-/// The reply of `PTTL` for a missing key. That for a key without a time to live is -1.
+/// The `PTTL` reply for a missing key. For a key without a TTL, the reply is -1.
 const NO_SUCH_KEY: i64 = -2;
 
 /// How many of the cluster's databases the server lets this user select.
@@ -50,15 +50,16 @@ fn try_select(connection: &mut RedisConnection, database: u64) -> io::Result<boo
     }
 }
 
-/// Copies the keys of these databases into a temporary RDB file. The link must be in database 0, and
-/// the numbers in ascending order.
+/// Copies the keys of `databases` into a temporary RDB file. The connection must have database 0
+/// selected, and `databases` must be in ascending order.
 pub(super) fn fetch_keys(
     connection: &mut RedisConnection,
     info: &ServerInfo,
     databases: &[u64],
 ) -> io::Result<File> {
     let mut spool = SpoolFile::new()?;
-    // The header tells the parser whose value types follow. It ignores the version in it.
+    // The header determines whether the parser expects Redis or Valkey value types. The parser
+    // ignores the version.
     let is_valkey = info.get("server_name") == Some("valkey");
     let header = if is_valkey { b"VALKEY080" } else { b"REDIS0012" };
     spool.write_all(header)?;
@@ -110,8 +111,8 @@ fn copy_keys(
     Ok(())
 }
 
-/// Reads the replies to `PTTL` and `DUMP`, and writes the records of the key. The value passes through
-/// without being held in memory.
+/// Reads the replies to `PTTL` and `DUMP`, and writes the key's RDB records. The value is streamed,
+/// not held in memory.
 fn copy_key(key: &[u8], reader: &mut impl ReadResp, spool: &mut SpoolFile) -> io::Result<()> {
     let ttl_ms = reader.read_number(INTEGER)?;
     let Ok(dump_bytes) = u64::try_from(reader.read_number(BULK_STRING)?) else {
@@ -119,7 +120,7 @@ fn copy_key(key: &[u8], reader: &mut impl ReadResp, spool: &mut SpoolFile) -> io
         return Ok(());
     };
     let copied_bytes = match ttl_ms {
-        // The key was deleted, and written again between the two commands. Its deadline is unknown.
+        // The key was deleted, and then recreated between the two commands. Its expiry is unknown.
         NO_SUCH_KEY => 0,
         _ => dump_bytes.saturating_sub(DUMP_TRAILER_BYTES),
     };
@@ -137,7 +138,7 @@ fn copy_key(key: &[u8], reader: &mut impl ReadResp, spool: &mut SpoolFile) -> io
         spool.write_all(key)?;
         reader.copy_to(copied_bytes - value_type.len() as u64, spool)?;
     }
-    // What wasn't copied is discarded, so that the next reply can be read.
+    // Discard the rest of the reply, so that the next reply can be read.
     let remaining_bytes = dump_bytes - copied_bytes + CRLF.len() as u64;
     reader.copy_to(remaining_bytes, &mut io::sink())
 }

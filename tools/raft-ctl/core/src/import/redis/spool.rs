@@ -6,20 +6,21 @@ use std::io::{self, BufWriter, ErrorKind, Write};
 use crate::output;
 use crate::progress::Progress;
 
-/// The line of progress is updated after so many bytes.
+/// The number of bytes between progress updates.
 const PROGRESS_STEP_BYTES: u64 = 1 << 20;
 
-/// The kind of every `io::Error` of a temporary file. It tells them from errors of the connection.
+/// The `io::Error` kind used for all temporary file errors, to distinguish them from connection
+/// errors.
 pub(super) const TEMP_FILE_ERROR_KIND: ErrorKind = ErrorKind::StorageFull;
 
-/// A temporary file that shows the operator how much it has received.
+/// A temporary file that displays progress as it is written.
 pub(super) struct SpoolFile {
     file: BufWriter<File>,
     written_bytes: u64,
     progress: Progress,
 }
 
-/// Explains an error of a temporary file.
+/// Adds the directory and a hint to a temporary file error.
 pub(super) fn temp_file_error(error: io::Error) -> io::Error {
     let dir = std::env::temp_dir();
     let message = format!("its data can't be kept in {} (see TMPDIR): {error}", dir.display());

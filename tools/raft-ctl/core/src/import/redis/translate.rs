@@ -1,8 +1,8 @@
-//! Turns the commands of the replication stream into steps for the cluster. It keeps track of `SELECT`
-//! and `MULTI`; `rewrite.rs` adapts each single command.
+//! Translates the commands of the replication stream into steps for the cluster. This module tracks
+//! `SELECT` and `MULTI`; `rewrite.rs` adapts the individual commands.
 //!
-//! A write outside `MULTI` becomes a step at once. Those between `MULTI` and `EXEC` gather in a
-//! [`MultiBlock`], which becomes one step at `EXEC`.
+//! A write outside `MULTI` becomes a step immediately. Writes between `MULTI` and `EXEC` are
+//! collected in a [`MultiBlock`], which becomes a single step at `EXEC`.
 
 use raft_commands::redis::{Call, Database, parse_integer};
 
@@ -13,7 +13,7 @@ use super::rewrite::{
 use super::runner::apply_error;
 use crate::error::CliError;
 
-/// Something for the cluster to do.
+/// An operation to perform on the cluster.
 #[derive(PartialEq, Debug)]
 pub(super) enum ReplayStep {
     Execute(Call),
@@ -23,21 +23,21 @@ pub(super) enum ReplayStep {
 
 #[derive(Default)]
 pub(super) struct CommandTranslator {
-    /// The databases that are imported. Commands for others are dropped.
+    /// The databases to import. Commands for other databases are dropped.
     databases: DatabaseFilter,
-    /// The number of the stream's last `SELECT`.
+    /// The database number from the stream's last `SELECT`.
     selected_database: i64,
     /// Whether the stream is between `MULTI` and `EXEC`.
     is_in_multi: bool,
-    /// The writes since `MULTI` that aren't a step yet. It is `None` until there is one.
+    /// The writes since `MULTI` that haven't been emitted as a step, or `None` if there are none.
     block: Option<MultiBlock>,
     /// The output, which the caller drains.
     pub(super) steps: Vec<ReplayStep>,
-    /// How many commands have certainly come from clients. `DEL` and `UNLINK` don't count, because
-    /// Redis sends those itself when keys expire.
+    /// The number of commands that certainly came from clients. `DEL` and `UNLINK` aren't counted,
+    /// because Redis also sends them when keys expire.
     pub(super) client_writes: u64,
-    /// Whether a command may have given a key a postponed deadline: one that `rewrite` has moved
-    /// into the future. If so, the import must restore the true deadlines at its end.
+    /// Whether `rewrite_command` may have postponed the expiry of a key. If so, the import must
+    /// restore the original expiry times when it finishes.
     pub(super) has_postponed_expiries: bool,
 }
 
@@ -46,17 +46,17 @@ struct MultiBlock {
     call: Call,
     /// The database of the last command.
     database: Database,
-    /// The sum of the commands' [`estimated_size`]: about the bytes that they cause in a log entry.
+    /// The sum of the commands' [`estimated_size`]: roughly their size in a log entry.
     estimated_size: usize,
 }
 
 impl CommandTranslator {
-    /// `selected_database` is the database in which the stream begins.
+    /// `selected_database` is the database in which the stream starts.
     pub(super) fn new(databases: DatabaseFilter, selected_database: i64) -> CommandTranslator {
         CommandTranslator { databases, selected_database, ..CommandTranslator::default() }
     }
 
-    /// Takes the next command of the stream, and adds to `steps` what it completes.
+    /// Processes the next command of the stream, and appends any completed steps to `steps`.
     pub(super) fn translate(&mut self, command: Argv) -> Result<(), CliError> {
         let name = command.first().map(|name| name.to_ascii_lowercase()).unwrap_or_default();
         match &name[..] {
@@ -99,7 +99,7 @@ impl CommandTranslator {
                 DatabaseFilter::All => {
                     Err(apply_error(&command, &no_such_database_message(self.selected_database)))
                 }
-                // The operator has left this database out.
+                // The operator excluded this database.
                 DatabaseFilter::Only(_) => Ok(()),
             };
         };
@@ -107,7 +107,8 @@ impl CommandTranslator {
             self.client_writes += 1;
         }
         let command = rewrite_command(name, command)?;
-        // After `rewrite`, each deadline has one of these forms. A false alarm only costs a scan.
+        // After `rewrite_command`, each expiry has one of these forms. A false positive only costs
+        // a scan.
         self.has_postponed_expiries |=
             command.iter().any(|arg| arg == "PEXPIREAT" || arg == "PXAT");
         for chunk in split_command(command) {
@@ -121,7 +122,7 @@ impl CommandTranslator {
     }
 
     fn clear_databases(&mut self, databases: Vec<Database>) {
-        // Clearing takes several entries of the log, so it can't be part of a transaction.
+        // Clearing takes several log entries, so it can't be part of a transaction.
         self.finish_block();
         if !databases.is_empty() {
             self.client_writes += 1;
@@ -129,7 +130,8 @@ impl CommandTranslator {
         self.steps.extend(databases.into_iter().map(ReplayStep::Clear));
     }
 
-    /// A block that gets too heavy for one call becomes several transactions.
+    /// Adds a command to the open block. A block that gets too large for one call is split into
+    /// several transactions.
     fn add_to_block(&mut self, database: Database, command: Argv) {
         let command_size = estimated_size(&command);
         if self
@@ -164,7 +166,7 @@ fn destination_database(name: &[u8], command: &Argv) -> Option<i64> {
         // MOVE key database
         b"move" => integer_at(command, 2),
         // COPY source destination [DB database] [REPLACE], with the options in any order. The
-        // database is the only number among them, and at the earliest word 4.
+        // database is the only number among the options, and its index is at least 4.
         b"copy" => (4..command.len()).find_map(|index| integer_at(command, index)),
         _ => None,
     }
@@ -181,7 +183,8 @@ mod tests {
     use super::super::expiry::postpone_expiry;
     use super::*;
 
-    /// The steps for some commands: each with its database, and a block in brackets.
+    /// Translates `commands` and formats the steps. Each is prefixed with its database, and
+    /// transactions are in brackets.
     fn translate_all(only_database: Option<i64>, commands: &str) -> Result<String, String> {
         let only_database =
             only_database.map(|number| DatabaseFilter::Only(Database::new(number).unwrap()));

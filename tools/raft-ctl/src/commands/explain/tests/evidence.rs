@@ -1,7 +1,7 @@
-//! `explain` must claim no more than the events prove. Most of these tests change one thing in a recorded
-//! list of events, so that it no longer shows the same cause.
+//! Tests that `explain` claims no more than the events prove. Most tests change one thing in a
+//! recorded fixture, so that it no longer supports the same cause.
 //!
-//! `event(node, second, (term, role), json)` makes an event at that second after 13:00.
+//! `event(node, second, (term, role), json)` builds an event at that second after 13:00.
 
 use super::*;
 
@@ -14,7 +14,7 @@ impl ClusterEvents {
         self
     }
 
-    /// Adds an event of a node, so many milliseconds after its last event with the name `after`.
+    /// Adds an event for `node`, `millis` after its last event named `after`.
     fn with_event(
         mut self,
         node: u16,
@@ -48,11 +48,11 @@ impl ClusterEvents {
     }
 }
 
-/// An event with which a follower gives up node 1 after a second.
+/// The event in which a follower gives up on node 1 after a second of silence.
 pub(super) const LEADER_SILENT: &str =
     "\"leader_silent\",\"leader\":1,\"seconds\":1,\"connected\":true";
 
-/// Node 1 leads and the others follow, from 13:00 on. Then come these events.
+/// A three-node cluster that node 1 has led since 13:00, followed by `later_events`.
 pub(super) fn cluster_with_leader(later_events: Vec<Event>) -> ClusterEvents {
     let mut events = vec![event(1, 0, (1, "leader"), WON_ELECTION)];
     for (node, role) in [(1, "leader"), (2, "follower"), (3, "follower")] {
@@ -63,7 +63,7 @@ pub(super) fn cluster_with_leader(later_events: Vec<Event>) -> ClusterEvents {
     ClusterEvents { events, running: [1, 2, 3].into(), ..ClusterEvents::default() }
 }
 
-/// Node 2 is elected in this second.
+/// The events in which node 2 is elected at `second`.
 pub(super) fn node_2_elected(second: u32) -> Vec<Event> {
     vec![
         event(2, second, (2, "leader"), WON_ELECTION),
@@ -250,7 +250,8 @@ fn certificate_error_does_not_hide_other_follower_fault() {
     );
 }
 
-/// Node 2 waits for a second, and misses node 1, which sends heartbeats with this interval.
+/// The events in which node 2 times out after a second on node 1, whose heartbeat interval is
+/// `seconds`.
 fn heartbeat_timeout_events(seconds: f64) -> Vec<Event> {
     let ready = format!("\"leader_ready\",\"heartbeat_seconds\":{seconds}");
     let silent = format!("{LEADER_SILENT},\"election_timeout_seconds\":1");
@@ -350,8 +351,8 @@ fn missing_with_closed_port(node: u16) -> MissingEvents {
 const STARTED: &str = "\"node_started\"";
 const STOPPED: &str = "\"stopped\",\"code\":0";
 
-/// Node 3 records these events in term 1, one a second, and misses term 2. Its leader and node 1 shut
-/// down. Then all three are started again.
+/// Node 3 records `node_3_events` in term 1, one per second, and misses term 2. Nodes 1 and 2 shut
+/// down. Then all three are restarted.
 fn restart_after_missed_term(node_3_events: &[&str]) -> ClusterEvents {
     let seconds = (1..).zip(node_3_events);
     let mut events: Vec<Event> =

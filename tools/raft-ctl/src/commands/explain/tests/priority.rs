@@ -1,9 +1,9 @@
-//! Many small incidents hide no important one.
+//! Tests that many minor incidents don't hide an important one.
 
 use super::evidence::{LEADER_SILENT, cluster_with_leader, node_2_elected};
 use super::*;
 
-/// So many short pauses of this leader, ten seconds apart, from this second on.
+/// Builds `count` short stalls of `leader`, ten seconds apart, starting at `first_second`.
 fn short_pauses(count: u32, leader: u16, first_second: u32) -> Vec<Event> {
     let role = (leader.into(), "leader");
     let stall =
@@ -11,7 +11,7 @@ fn short_pauses(count: u32, leader: u16, first_second: u32) -> Vec<Event> {
     (0..count).map(stall).collect()
 }
 
-/// Node 1 is lost, and node 2 takes over in this second.
+/// The events in which node 1 is lost, and node 2 takes over at `second`.
 fn failover(second: u32) -> Vec<Event> {
     [vec![event(2, second, (1, "follower"), LEADER_SILENT)], node_2_elected(second)].concat()
 }

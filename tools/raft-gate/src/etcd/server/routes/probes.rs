@@ -1,4 +1,5 @@
-//! etcd's health checks: the pages `/health`, `/livez` and `/readyz`, and the service `grpc.health.v1`.
+//! etcd's health checks: the HTTP endpoints `/health`, `/livez` and `/readyz`, and the
+//! `grpc.health.v1` service.
 
 use std::time::Duration;
 
@@ -13,7 +14,8 @@ use crate::etcd::server::responder::static_response;
 
 const PLAIN_TEXT: &str = "text/plain; charset=utf-8";
 
-/// The names of etcd's checks. A gate has no data and is no learner, so only [`CLUSTER_CHECK`] can fail.
+/// The names of etcd's checks. A gate stores no data and is never a learner, so only
+/// [`CLUSTER_CHECK`] can fail.
 const LIVE_CHECKS: &[&str] = &["serializable_read"];
 const READY_CHECKS: &[&str] =
     &["data_corruption", "serializable_read", CLUSTER_CHECK, "non_learner"];
@@ -24,10 +26,10 @@ const SERVING: u64 = 1;
 const NOT_SERVING: u64 = 2;
 const SERVICE_UNKNOWN: u64 = 3;
 
-/// How often a watch of the health looks for a change.
+/// How often a health watch polls for a status change.
 const WATCH_INTERVAL: Duration = Duration::from_millis(250);
 
-/// A request for one of the pages.
+/// A request to one of the HTTP health endpoints.
 pub(super) enum HealthProbe {
     /// `/health`.
     Member,
@@ -40,7 +42,7 @@ pub(super) enum HealthProbe {
 }
 
 impl HealthProbe {
-    /// The probe that a URI asks for, if any.
+    /// Returns the probe that a URI selects, if any.
     pub(super) fn from_uri(uri: &Uri) -> Option<HealthProbe> {
         let parameters = || uri.query().unwrap_or_default().split('&');
         let is_excluded = |name: &str| {
@@ -70,7 +72,7 @@ impl HealthProbe {
         Some(HealthProbe::Checks { names, is_verbose })
     }
 
-    /// Whether it asks only if the process works.
+    /// Whether the probe only checks that the process is alive.
     pub(super) fn is_liveness(&self) -> bool {
         match self {
             HealthProbe::LegacyLiveness => true,
@@ -79,7 +81,8 @@ impl HealthProbe {
         }
     }
 
-    /// The answer to a liveness probe. It is static, so even a gate without free memory can send it.
+    /// The response to a liveness probe. It is static, so even a gate with an exhausted memory
+    /// budget can send it.
     pub(super) fn liveness_response(&self) -> HttpResponse {
         match self {
             HealthProbe::LegacyLiveness => {
@@ -110,7 +113,8 @@ impl HealthProbe {
     }
 }
 
-/// A line for each check, as etcd writes it. `cluster_error` is that of [`CLUSTER_CHECK`].
+/// Formats one line per check, as etcd does. `cluster_error` is the error of [`CLUSTER_CHECK`], if
+/// it failed.
 fn format_checks(names: &[&str], cluster_error: Option<&EtcdError>) -> String {
     let line = |name: &&str| match cluster_error {
         Some(error) if *name == CLUSTER_CHECK => format!("[-]{name} failed: {}\n", error.message),
@@ -119,7 +123,7 @@ fn format_checks(names: &[&str], cluster_error: Option<&EtcdError>) -> String {
     names.iter().map(line).collect()
 }
 
-/// The page `/health`.
+/// Builds the response for `/health`.
 fn health_response(responder: Responder, result: Result<(), EtcdError>) -> HttpResponse {
     let (status, body) = match result {
         Ok(()) => (StatusCode::OK, serde_json::json!({"health": "true"})),
@@ -138,7 +142,7 @@ fn respond_with_status(
     body: String,
 ) -> HttpResponse {
     let mut response = responder.plain(content_type, Ok(body.into()));
-    // Without memory for the page, the response is an error already.
+    // If there was no memory for the body, the response already is an error.
     if response.status().is_success() {
         *response.status_mut() = status;
     }
@@ -171,7 +175,7 @@ pub(super) async fn handle_health_watch(
         Err(error) => return reject(requests, responder, error).await,
     };
     if !request.service.is_empty() {
-        // The protocol wants the stream to stay open, in case the service appears later.
+        // The protocol requires the stream to stay open, in case the service appears later.
         let unknown = stream::iter([Ok(HealthCheckResponse { status: SERVICE_UNKNOWN })]);
         return respond_with_stream(responder, unknown.chain(stream::pending()).boxed()).await;
     }

@@ -1,7 +1,8 @@
-//! Adds a watch to a feed when a client requests one, or refuses it as etcd would.
+//! Adds a watch to a user's feed when a client requests one, or rejects it as etcd would.
 //!
-//! The task that reads a stream's requests calls [`WatchFeed::create_watch`] after the cluster has confirmed that the
-//! user may read the keys. The client gets its answer at once, even if the watch still has to catch up.
+//! The stream's request task calls [`WatchFeed::create_watch`] after the cluster has confirmed that
+//! the user may read the keys. The client gets its response immediately, even if the watch still
+//! has to catch up.
 
 use std::borrow::Cow;
 
@@ -13,18 +14,18 @@ use crate::etcd::quota::Permit;
 use crate::etcd::watch::key_range::WatchRange;
 use crate::etcd::watch::outbox::{MessageContent, NO_WATCH_ID, WatchMessage, wake};
 
-// etcd refuses a watch with the same texts.
+// etcd rejects a watch with the same messages.
 pub(crate) const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
 const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
 
-/// As `watch_id`, this leaves the choice to the gate.
+/// The `watch_id` that lets the gate choose the id.
 const AUTO_WATCH_ID: i64 = 0;
 
-/// As `start_revision`, this means the revision after the current one.
+/// The `start_revision` that selects the revision after the current one.
 const FROM_NOW: i64 = 0;
 
 impl WatchFeed {
-    /// Creates or refuses a watch, and sends the answer to its stream.
+    /// Creates or rejects a watch, and sends the response to its stream.
     ///
     /// The caller has checked that the user may read the keys, and `revision` is the cluster's revision
     /// at that check. `permit` is `None` if the gate has too many watches.
@@ -72,8 +73,8 @@ impl WatchFeed {
     }
 
     fn add_watch(&mut self, watch: Watch) -> Serial {
-        // A feed without watches doesn't poll, so its position is stale. The shared poll skips to the
-        // present. If the new watch begins earlier, it catches up by itself.
+        // A feed without watches doesn't poll, so its position is stale. The shared poll skips
+        // ahead to the current revision. If the new watch starts earlier, it catches up separately.
         if self.watches.is_empty() {
             self.next_revision = self.next_revision.max(watch.access_checked_at + 1);
         }
@@ -84,9 +85,9 @@ impl WatchFeed {
         self.coverage.add(&watch.keys, watch.prev_kv);
         let next_revision = watch.next_revision;
         self.watches.insert(watch_serial, watch);
-        // The watch doesn't move. This files it as in step with the feed, or as behind.
+        // The position doesn't change. This only classifies the watch as synced or unsynced.
         self.advance_watch(watch_serial, next_revision);
-        // If this is the only watch, the worker must begin to poll.
+        // If this is the only watch, the worker must start polling.
         if !self.is_shared_poll_in_flight {
             wake(&mut self.worker_waker);
         }
@@ -95,7 +96,7 @@ impl WatchFeed {
 }
 
 impl WatchStream {
-    /// Validates a request. Returns the keys and the permit of the new watch, or the reason to refuse it.
+    /// Returns the key range and the permit of the new watch, or the reason to reject the request.
     fn validate_request(
         &self,
         request: &WatchCreateRequest,

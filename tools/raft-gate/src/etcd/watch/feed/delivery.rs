@@ -1,12 +1,13 @@
-//! Hands the changes that a poll has brought to the watches.
+//! Delivers the events in a poll response to the watches.
 //!
-//! The *shared poll* serves all watches that are *in step*: they move with the feed's `next_revision`. A
-//! watch that is *behind* has a position of its own, and gets its events from *catch-up polls*.
-//! `advance(watch, revision)` records that a watch needs the events from `revision` on. If the feed is
-//! already further, the watch is behind from then on.
+//! The *shared poll* serves all *synced* watches, which advance with the feed's `next_revision`. An
+//! *unsynced* watch has its own position, and gets its events from *catch-up polls*.
+//! `advance_watch(watch, revision)` records that a watch needs the events from `revision` on. If
+//! the feed is already past that revision, the watch becomes unsynced.
 //!
-//! An answer has all changes of the polled keys up to the revision `through`. If the node no longer knows
-//! the first of them, the answer has only `compact_revision`, the oldest revision that is available.
+//! A response contains all changes to the polled keys up to the revision `through`. If the node no
+//! longer has the first of them, the response contains only `compact_revision`, the oldest
+//! available revision.
 
 use raft_commands::etcd::PollResponse;
 
@@ -16,10 +17,11 @@ use crate::etcd::watch::events::{EventIndex, event_revision};
 use crate::etcd::watch::outbox::{Cancellation, MessageContent, WatchMessage};
 
 impl WatchFeed {
-    /// Delivers the answer to the shared poll, which began at the feed's `next_revision`.
+    /// Delivers the response to the shared poll, which started at the feed's `next_revision`.
     pub(super) fn deliver_shared_poll(&mut self, changes: &PollResponse) {
-        // A watch was created while the poll was in flight, and needs keys or previous values that the
-        // poll didn't ask for. The answer is discarded, and a wider poll asks for the same revisions.
+        // A watch was created while the poll was in flight, and needs keys or previous values that
+        // the poll didn't request. The response is discarded, and a wider poll requests the same
+        // revisions.
         if self.coverage.has_grown() {
             return;
         }
@@ -27,8 +29,9 @@ impl WatchFeed {
         let is_compacted = changes.compact_revision != 0;
         if is_compacted {
             self.next_revision = from.max(changes.compact_revision);
-            // The history may be missing for only some of the polled keys. So no watch ends here: each
-            // stays at `from`, falls behind, and learns from its own poll whether it is compacted.
+            // The history may be missing for only some of the polled keys. So no watch is canceled
+            // here: each stays at `from`, becomes unsynced, and learns from its catch-up poll
+            // whether it is compacted.
             for watch in self.all_watches() {
                 if self.is_synced(watch) {
                     self.advance_watch(watch, from);
@@ -40,7 +43,7 @@ impl WatchFeed {
         if !has_new_revisions {
             return;
         }
-        // This moves all watches that are in step, also those without events.
+        // This advances all synced watches, including those without events.
         self.next_revision = changes.through + 1;
         self.notifier.mark_advanced();
         let events = EventIndex::new(&changes.events);
@@ -48,24 +51,27 @@ impl WatchFeed {
             if self.has_capacity_for(watch) {
                 self.deliver(watch, &events);
             } else {
-                // The watch falls behind, and polls for these events again when its client has read.
+                // The watch becomes unsynced, and polls for these events again once its client has
+                // read.
                 self.advance_watch(watch, from);
             }
         }
     }
 
-    /// Delivers the answer to a catch-up poll, which began at the oldest position of these watches.
+    /// Delivers the response to a catch-up poll, which started at the oldest position of these
+    /// watches.
     pub(super) fn deliver_catch_up_poll(&mut self, watches: &[Serial], changes: &PollResponse) {
         let events = EventIndex::new(&changes.events);
         for &watch_serial in watches {
             // The watch may have ended while the poll was in flight.
             let Some(watch) = self.watches.get(&watch_serial) else { continue };
             let is_compacted = changes.compact_revision != 0;
-            // If rights have changed since the watch's check, the node may have omitted some of its
-            // events. Then the watch stays behind, and its next job is a new check.
+            // If permissions have changed since the watch's access check, the node may have omitted
+            // some of its events. The watch then stays unsynced, and its next job is a new check.
             let is_check_current = watch.is_checked_since(self.permissions_revision);
             if is_compacted {
-                // A watch whose position is still in the history stays behind, and gets another poll.
+                // A watch whose position is still in the history stays unsynced, and gets another
+                // poll.
                 if watch.next_revision < changes.compact_revision {
                     self.end_watch(watch_serial, Cancellation::compacted(changes.compact_revision));
                 }
@@ -76,14 +82,14 @@ impl WatchFeed {
         }
     }
 
-    /// Whether the outbox of a watch's stream takes another message.
+    /// Whether the outbox of a watch's stream can accept another message.
     pub(super) fn has_capacity_for(&self, watch_serial: Serial) -> bool {
         let Some(watch) = self.watches.get(&watch_serial) else { return false };
         let Some(stream) = self.streams.get(&watch.stream) else { return false };
         !stream.outbox.is_full()
     }
 
-    /// Sends a watch those events that it wants, in one message.
+    /// Sends a watch its matching events in one message.
     fn deliver(&mut self, watch_serial: Serial, events: &EventIndex) {
         let Some(watch) = self.watches.get(&watch_serial) else { return };
         let Some(stream) = self.streams.get_mut(&watch.stream) else { return };

@@ -1,13 +1,13 @@
-//! What a feed does when its worker returns a job with the cluster's answer.
+//! Applies the result of a finished job to a watch feed.
 //!
-//! A job is either the *shared poll*, which serves all watches that are up to date (*in step*), or a
-//! *catch-up job* for watches of one stream that are *behind*.
+//! A job is either the *shared poll*, which serves all up-to-date (*synced*) watches, or a
+//! *catch-up job* for *unsynced* watches of one stream.
 //!
-//! | Outcome | Effect on the job's watches |
+//! | Result | Effect on the job's watches |
 //! |---|---|
-//! | changes | They get their events, and move on. |
-//! | a passed access check | The watch may use the answers to polls again. |
-//! | a transient error | None. They still need the same, so a later job asks again. |
+//! | changes | They receive their events and advance. |
+//! | a passed access check | They may use poll responses again. |
+//! | a transient error | None. A later job retries the request. |
 //! | a permanent error | They are canceled. |
 
 use raft_commands::etcd::PollResponse;
@@ -20,17 +20,17 @@ use crate::etcd::errors::is_transient;
 use crate::etcd::messages::ResponseHeader;
 use crate::etcd::watch::outbox::Cancellation;
 
-/// The answer to the question of a [`FeedJob`].
+/// The cluster's response to a [`FeedJob`].
 pub enum JobResult {
-    /// The answer to a poll.
+    /// The response to a poll.
     Poll(Result<PollResponse, EtcdError>),
-    /// For each span, the header of the answer if the user may read it, and otherwise the error.
+    /// For each span, the response header if the user may read it, or else the error.
     CheckAccess(Vec<Result<ResponseHeader, EtcdError>>),
 }
 
 impl JobResult {
-    /// Whether the job has failed with a transient error. The feed then retries it at once, so the worker
-    /// must pause to avoid a busy loop.
+    /// Whether the job failed with a transient error. The feed retries such a job immediately, so
+    /// the worker must back off to avoid a busy loop.
     pub(crate) fn needs_backoff(&self) -> bool {
         match self {
             JobResult::Poll(result) => result.as_ref().is_err_and(is_transient),
@@ -42,31 +42,32 @@ impl JobResult {
 }
 
 impl WatchFeed {
-    /// Applies the outcome of a job. `now` is the time on any monotonic clock.
+    /// Applies the result of a job. `now` is the time on any monotonic clock.
     pub fn finish_job(&mut self, job: FeedJob, result: JobResult, now: Time) {
         match result {
             JobResult::Poll(Ok(changes)) => {
                 self.apply_changes(&job.kind, &changes);
-                // A progress notification carries the term, so it is sent only when an answer has just
-                // confirmed that. A node answers even an idle poll five times a second, so no timer is
-                // needed.
+                // A progress notification carries the term, so it is sent only when a response has
+                // just confirmed the term. A node responds even to an idle poll five times per
+                // second, so no timer is needed.
                 self.notify_if_due(now);
             }
             JobResult::Poll(Err(error)) => self.apply_poll_error(&job.kind, &error),
             JobResult::CheckAccess(checks) => self.apply_checks(&job.kind, checks),
         }
-        // The job counts as in flight until here, so that its stream is queued again only if watches are
-        // still behind after the whole outcome.
+        // The job counts as in flight until here, so that its stream is queued again only if
+        // watches are still unsynced after the whole result was applied.
         self.release_job(&job.kind);
     }
 
-    /// Lets the next job of this kind begin, and serves the streams that may have waited for this one.
+    /// Lets the next job of this kind start, and resumes the streams that may have been waiting for
+    /// this job.
     fn release_job(&mut self, kind: &JobKind) {
         match kind {
             JobKind::SharedPoll { .. } => {
                 self.is_shared_poll_in_flight = false;
-                // The feed may have reached the revision that a request for progress waits for. The set
-                // is cloned because an answer removes its stream from it.
+                // The feed may have reached the revision that a progress request is waiting for.
+                // The set is cloned because responding removes the stream from it.
                 for stream in self.awaiting_progress.clone() {
                     self.resume_stream(stream);
                 }
@@ -83,22 +84,23 @@ impl WatchFeed {
         if let Some(header) = &changes.header {
             self.observe_header(header);
         }
-        // This must precede the delivery: after a change of rights, this very answer may lack events.
+        // This must precede the delivery: after a permission change, this very response may lack
+        // events.
         self.update_permissions_revision(changes.permissions_index);
         match kind {
             JobKind::SharedPoll { from } if *from == self.next_revision => {
                 self.deliver_shared_poll(changes);
             }
-            // While the poll was in flight, all watches ended, and the creation of a new one moved the
-            // feed to the present. The answer is for the old position, and is discarded.
+            // While the poll was in flight, all watches ended, and a new watch moved the feed to
+            // the current revision. The response is for the old position, so it is discarded.
             JobKind::SharedPoll { .. } => {}
             JobKind::CatchUp { watches, .. } => self.deliver_catch_up_poll(watches, changes),
         }
     }
 
-    /// Notes the revision at which users or roles last changed. A node silently omits the keys that the
-    /// user may not read. So after a change, each watch with an older access check falls behind until a
-    /// new check has passed.
+    /// Records the revision at which users or roles last changed. A node silently omits the keys
+    /// that the user may not read. So after such a change, each watch with an older access check is
+    /// unsynced until a new check has passed.
     fn update_permissions_revision(&mut self, changed_at: u64) {
         if changed_at <= self.permissions_revision {
             return;
@@ -108,15 +110,15 @@ impl WatchFeed {
             if self.is_synced(watch_serial)
                 && !self.watches[&watch_serial].is_checked_since(changed_at)
             {
-                // The watch has got as far as the feed. `advance` records that position, sees the
-                // outdated check, and files the watch as behind.
+                // The watch is at the feed's position. `advance_watch` records that position, sees
+                // the outdated check, and marks the watch as unsynced.
                 self.advance_watch(watch_serial, self.next_revision);
             }
         }
     }
 
     fn apply_checks(&mut self, kind: &JobKind, checks: Vec<Result<ResponseHeader, EtcdError>>) {
-        // Only catch-up jobs ask for checks, one for each of their watches.
+        // Only catch-up jobs request checks, one per watch.
         let JobKind::CatchUp { watches, .. } = kind else { return };
         for (&watch_serial, check) in watches.iter().zip(checks) {
             // The watch may have ended while the job was in flight.
@@ -124,7 +126,8 @@ impl WatchFeed {
             match check {
                 Ok(header) => {
                     watch.access_checked_at = header.revision.cast_unsigned();
-                    // The watch keeps its position. `advance` only decides anew whether it is in step.
+                    // The watch keeps its position. `advance_watch` only re-evaluates whether it is
+                    // synced.
                     let position = watch.next_revision;
                     self.advance_watch(watch_serial, position);
                 }
@@ -135,7 +138,7 @@ impl WatchFeed {
 
     fn apply_poll_error(&mut self, kind: &JobKind, error: &EtcdError) {
         match kind {
-            // The gate reaches no leader. The other streams wait until it does.
+            // The gate can't reach a leader. Streams without `hasleader` keep waiting until it can.
             JobKind::SharedPoll { .. } if error.is_outage() => {
                 self.end_streams_that_require_leader();
             }
@@ -145,7 +148,7 @@ impl WatchFeed {
         }
     }
 
-    /// Ends the streams whose clients have asked for that with etcd's `hasleader`.
+    /// Ends the streams whose clients have set etcd's `hasleader` metadata.
     fn end_streams_that_require_leader(&mut self) {
         let mut streams_to_end = Vec::new();
         for (&stream_serial, stream) in &mut self.streams {
@@ -161,8 +164,9 @@ impl WatchFeed {
         }
     }
 
-    /// Cancels these watches if the problem is permanent. After a transient one they stay, and the job is
-    /// retried: clients such as etcd3gw don't notice the end of a watch, and would wait for ever.
+    /// Cancels these watches if the error is permanent. After a transient error they stay open and
+    /// the job is retried: clients such as etcd3gw don't notice a canceled watch, and would wait
+    /// forever.
     fn cancel_unless_transient(&mut self, watches: &[Serial], error: &EtcdError) {
         if is_transient(error) {
             return;

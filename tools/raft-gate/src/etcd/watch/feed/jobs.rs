@@ -1,27 +1,27 @@
-//! Decides what a feed asks the cluster next.
+//! Decides which request a feed sends to the cluster next.
 //!
-//! A feed has the watches of one user, and does no I/O. Its worker takes a *job* from [`WatchFeed::next_job`],
-//! sends the job's question to the cluster, and passes the outcome to [`WatchFeed::finish_job`]. There are two
-//! kinds of jobs:
+//! A *feed* holds the watches of one user, and does no I/O. Its worker takes a *job* from
+//! [`WatchFeed::next_job`], sends the job's request to the cluster, and passes the result to
+//! [`WatchFeed::finish_job`]. There are two kinds of jobs:
 //!
-//! - The *shared poll* asks for the changes from the feed's `next_revision` on. It serves all watches that
-//!   are *in step*: they have all events before that revision. While the feed has watches, one shared
-//!   poll follows the other.
-//! - A *catch-up job* serves watches of one client stream that are *behind*: they begin in the past, their
-//!   client has read too slowly, or users or roles have changed since their last *access check*. It
-//!   either repeats that check or polls for the missing events.
+//! - The *shared poll* requests the changes from the feed's `next_revision` on. It serves all
+//!   *synced* watches, which have received all events before that revision. While the feed has
+//!   watches, shared polls run back to back.
+//! - A *catch-up job* serves *unsynced* watches of one client stream: they start in the past, their
+//!   client has read too slowly, or users or roles have changed since their last *access check*.
+//!   The job either repeats that check or polls for the missing events.
 //!
 //! A stream has at most one catch-up job at a time, and streams take turns:
 //!
 //! ```text
 //!         schedule_catch_up                    next_job
 //! no job -------------------> queued (FIFO) ------------> in flight
-//!   ^                           | nothing to ask             | finish
+//!   ^                           | nothing to do              | finish_job
 //!   +---------------------------+----------------------------+
 //! ```
 //!
-//! If watches are still behind after a job, `finish` queues their stream again. That also retries a job
-//! that has failed.
+//! If watches are still unsynced after a job, `finish_job` queues their stream again. This also
+//! retries a failed job.
 
 use std::task::Waker;
 
@@ -31,37 +31,38 @@ use super::{Serial, Watch, WatchFeed};
 use crate::etcd::messages::{RangeRequest, RequestOp, TxnRequest};
 use crate::etcd::watch::outbox::wake;
 
-/// The most catch-up jobs of a feed that are in flight at a time.
+/// The maximum number of in-flight catch-up jobs per feed.
 const MAX_CATCH_UP_JOBS: usize = 8;
 
-/// The most watches that share a catch-up job.
+/// The maximum number of watches that share a catch-up job.
 const MAX_WATCHES_PER_JOB: usize = 1024;
 
-/// A question for the cluster. The job must be returned to [`WatchFeed::finish_job`], even if it has failed.
+/// A request that the worker sends to the cluster. The job must be returned to
+/// [`WatchFeed::finish_job`], even if it failed.
 pub struct FeedJob {
-    /// What to ask.
+    /// The request to send.
     pub request: JobRequest,
     pub(super) kind: JobKind,
 }
 
-/// Which watches the answer to a job is for.
+/// Identifies the watches that a job serves.
 pub(super) enum JobKind {
-    /// All watches that are in step. `from` is the first revision that the poll asks for.
+    /// All synced watches. `from` is the first revision that the poll requests.
     SharedPoll { from: u64 },
     /// These watches of a stream. A [`JobRequest::CheckAccess`] has one span for each, in the same order.
     CatchUp { stream: Serial, watches: Vec<Serial> },
 }
 
-/// What a job asks.
+/// The cluster request of a job.
 pub enum JobRequest {
-    /// Asks for the changes of some keys from a revision on.
+    /// Fetches the changes to some keys, starting at a revision.
     Poll(PollRequest),
-    /// Asks whether the user may read these keys, with an [`access_check_request`] for each span.
+    /// Checks whether the user may read these keys, with one [`access_check_request`] per span.
     CheckAccess(Vec<KeySpan>),
 }
 
-/// Builds a read whose answer has the current revision and term. With a span, the read counts those keys,
-/// so it fails unless the user may read them.
+/// Builds a read whose response carries the current revision and term. With a span, the read counts
+/// those keys, so it fails unless the user may read them.
 pub fn access_check_request(span: Option<KeySpan>) -> Request {
     let mut txn = TxnRequest::default();
     if let Some(KeySpan { key, range_end }) = span {
@@ -101,7 +102,7 @@ impl WatchFeed {
         FeedJob { request: JobRequest::Poll(poll), kind: JobKind::SharedPoll { from } }
     }
 
-    /// Queues a stream for a catch-up job, if it has watches that are behind and no such job yet.
+    /// Queues a stream for a catch-up job, if it has unsynced watches and no such job yet.
     pub(super) fn schedule_catch_up(&mut self, stream_serial: Serial) {
         let Some(stream) = self.streams.get_mut(&stream_serial) else { return };
         if !stream.unsynced.is_empty() && !stream.has_catch_up_job {
@@ -111,21 +112,22 @@ impl WatchFeed {
         }
     }
 
-    /// Notes that a stream's catch-up job is neither queued nor in flight any more.
+    /// Records that a stream's catch-up job is no longer queued or in flight.
     pub(super) fn clear_catch_up_job(&mut self, stream_serial: Serial) {
         if let Some(stream) = self.streams.get_mut(&stream_serial) {
             stream.has_catch_up_job = false;
         }
     }
 
-    /// Builds a job for the watches of a stream that are furthest behind. Returns `None` if none is
-    /// behind, or if the stream's outbox has no room for their events.
+    /// Builds a job for the watches of a stream that are furthest behind. Returns `None` if all
+    /// watches are synced, or if the stream's outbox is full.
     fn build_catch_up_job(&self, stream_serial: Serial) -> Option<FeedJob> {
         let stream = self.streams.get(&stream_serial)?;
         if stream.outbox.is_full() {
             return None;
         }
-        // `behind` is ordered by position, so the first chosen watch needs the oldest revision.
+        // `unsynced` is ordered by position, so the first watch in the batch needs the oldest
+        // revision.
         let mut batch: Vec<(Serial, &Watch)> = Vec::new();
         for &(_position, watch_serial) in stream.unsynced.iter().take(MAX_WATCHES_PER_JOB) {
             if let Some(watch) = self.watches.get(&watch_serial) {
@@ -133,17 +135,18 @@ impl WatchFeed {
             }
         }
 
-        // Checks come before polls. A node silently omits the keys that the user may not read, so a watch
-        // with an outdated check couldn't trust the answer to a poll.
+        // Checks come before polls. A node silently omits the keys that the user may not read, so a
+        // watch with an outdated check couldn't trust a poll response.
         let needs_check = |watch: &Watch| !watch.is_checked_since(self.permissions_revision);
         let request = if batch.iter().any(|(_, watch)| needs_check(watch)) {
             batch.retain(|(_, watch)| needs_check(watch));
             JobRequest::CheckAccess(batch.iter().map(|(_, watch)| watch.keys.to_span()).collect())
         } else {
             let &(_, oldest) = batch.first()?;
-            // How far back a node knows the changes of a key depends on the key's first byte, and one
-            // missing change makes it answer a whole poll with "compacted". That would also cancel watches
-            // whose changes it has. So watches with other first bytes wait for a later job.
+            // How much history a node retains for a key depends on the key's first byte, and one
+            // missing change makes it report a whole poll as compacted. That would also cancel
+            // watches whose changes it still has. So watches with other first bytes wait for a
+            // later job.
             batch.retain(|(_, watch)| watch.keys.first_bytes() == oldest.keys.first_bytes());
             JobRequest::Poll(build_catch_up_poll(oldest, &batch))
         };
@@ -152,8 +155,8 @@ impl WatchFeed {
     }
 }
 
-/// Builds one poll for all that these watches need: it begins at the position of the oldest, and its range
-/// encloses the keys of all. Each watch later picks its own events from the answer.
+/// Builds one poll that covers all these watches: it starts at the position of the oldest, and its
+/// range encloses all their keys. Each watch later selects its own events from the response.
 fn build_catch_up_poll(oldest: &Watch, watches: &[(Serial, &Watch)]) -> PollRequest {
     let mut keys = oldest.keys.clone();
     for (_, watch) in watches {

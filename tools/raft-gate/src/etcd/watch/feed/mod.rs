@@ -1,30 +1,32 @@
-//! The streams and watches of one user, without sockets or clocks.
+//! The *feed*: a state machine for the watch streams of one user. It does no I/O and reads no
+//! clock.
 //!
-//! A client opens a *stream*, and creates any number of *watches* on it. A watch is a position in the
-//! log: the next revision that it needs. The feed gets changes from the cluster with *jobs*, which its
-//! worker runs. A watch is in one of two states:
+//! A client opens a *stream*, and creates any number of *watches* on it. A watch has a position in
+//! the log: the next revision that it needs. The feed fetches changes from the cluster with *jobs*,
+//! which its worker task runs. A watch is in one of two states:
 //!
-//! - *In step*: it gets its events from the *shared poll*, with which the feed follows the leader.
-//! - *Behind*: it begins in the past, its client reads too slowly, or the user's rights must be checked
-//!   again. *Catch-up jobs* of its stream check the rights and poll for the missing events, until the
-//!   watch is in step.
+//! - *Synced*: it gets its events from the *shared poll*, with which the feed follows the leader.
+//! - *Unsynced*: it starts in the past, its client reads too slowly, or the user's permissions must
+//!   be checked again. *Catch-up jobs* for its stream check the permissions and poll for the
+//!   missing events until the watch is synced.
 //!
 //! ```text
 //! revisions   ... 17 18 19 20 21 22 23 24 25 26 ...
 //!                    ^              ^        ^
-//!                    |              |        a watch that begins in the future: in step
-//!                    |              `WatchFeed::next_revision`, where all other watches in step are
-//!                    a watch that is behind
+//!                    |              |        a watch that starts in the future: synced
+//!                    |              `WatchFeed::next_revision`: all other synced watches
+//!                    an unsynced watch
 //! ```
 //!
-//! [`WatchFeed::advance_watch`] alone decides between the two states. This file has the data; the rules are in:
+//! Only [`WatchFeed::advance_watch`] moves a watch between the two states. This file defines the
+//! data; the logic is in:
 //!
 //! | Module | Subject |
 //! |---|---|
 //! | `creation` | requests for new watches |
-//! | `jobs`, `outcomes` | what the feed asks the cluster, and what it does with the answer |
+//! | `jobs`, `job_results` | the feed's requests to the cluster, and their results |
 //! | `delivery` | which watch gets which events of a poll |
-//! | `progress`, `notifications` | telling clients how far their watches have got: on request, and unasked |
+//! | `progress`, `notifications` | progress reports: requested and unsolicited |
 
 mod creation;
 mod delivery;
@@ -57,27 +59,28 @@ use super::tree::WatchTree;
 use crate::etcd::messages::ResponseHeader;
 use crate::etcd::quota::Permit;
 
-/// The key of a watch or of a stream in its feed. One counter numbers both, so a serial is never reused.
-/// The *id* of a watch is something else: its client may choose and reuse that.
+/// The internal key of a watch or a stream within its feed. One counter numbers both, so a serial
+/// is never reused. It differs from the watch *id*, which the client may choose and reuse.
 pub type Serial = u64;
 
 /// The streams and watches of one user.
 ///
-/// No message depends on the order of the hash maps, so the simulator can repeat a run.
+/// No message depends on the iteration order of the hash maps, so simulation runs are reproducible.
 #[derive(Default)]
 pub struct WatchFeed {
     streams: HashMap<Serial, WatchStream>,
     watches: HashMap<Serial, Watch>,
     last_serial: Serial,
-    /// Counts the unsent bytes of all streams of the gate, also those of other feeds.
+    /// Counts the unsent bytes of all streams in the gate, including those of other feeds.
     backlog: Arc<Backlog>,
-    /// The watches that are in step, indexed by their keys.
+    /// The synced watches, indexed by key range.
     tree: WatchTree,
-    /// Which keys the shared poll must ask for.
+    /// The keys that the shared poll must request.
     coverage: PollCoverage,
     /// Decides when watches with `progress_notify` are notified.
     notifier: ProgressNotifier,
-    /// Where the shared poll continues. The watches that are in step have all events before this revision.
+    /// The revision at which the shared poll continues. Synced watches have received all events
+    /// before it.
     next_revision: u64,
     /// The highest revision that the cluster has reported.
     revision: u64,
@@ -86,30 +89,31 @@ pub struct WatchFeed {
     /// The revision of the latest change of users or roles, as polls report it. An access check from
     /// before this revision is out of date.
     permissions_revision: u64,
-    /// Set when the worker takes the shared poll, and cleared when it returns the outcome.
+    /// Set when the worker takes the shared poll, and cleared when it returns the result.
     is_shared_poll_in_flight: bool,
     /// The streams that are queued for a catch-up job.
     catch_up_queue: VecDeque<Serial>,
     catch_up_jobs_in_flight: usize,
-    /// The streams with an unanswered request for progress.
+    /// The streams with a pending progress request.
     awaiting_progress: BTreeSet<Serial>,
-    /// Wakes the worker, while that waits for a job.
+    /// Set while the worker waits for a job.
     worker_waker: Option<Waker>,
 }
 
-/// One call of `Watch` by a client. Each of its watches is in either `in_step` or `behind`.
+/// One `Watch` call by a client. Each of its watches is in either `synced` or `unsynced`.
 struct WatchStream {
-    /// Whether its client prefers an error to waiting for a leader.
+    /// Whether the client prefers an error to waiting for a leader.
     requires_leader: bool,
-    /// The messages that its client hasn't read yet. While it is full, the watches get no events.
+    /// The messages that the client hasn't read yet. While the outbox is full, the watches get no
+    /// events.
     outbox: Outbox,
-    /// The serials of its watches, by the ids that its client knows.
+    /// Maps the watch ids that the client knows to serials.
     serials_by_id: HashMap<i64, Serial>,
     /// The first id to try when the client lets the gate choose one.
     next_id: i64,
-    /// Its watches that are in step, as `(next_revision, serial)`, so the oldest position comes first.
+    /// The synced watches as `(next_revision, serial)`, so the oldest position comes first.
     synced: BTreeSet<(u64, Serial)>,
-    /// Its other watches, in the same form.
+    /// The unsynced watches, in the same form.
     unsynced: BTreeSet<(u64, Serial)>,
     /// Whether a catch-up job for this stream is queued or in flight.
     has_catch_up_job: bool,
@@ -122,7 +126,7 @@ struct Watch {
     id: i64,
     keys: WatchRange,
     /// The first revision that the watch still needs. The shared poll advances only the feed's
-    /// `next_revision`, so a watch that is in step really stands at the higher of the two.
+    /// `next_revision`, so the effective position of a synced watch is the maximum of the two.
     next_revision: u64,
     /// The revision at which the cluster last confirmed that the user may read the keys.
     access_checked_at: u64,
@@ -143,7 +147,7 @@ impl Watch {
 }
 
 impl WatchFeed {
-    /// A feed without streams. It shares the backlog with the other feeds of the gate.
+    /// Creates a feed without streams. `backlog` is shared with the gate's other feeds.
     pub fn new(backlog: Arc<Backlog>) -> WatchFeed {
         WatchFeed { backlog, ..WatchFeed::default() }
     }
@@ -165,13 +169,13 @@ impl WatchFeed {
         stream_serial
     }
 
-    /// Sends a stream its last messages: how far its watches have got, and then this error.
+    /// Sends a stream its last messages: the progress of its watches, followed by `error`.
     pub fn end_stream(&mut self, stream_serial: Serial, error: EtcdError) {
         self.send_final_progress(stream_serial);
         self.send(stream_serial, NO_WATCH_ID, MessageContent::Failed(error));
     }
 
-    /// Removes a stream whose client has left, with its watches.
+    /// Removes a stream and its watches after the client has disconnected.
     pub fn close_stream(&mut self, stream_serial: Serial) {
         if let Some(stream) = self.streams.remove(&stream_serial) {
             for watch_serial in stream.serials_by_id.into_values() {
@@ -191,13 +195,13 @@ impl WatchFeed {
         self.term
     }
 
-    /// Notes the revision and the term of an answer of the cluster.
+    /// Records the revision and the term of a cluster response.
     pub fn observe_header(&mut self, header: &ResponseHeader) {
         self.revision = self.revision.max(header.revision.cast_unsigned());
         self.term = self.term.max(header.raft_term);
     }
 
-    /// Cancels the watch that the client knows by this id. As in etcd, an unknown id gets no answer.
+    /// Cancels the watch with this client-visible id. As in etcd, an unknown id gets no response.
     pub fn cancel_watch(&mut self, stream_serial: Serial, id: i64) {
         let Some(stream) = self.streams.get(&stream_serial) else { return };
         if let Some(&watch_serial) = stream.serials_by_id.get(&id) {
@@ -205,8 +209,8 @@ impl WatchFeed {
         }
     }
 
-    /// Sends a message that is neither events nor progress. Its header gets the cluster's latest revision,
-    /// even if the watch is behind: clients don't resume from such a message.
+    /// Sends a message other than events or progress. Its header gets the cluster's latest
+    /// revision, even if the watch is unsynced: clients don't resume from such a message.
     pub(super) fn send(&mut self, stream_serial: Serial, watch_id: i64, content: MessageContent) {
         if let Some(stream) = self.streams.get_mut(&stream_serial) {
             stream.outbox.push(WatchMessage { watch_id, revision: self.revision, content });
@@ -217,12 +221,12 @@ impl WatchFeed {
     pub fn poll_take(&mut self, stream_serial: Serial, waker: &Waker) -> Poll<Vec<WatchMessage>> {
         let Some(stream) = self.streams.get_mut(&stream_serial) else { return Poll::Pending };
         let messages = stream.outbox.poll_take(waker);
-        // The outbox may have room again.
+        // The outbox may have capacity again.
         self.resume_stream(stream_serial);
         messages
     }
 
-    /// Waits until a stream has room for the answers to further requests.
+    /// Polls until the stream's outbox has capacity for the responses to further requests.
     pub(super) fn poll_capacity(&mut self, stream_serial: Serial, waker: &Waker) -> Poll<()> {
         match self.streams.get_mut(&stream_serial) {
             Some(stream) => stream.outbox.poll_capacity(waker),
@@ -248,8 +252,9 @@ impl WatchFeed {
         stream.synced.contains(&(watch.next_revision, watch_serial))
     }
 
-    /// Notes that a watch has all events before `next_revision`, and files it as in step or behind.
-    /// A watch never moves backwards, so a call with its present position only files it anew.
+    /// Records that a watch has received all events before `next_revision`, and classifies it as
+    /// synced or unsynced. A watch never moves backwards, so passing its current position only
+    /// reclassifies it.
     fn advance_watch(&mut self, watch_serial: Serial, next_revision: u64) {
         let Some(watch) = self.watches.get_mut(&watch_serial) else { return };
         let Some(stream) = self.streams.get_mut(&watch.stream) else { return };
@@ -264,10 +269,10 @@ impl WatchFeed {
         self.notifier.mark_advanced();
 
         let is_check_current = watch.is_checked_since(self.permissions_revision);
-        // A node omits from a poll the keys that the user may not read. Suppose that the shared poll is
-        // answered without a key at revision 11, the user gets the right at 12, and a watch from 11 on
-        // passes its check before that answer arrives. In step, the watch would miss revision 11. So it
-        // uses polls of its own up to the revision of its check.
+        // A node omits from a poll the keys that the user may not read. Suppose that the shared
+        // poll omits a key at revision 11, the user is granted access at 12, and a watch from 11 on
+        // passes its check before the poll response arrives. If it were synced, the watch would
+        // miss revision 11. So it uses catch-up polls up to the revision of its check.
         let is_past_check = watch.next_revision > watch.access_checked_at;
         let has_caught_up = watch.next_revision >= self.next_revision;
         if is_check_current && is_past_check && has_caught_up {
@@ -283,7 +288,7 @@ impl WatchFeed {
     fn end_watch(&mut self, watch_serial: Serial, cancellation: Cancellation) {
         let Some(Watch { stream, id, .. }) = self.remove_watch(watch_serial) else { return };
         self.send(stream, id, MessageContent::Canceled(cancellation));
-        // A request for progress may have waited only for this watch.
+        // A progress request may have been waiting only for this watch.
         self.resume_stream(stream);
     }
 
@@ -300,8 +305,8 @@ impl WatchFeed {
         Some(watch)
     }
 
-    /// Answers a stream's requests for progress, and queues it for a catch-up job, as far as it needs
-    /// either. Both add messages, so with a full outbox they wait until the client has read.
+    /// Responds to a stream's progress requests and queues it for a catch-up job, as needed. Both
+    /// add messages, so if the outbox is full, this does nothing until the client has read.
     fn resume_stream(&mut self, stream_serial: Serial) {
         let Some(stream) = self.streams.get(&stream_serial) else { return };
         if !stream.outbox.is_full() {

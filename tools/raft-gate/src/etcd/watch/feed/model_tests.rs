@@ -1,11 +1,14 @@
-//! A randomized test: a real feed runs between a model of the cluster and clients that check all they get.
+//! A randomized test that runs a real watch feed between a model of the cluster and clients that
+//! verify every response.
 //!
-//! - [`ModelCluster`] is a list of the events of each revision. It answers polls and access checks as a node
-//!   would.
-//! - A [`ModelClient`] has one stream. It compares each response with that list, so a missing, repeated or
-//!   foreign event fails the test, and so does progress that runs ahead of the events.
-//! - [`Simulation`] plays the gate's tasks. In each step, a seed chooses one thing that happens. Sending a job,
-//!   answering it and returning the answer are separate steps, so anything can happen in between.
+//! - [`ModelCluster`] is a list of the events in each revision. It responds to polls and access
+//!   checks as a node would.
+//! - A [`ModelClient`] has one stream. It compares each response with that list, so a missing,
+//!   duplicate or unrelated event fails the test, and so does progress that runs ahead of the
+//!   events.
+//! - [`Simulation`] plays the gate's tasks. Each step performs one action, chosen by a seeded
+//!   generator. Sending a job, executing it and returning its result are separate steps, so
+//!   anything can happen in between.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -35,7 +38,7 @@ const KEYS: [&[u8]; 9] = [b"\0", b"a", b"a\0", b"ab", b"b", b"ba", b"d", b"\xff"
 /// A large value. Two events with it fill an outbox, or need fragments.
 static LARGE_VALUE: [u8; 1_100_000] = [0; _];
 
-/// The share of jobs that fail, until the world settles.
+/// The fraction of jobs that fail, except in the final phase of a run.
 const FAILURE_RATE: f64 = 0.05;
 
 #[derive(Default)]
@@ -44,11 +47,11 @@ struct ModelCluster {
     log: Vec<Vec<Event>>,
     /// The revision of the last compaction. Catch-up polls can't begin before it.
     compact_revision: u64,
-    /// For each of [`KEYS`], the first revision from which the node knows its changes.
+    /// For each of [`KEYS`], the first revision for which the node still has its changes.
     history_starts: [u64; KEYS.len()],
     /// The key that the user may not read.
     forbidden_key: Option<&'static [u8]>,
-    /// The revision at which `forbidden` last changed.
+    /// The revision at which `forbidden_key` last changed.
     permissions_revision: u64,
 }
 
@@ -80,7 +83,7 @@ impl ModelCluster {
         self.log.push(keys.into_iter().map(event).collect());
     }
 
-    /// The events of these revisions, both inclusive.
+    /// The events of the revisions `from..=through`.
     fn events(&self, from: u64, through: u64) -> impl Iterator<Item = &Event> {
         self.log.iter().take(through as usize).skip(from as usize - 1).flatten()
     }
@@ -103,7 +106,7 @@ impl ModelCluster {
         related_keys.map(|(_, start)| start).max().unwrap_or(0)
     }
 
-    /// Answers a poll with the events of at most `max_entries` revisions.
+    /// Responds to a poll with the events of at most `max_entries` revisions.
     fn poll(&self, poll: &etcd::PollRequest, max_entries: u64) -> PollResponse {
         let etcd::PollRequest { from, spans, prev_kv, is_synced } = poll;
         let history_starts =
@@ -113,7 +116,7 @@ impl ModelCluster {
         let oldest_available = history_starts.fold(compacted, u64::max);
         let is_compacted = *from < oldest_available;
         let compact_revision = if is_compacted { oldest_available } else { 0 };
-        // An answer without revisions ends just before `from`.
+        // A response without revisions ends just before `from`.
         let before_start = from - 1;
         let through = if is_compacted {
             before_start
@@ -164,7 +167,7 @@ fn with_prev_kv_if(event: &Event, prev_kv: bool) -> Event {
     Event { prev_kv: event.prev_kv.clone().filter(|_| prev_kv), ..event.clone() }
 }
 
-/// Whether a task was woken. Tasks run only then, so that a missing wake-up shows.
+/// Records whether a task was woken. Tasks run only when woken, so a lost wake-up is detected.
 struct WakeFlag(AtomicBool);
 
 impl Wake for WakeFlag {
@@ -201,23 +204,23 @@ struct OpenWatch {
 struct ModelClient {
     stream: Serial,
     wake_flag: Arc<WakeFlag>,
-    /// How likely it is to read when it has the turn.
+    /// The probability that the client reads when it is scheduled.
     read_probability: f64,
-    /// Its requests that the feed hasn't got yet.
+    /// The requests that haven't reached the feed yet.
     checked_requests: VecDeque<CheckedRequest>,
-    /// Its requests that the feed has got, until the client reads their answers.
+    /// The requests that have reached the feed, until the client reads their responses.
     sent_requests: VecDeque<CheckedRequest>,
-    /// Its watches, by their ids.
+    /// The open watches, by id.
     watches: BTreeMap<i64, OpenWatch>,
-    /// The ids that it has ever asked to cancel.
+    /// All ids for which the client has ever sent a cancel request.
     canceled_ids: Vec<i64>,
-    /// The cluster's revision at its last request for progress, until that is answered.
+    /// The cluster's revision at the last progress request, until the response arrives.
     pending_progress: Option<u64>,
     /// The events of a fragmented response, until the last fragment has come.
     fragments: Vec<Event>,
 }
 
-/// How often each kind of thing has happened.
+/// How often each kind of outcome has occurred.
 type OutcomeCounts = BTreeMap<&'static str, u64>;
 
 impl ModelClient {
@@ -239,7 +242,8 @@ impl ModelClient {
         } else if response.canceled {
             self.check_canceled(&response, cluster)
         } else if id == NO_WATCH_ID {
-            // This answers a request for progress: no watch may lack an event up to `revision`.
+            // This is the response to a progress request: no watch may lack an event up to
+            // `revision`.
             let ids: Vec<i64> = self.watches.keys().copied().collect();
             ids.into_iter().for_each(|id| self.check_events(id, revision, &[], cluster));
             self.pending_progress =
@@ -253,7 +257,7 @@ impl ModelClient {
         }
     }
 
-    /// Checks that a canceled watch had a reason to end, and returns that.
+    /// Checks that a watch was canceled for a valid reason, and returns the reason.
     fn check_canceled(&mut self, response: &WatchResponse, cluster: &ModelCluster) -> &'static str {
         let id = response.watch_id;
         let OpenWatch { request, next_revision } = self.watches.remove(&id).expect("it ends once");
@@ -271,7 +275,7 @@ impl ModelClient {
         }
     }
 
-    /// Checks the answer to the oldest unanswered request for a watch.
+    /// Checks the response to the oldest pending create request.
     fn check_created(&mut self, response: &WatchResponse, revision: u64) -> &'static str {
         let CheckedRequest { request, checked_at } =
             self.sent_requests.pop_front().expect("it was requested");
@@ -293,7 +297,8 @@ impl ModelClient {
         "created"
     }
 
-    /// Checks that these are all events of a watch up to this revision.
+    /// Checks that `events` are exactly the watch's events up to `revision`, and advances the
+    /// watch.
     fn check_events(&mut self, id: i64, revision: u64, events: &[Event], cluster: &ModelCluster) {
         let OpenWatch { request, next_revision } =
             self.watches.get_mut(&id).expect("the watch is open");
@@ -326,7 +331,7 @@ struct Simulation {
     now: Time,
     quota: Arc<Quota>,
     worker_wake_flag: Arc<WakeFlag>,
-    /// The jobs under way, with their outcomes once the cluster has answered.
+    /// The in-flight jobs, with their results once the cluster has responded.
     jobs: Vec<(FeedJob, Option<JobResult>)>,
     clients: Vec<ModelClient>,
     counts: OutcomeCounts,
@@ -366,7 +371,7 @@ impl Simulation {
         }
     }
 
-    /// Makes one random thing happen. The width of each range is its chance in a thousand.
+    /// Performs one random action. The width of each range is its probability in thousandths.
     fn step(&mut self) {
         let client_index = self.rng.random_range(0..self.clients.len());
         let revision = self.cluster.revision();
@@ -415,7 +420,7 @@ impl Simulation {
             373..376 => {
                 self.cluster.history_starts[self.rng.random_range(0..KEYS.len())] = revision
             }
-            // The user loses the right to read a key, or gets it back.
+            // The user loses the permission to read a key, or regains it.
             376..382 => {
                 self.cluster.log.push(Vec::new());
                 let key =
@@ -455,7 +460,8 @@ impl Simulation {
         }
     }
 
-    /// Collects the feed's new jobs. Then the cluster answers a random job, or the feed gets that answer.
+    /// Collects the feed's new jobs, and advances a random job: either the cluster executes it, or
+    /// the feed receives its result.
     fn step_worker(&mut self, failure_rate: f64) {
         if let Some(waker) = self.worker_wake_flag.take_waker() {
             let jobs = std::iter::from_fn(|| self.feed.next_job(&waker));
@@ -472,7 +478,7 @@ impl Simulation {
             }
             (job, Some(result)) => {
                 self.feed.finish_job(job, result, self.now);
-                // The real worker, too, looks for new jobs after each outcome.
+                // The real worker also checks for new jobs after each result.
                 Arc::clone(&self.worker_wake_flag).wake();
                 let is_full = self.feed.streams.values().any(|stream| stream.outbox.is_full());
                 *self.counts.entry("full").or_default() += u64::from(is_full);
@@ -480,7 +486,8 @@ impl Simulation {
         }
     }
 
-    /// Without further failures, each watch gets all its events, and each stream its progress.
+    /// Runs without further failures, and checks that each watch receives all its events and each
+    /// stream its progress response.
     fn run_to_completion(&mut self) {
         (0..5).for_each(|_| self.cluster.write_random_keys(&mut self.rng));
         (0..self.clients.len()).for_each(|client_index| self.request_progress(client_index));

@@ -1,13 +1,14 @@
 //! Progress notifications, for the watches that were created with `progress_notify`.
 //!
-//! After a broken stream, a client resumes each watch from its last message. etcd keeps its history on
-//! disk, and can afford to notify a quiet watch every ten minutes. A node's history ends at a restart or
-//! after some megabytes, so an old position is soon "compacted", and Kubernetes then rebuilds a cache. So
-//! a watch is notified soon after its position has moved, and once more when its stream ends.
+//! After a broken stream, a client resumes each watch from its last message. etcd keeps its history
+//! on disk, and can afford to notify an idle watch every ten minutes. A node's history is lost at a
+//! restart and limited to some megabytes, so an old position is soon "compacted", and Kubernetes
+//! then rebuilds a cache. So a watch is notified soon after its position has advanced, and once
+//! more when its stream ends.
 //!
-//! A watch *moves* when the feed learns that it has all its events up to a later revision, even if there
-//! were none. The feed has no timer: after each successful poll it asks whether a *round* is due, which
-//! visits all these watches.
+//! A watch *advances* when the feed learns that the watch has all its events up to a later
+//! revision, even if there were none. The feed has no timer: after each successful poll it checks
+//! whether a *round* is due, which visits all these watches.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,16 +18,16 @@ use raft_model::Time;
 use super::{Serial, WatchFeed};
 use crate::etcd::watch::outbox::{MessageContent, WatchMessage};
 
-/// The pause between two rounds grows by this much for each watch, so a feed sends at most 250
-/// notifications a second until the pause reaches [`MAX_ROUND_INTERVAL`].
+/// The interval between rounds grows by this much per watch, so a feed sends at most 250
+/// notifications per second until the interval reaches [`MAX_ROUND_INTERVAL`].
 const INTERVAL_PER_WATCH: Duration = Duration::from_millis(4);
 const MIN_ROUND_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_ROUND_INTERVAL: Duration = Duration::from_secs(60);
 
-/// A watch without a message for so long is notified even if it hasn't moved.
+/// A watch that has had no message for this long is notified even if it hasn't advanced.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The pause between two rounds while no watch moves. These rounds only send heartbeats.
+/// The interval between rounds while no watch advances. These rounds only send heartbeats.
 const IDLE_ROUND_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Decides when notifications are due.
@@ -34,9 +35,9 @@ const IDLE_ROUND_INTERVAL: Duration = Duration::from_secs(5);
 pub(super) struct ProgressNotifier {
     /// The last message of each watch that wants notifications.
     last_messages: BTreeMap<Serial, LastMessage>,
-    /// When the last round began.
+    /// When the last round started.
     last_round: Time,
-    /// Whether any watch may have moved since the last round.
+    /// Whether any watch may have advanced since the last round.
     has_advanced: bool,
 }
 
@@ -50,7 +51,7 @@ struct LastMessage {
 }
 
 impl ProgressNotifier {
-    /// Adds a watch that begins after this revision.
+    /// Adds a watch that starts after this revision.
     pub(super) fn add(&mut self, watch: Serial, revision: u64) {
         self.last_messages.insert(watch, LastMessage { revision, sent_at: None });
     }
@@ -59,7 +60,7 @@ impl ProgressNotifier {
         self.last_messages.remove(&watch);
     }
 
-    /// Notes that a watch was sent a message with this revision.
+    /// Records that a watch was sent a message with this revision.
     pub(super) fn record_message(&mut self, watch: Serial, revision: u64) {
         if let Some(last) = self.last_messages.get_mut(&watch) {
             *last = LastMessage { revision, sent_at: None };
@@ -77,7 +78,7 @@ impl ProgressNotifier {
         now.since(self.last_round) >= interval
     }
 
-    /// Begins a round. Returns each watch with the lowest revision that is worth a notification.
+    /// Starts a round. Returns each watch with the minimum revision that justifies a notification.
     fn start_round(&mut self, now: Time) -> Vec<(Serial, u64)> {
         self.last_round = now;
         self.has_advanced = false;
@@ -96,7 +97,8 @@ impl ProgressNotifier {
 }
 
 impl WatchFeed {
-    /// Notifies the watches that have moved or have long been quiet, unless the last round was too recent.
+    /// Notifies the watches that have advanced or need a heartbeat, unless the last round was too
+    /// recent.
     pub(super) fn notify_if_due(&mut self, now: Time) {
         if !self.notifier.is_round_due(now) {
             return;
@@ -108,8 +110,8 @@ impl WatchFeed {
         }
     }
 
-    /// Notifies the watches of a stream that have moved. That is at most one message for each, so even a
-    /// full outbox takes them.
+    /// Notifies the watches of an ending stream that have advanced. This adds at most one message
+    /// per watch, so it is done even if the outbox is full.
     pub(super) fn send_final_progress(&mut self, stream_serial: Serial) {
         let Some(stream) = self.streams.get(&stream_serial) else { return };
         let positions = stream.synced.iter().chain(&stream.unsynced);
@@ -121,14 +123,15 @@ impl WatchFeed {
         }
     }
 
-    /// Tells a watch up to which revision it has all events, if that is at least `min_revision`.
+    /// Sends a watch the revision up to which it has all events, if that is at least
+    /// `min_revision`.
     fn send_progress(&mut self, watch_serial: Serial, min_revision: u64) {
         let is_synced = self.is_synced(watch_serial);
         let Some(watch) = self.watches.get(&watch_serial) else { return };
         let Some(stream) = self.streams.get_mut(&watch.stream) else { return };
-        // A watch that is in step with the feed has got as far as the feed. Any other has its own position.
-        // That may lie in the future, so the feed's position caps it: a notification must name a revision
-        // that exists.
+        // A synced watch is at the feed's position. An unsynced watch has its own position, which
+        // may lie in the future, so the feed's position caps it: a notification must carry a
+        // revision that exists.
         let next_revision = if is_synced {
             self.next_revision
         } else {

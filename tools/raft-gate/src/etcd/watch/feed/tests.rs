@@ -1,4 +1,5 @@
-//! What the [model](super::model_tests) doesn't show: limits, costs, and the ends of streams.
+//! Watch feed tests for what the [randomized test](super::model_tests) doesn't cover: limits, costs
+//! and stream termination.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +16,7 @@ use crate::etcd::quota::Quota;
 use crate::etcd::watch::events::event_revision;
 use crate::etcd::watch::outbox::MAX_OUTBOX_BYTES;
 
-/// The revision of the cluster when a test begins.
+/// The cluster's revision at the start of a test.
 const INITIAL_REVISION: u64 = 10;
 
 /// A feed with one stream. The test plays the worker and the client.
@@ -57,7 +58,7 @@ impl Fixture {
         self.feed.finish_job(job, JobResult::Poll(Ok(changes)), self.now);
     }
 
-    /// Lets time pass, and answers the poll that follows the leader.
+    /// Advances the clock by `delay`, and completes the shared poll with `events`.
     fn finish_poll_after(&mut self, delay: Duration, events: &[Event]) {
         self.now = self.now + delay;
         let job = self.next_job();
@@ -121,7 +122,7 @@ fn assigned_ids_skip_explicit_ids_and_rejections_use_etcd_messages() {
             (NO_WATCH_ID, "etcdserver: too many requests"),
         ]
     );
-    // An unknown id gets no answer, and neither does a second cancellation.
+    // An unknown id gets no response, and neither does a second cancellation.
     for id in [7, 0, 0] {
         fixture.feed.cancel_watch(fixture.stream, id);
     }
@@ -197,7 +198,7 @@ fn unread_streams_share_one_budget_without_starving_others() {
     let job = fixture.next_job();
     fixture.finish_poll(job, &events);
     assert_eq!(fixture.read()[0].events, events);
-    // The budget had room for ten events. Those streams have a confirmation and an event.
+    // The budget fits ten events. The streams that were served have a confirmation and an event.
     let served_count =
         unread_streams.into_iter().filter(|stream| fixture.read_stream(*stream).len() == 2).count();
     assert_eq!(served_count, 10);
@@ -318,8 +319,9 @@ fn outage_ends_only_hasleader_streams_and_revoked_token_cancels_all_watches() {
 #[test]
 fn watch_does_not_use_poll_from_before_permission_grant() {
     let mut fixture = Fixture::new(2, &[watch_request("a")]);
-    // This poll is answered at revision 11, while the user may not read "ab". Before the answer arrives,
-    // a watch of "ab" from 11 on passes its check at revision 12. It must poll for 11 itself.
+    // This poll is executed at revision 11, while the user may not read "ab". Before the response
+    // arrives, a watch on "ab" from 11 on passes its check at revision 12. The watch must poll for
+    // 11 itself.
     let early_poll = fixture.next_job();
     let late_watch = WatchCreateRequest { start_revision: 11, ..watch_request("ab") };
     fixture.feed.create_watch(fixture.stream, &late_watch, 12, fixture.quota.try_acquire());

@@ -1,4 +1,5 @@
-//! Sentinel's channels. Their messages come only from changes of the roster.
+//! Sentinel's event channels. Events are published only when the roster, the leader's list of
+//! gates, changes.
 
 use raft_commands::redis::link::{Topic, TopicKind};
 use raft_commands::redis::{Reply, glob};
@@ -28,8 +29,8 @@ enum SentinelEvent<'a> {
 }
 
 impl SentinelSettings {
-    /// Whether the data port keeps this channel for Sentinel, so that no `PUBLISH` can send its subscribers to
-    /// another server with their passwords.
+    /// Whether the data port reserves this channel for Sentinel, so that no `PUBLISH` can redirect
+    /// its subscribers, with their passwords, to another server.
     pub(crate) fn is_reserved_topic(&self, topic: &Topic) -> bool {
         !self.is_disabled_on_data_port
             && topic.kind == TopicKind::Channel
@@ -38,7 +39,7 @@ impl SentinelSettings {
 }
 
 impl Gate {
-    /// Takes over the gates that are present, and tells the subscribers what has changed.
+    /// Replaces the roster, and notifies subscribers of the changes.
     pub(crate) fn update_roster(&mut self, gates: &[GateInfo]) {
         let Some(master) = gates.first() else { return };
         self.is_roster_stale = false;
@@ -69,7 +70,7 @@ impl Gate {
     }
 }
 
-/// Those of the `candidates` that aren't in the `list`.
+/// The `candidates` that aren't in `list`.
 fn missing_from<'a>(
     list: &[GateInfo],
     candidates: &'a [GateInfo],
@@ -78,7 +79,7 @@ fn missing_from<'a>(
 }
 
 impl SentinelEvent<'_> {
-    /// Its channel and its text, for the master of this name.
+    /// The event's channel and payload, for the master called `name`.
     fn to_message(&self, name: &str, master: &GateInfo, client: &Client) -> (&'static str, String) {
         let format_address = |endpoint: &GateEndpoint| {
             let Address { host, port } = client.resolve_gate_address(endpoint);

@@ -1,5 +1,8 @@
-//! Many clients ask for the master again only when their connection ends. So a gate that has lost the leader
-//! *dismisses* them, as Sentinel disconnects the clients of a master that it demotes.
+//! Makes Sentinel clients fail over to another gate.
+//!
+//! Many clients look up the master again only when their connection closes. So a gate that has lost
+//! the leader disconnects them, just as Sentinel disconnects the clients of a master that it
+//! demotes.
 
 use std::net::{IpAddr, SocketAddr};
 use std::num::NonZeroUsize;
@@ -7,11 +10,11 @@ use std::num::NonZeroUsize;
 use crate::redis::gate::Gate;
 use crate::redis::gate::clients::{Client, ClientId, ClientState};
 
-/// The most hosts in `Gate::sentinel_hosts`.
+/// The capacity of `Gate::sentinel_hosts`.
 pub(crate) const MAX_HOSTS: NonZeroUsize = NonZeroUsize::new(65_536).unwrap();
 
 impl Gate {
-    /// Ends the connections of Sentinel's clients if another gate may serve them better.
+    /// Disconnects the clients that use Sentinel if another gate may serve them better.
     pub(crate) fn fail_over_sentinel_clients(&mut self) {
         let Err(cause) = self.health.check_leader_contact() else { return };
         let clients = self.clients.iter().map(|(_, client)| client);
@@ -25,7 +28,8 @@ impl Gate {
         }
     }
 
-    /// Closes the Sentinel port until the next roster, since it might name a master that has failed.
+    /// Closes the Sentinel port until the next roster arrives, since the stale roster might name a
+    /// failed master.
     pub(crate) fn on_roster_lost(&mut self) {
         self.is_roster_stale = true;
         for id in self.clients_on_sentinel_port() {
@@ -44,18 +48,19 @@ impl Gate {
         }
     }
 
-    /// If this gate has a Sentinel port, any host may have been sent here by another gate.
+    /// Whether the client may have found this gate through Sentinel. If this gate has a Sentinel
+    /// port, another gate may have directed any host here.
     pub(crate) fn uses_sentinel(&self, client: &Client) -> bool {
         let has_port = self.settings.sentinel.local_gate().is_some();
         client.host().is_some_and(|host| has_port || self.sentinel_hosts.contains(&host))
     }
 
-    /// Ends a connection once the commands that were read are answered.
+    /// Closes a connection once the commands that were already read have their replies.
     fn force_reconnect(&mut self, id: ClientId) {
         let client = &mut self.clients[id.slot];
         client.is_closing = true;
         client.must_reconnect = true;
-        // redis-rb tries the next sentinel after a lost connection, but not after an error of `AUTH`.
+        // redis-rb tries the next sentinel after a lost connection, but not after an `AUTH` error.
         client.is_killed |= matches!(client.state, ClientState::LoggingIn(_));
         self.on_hangup(id.slot);
         self.wake(id);

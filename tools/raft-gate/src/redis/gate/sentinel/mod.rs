@@ -1,10 +1,11 @@
-//! The gate as a Redis Sentinel.
+//! Redis Sentinel emulation.
 //!
-//! All gates can write, so a disagreement about the master harms no data. But some clients move whenever any
-//! sentinel names another one. So on the Sentinel port, all gates name the first in the leader's *roster*. The
-//! data port can answer `SENTINEL` too, and there a gate names itself.
+//! All gates can write, so disagreement about the master can't harm data. But some clients
+//! reconnect whenever any sentinel reports a different master. So on the Sentinel port, all gates
+//! report the first gate in the *roster*, the leader's list of gates. The data port can serve
+//! `SENTINEL` too, and there a gate reports itself.
 //!
-//! A client's *place* is its index in `Gate::clients`.
+//! A client's *slot* is its index in `Gate::clients`.
 
 mod events;
 mod failover;
@@ -22,14 +23,15 @@ use super::clients::Client;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SentinelSettings {
-    /// The masters that `SENTINEL MASTERS` lists, and that events name.
+    /// The master names that appear in `SENTINEL MASTERS` and in events.
     pub(crate) master_names: Vec<String>,
-    /// The address of the data port, unless it is the one at which a client has reached the gate.
+    /// The advertised address of the data port. If `None`, the address that the client connected to
+    /// is used.
     pub(crate) address: Option<Address>,
     pub(crate) is_disabled_on_data_port: bool,
     /// The password of the Sentinel port.
     pub(crate) password: Option<TokenHash>,
-    /// What the gate tells the others, if it has a Sentinel port.
+    /// What this gate announces to the other gates, if it has a Sentinel port.
     pub(crate) announcement: Option<GateAnnouncement>,
 }
 
@@ -43,14 +45,15 @@ impl SentinelSettings {
     }
 }
 
-/// A gate's id, as long as that of a Sentinel.
+/// A gate's id, padded to the length of a Sentinel run id.
 fn run_id(gate: &GateInfo) -> String {
     format!("{:040x}", gate.id)
 }
 
 impl Client {
-    /// Where it has reached the gate, which may listen at a wildcard address. With TLS this is the name that
-    /// the client has asked for, since the certificate may have no IP address.
+    /// The address at which the client reached the gate, which may be listening on a wildcard
+    /// address. With TLS, the host is the server name that the client requested, since the
+    /// certificate may contain no IP address.
     fn dialed_address(&self) -> Option<Address> {
         let local: SocketAddr = self.local_address.parse().ok()?;
         let host =
@@ -58,7 +61,8 @@ impl Client {
         Some(Address { host, port: local.port() })
     }
 
-    /// Where it reaches a listed gate. One without a known host is assumed to be on this gate's.
+    /// The address at which the client can reach a gate in the roster. A gate without a known host
+    /// is assumed to run on this gate's host.
     fn resolve_gate_address(&self, endpoint: &GateEndpoint) -> Address {
         let dialed = self.dialed_address().filter(|_| endpoint.host.is_empty());
         let host = dialed.map_or_else(|| endpoint.host.clone(), |dialed| dialed.host);

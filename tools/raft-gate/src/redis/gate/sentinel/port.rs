@@ -11,7 +11,7 @@ use crate::redis::gate::Gate;
 use crate::redis::gate::clients::{Client, ClientId};
 use crate::redis::gate::info::render_sections;
 
-/// All that the port offers. None of it reaches the data, or other connections.
+/// The commands available on the Sentinel port. None of them can access data or other connections.
 const ALLOWED_COMMANDS: [&str; 17] = [
     "auth",
     "client|getname",
@@ -32,11 +32,11 @@ const ALLOWED_COMMANDS: [&str; 17] = [
     "unsubscribe",
 ];
 
-/// The most memory for the subscriptions of a connection, which is enough for all of Sentinel's channels. No
-/// leader bounds them, and each event is matched against all patterns.
+/// The memory limit for a connection's subscriptions, which is enough for all Sentinel channels.
+/// The leader doesn't limit these subscriptions, and each event is matched against all patterns.
 const MAX_SUBSCRIPTION_BYTES: usize = 16 << 10;
 
-/// The most memory for all buffers of a connection. Its requests and replies are short.
+/// The memory limit for all buffers of a connection. Sentinel requests and replies are short.
 const MAX_CONNECTION_BYTES: usize = 256 << 10;
 
 impl Gate {
@@ -68,7 +68,7 @@ impl Gate {
         clients.filter(|client| client.is_on_sentinel_port).map(|client| client.id).collect()
     }
 
-    /// Whether the client's port has the command of this `name`. `args` are the whole request.
+    /// Whether the command `name` is available on the client's port. `args` is the whole request.
     pub(crate) fn is_command_available(&self, slot: usize, name: &str, args: &[Bytes]) -> bool {
         if !self.clients[slot].is_on_sentinel_port {
             return !(self.settings.sentinel.is_disabled_on_data_port && name == "sentinel");
@@ -77,7 +77,7 @@ impl Gate {
         ALLOWED_COMMANDS.iter().any(|allowed| *allowed == name || Some(*allowed) == full_name)
     }
 
-    /// Whether the client's port serves only those that have logged in.
+    /// Whether the client's port serves only logged-in clients.
     pub(crate) fn requires_login(&self, slot: usize) -> bool {
         if self.clients[slot].is_on_sentinel_port {
             self.settings.sentinel.password.is_some()
@@ -124,12 +124,13 @@ impl Gate {
 }
 
 impl Client {
-    /// Whether it takes memory that the clients of the data port need.
+    /// Whether this is a Sentinel connection that uses memory which the clients of the data port
+    /// need.
     pub(crate) const fn exceeds_sentinel_memory_limit(&self) -> bool {
         self.is_on_sentinel_port && self.memory_bytes > MAX_CONNECTION_BYTES
     }
 
-    /// Checks that its port allows further subscriptions that take this much memory.
+    /// Checks that the client's port allows additional subscriptions that use `bytes` of memory.
     pub(crate) fn check_subscription_limit(&self, bytes: usize) -> Result<(), ArgError> {
         if self.is_on_sentinel_port
             && self.subscriber.memory_bytes() + bytes > MAX_SUBSCRIPTION_BYTES

@@ -1,4 +1,5 @@
-//! The subcommands of `SENTINEL`. Their maps have only strings, and Predis finds the fields by position.
+//! The subcommands of `SENTINEL`. The maps in their replies contain only strings, and the field
+//! order matters because Predis finds fields by position.
 
 use bytes::Bytes;
 use raft_commands::redis::{ArgError, Args, Reply};
@@ -46,14 +47,15 @@ impl Gate {
         })
     }
 
-    /// Answers a question for the master, and remembers that the client's host has asked.
+    /// Returns the master's address, and records that the client's host uses Sentinel.
     fn look_up_master(&mut self, slot: usize) -> Result<Option<Address>, ArgError> {
         self.record_sentinel_host(slot);
         let client = &self.clients[slot];
         let address = self
             .master_address(client)
             .ok_or(ArgError::Other("SENTINEL needs a TCP connection"))?;
-        // The Sentinel port never says "none", which Predis takes as final. It soon disconnects instead.
+        // The Sentinel port never reports "no master", which Predis treats as final. It disconnects
+        // the client shortly instead.
         let has_master = client.is_on_sentinel_port || self.health.check_leader_contact().is_ok();
         Ok(has_master.then_some(address))
     }
@@ -72,7 +74,8 @@ impl Gate {
     }
 
     fn describe_master(&self, name: Bytes, address: &Address) -> Reply {
-        // Clients may demand that enough sentinels watch a master. The voters do that even for the last gate.
+        // Clients may require a minimum number of sentinels to monitor a master. The voters fill
+        // that role, even if only one gate remains.
         let quorum = self.quorum_size.unwrap_or(1);
         let other_voters = 2 * (quorum - 1);
         let other_sentinels = self.other_gates().count().max(other_voters);
@@ -89,7 +92,7 @@ impl Gate {
         ])
     }
 
-    /// A fail-over needs a majority of the nodes, not of the gates.
+    /// A failover needs a majority of the nodes, not of the gates.
     fn check_quorum(&self) -> Reply {
         if self.health.check_leader_contact().is_err() {
             return Reply::Error("NOQUORUM 0 usable Sentinels. The gate reaches no leader".into());

@@ -1,4 +1,5 @@
-//! What an operator looks at and sets, and `WAIT`.
+//! Tests of the monitoring and administration commands (`INFO`, `SLOWLOG`, `CONFIG`), `WAIT` and
+//! `CLIENT REPLY`.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

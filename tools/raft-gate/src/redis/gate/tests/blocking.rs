@@ -1,4 +1,5 @@
-//! Clients that wait or subscribe. The tests play the leader's side of the link.
+//! Tests of blocking commands and subscriptions. The tests play the leader's side of the link, the
+//! connection over which the gate registers blocked clients and subscribers.
 //!
 //! Expected replies are RESP with spaces for line ends: `*2 $1 k $1 a` is the array `["k", "a"]`, `:1` an
 //! integer, `*-1` and `_` are nil, and `>3` begins a push of three elements.
@@ -13,7 +14,7 @@ use super::*;
 const USER: UserId = UserId::GATE;
 
 impl Harness {
-    /// Answers the gate's updates, and returns their changes.
+    /// Acknowledges the gate's link updates, and returns the changes in them.
     fn ack_updates(&mut self) -> Vec<InterestChange> {
         let mut all_changes = Vec::new();
         while let Some((LinkUpdate::Restore(changes) | LinkUpdate::Change(changes), _)) =
@@ -36,13 +37,14 @@ impl Harness {
         self.ack_updates().into_iter().filter_map(ticket).collect()
     }
 
-    /// Delivers notices of the leader, which complete the messages up to entry 7, and fires the due timers.
+    /// Delivers notifications from the leader, covering the log up to index 7, and fires the
+    /// expired timers.
     fn notify(&mut self, notifications: impl IntoIterator<Item = LinkNotification>) {
         self.gate.handle_notifications(USER, Index(7), notifications.into_iter().collect());
         self.advance_time(Duration::ZERO);
     }
 
-    /// A store with one idle client, and `N` clients that have sent `command` and are blocked.
+    /// A harness with one idle client, and `N` clients that have sent `command` and are blocked.
     fn with_waiters<const N: usize>(command: &str) -> (Harness, ClientId, [ClientId; N]) {
         let (mut harness, other) = Harness::with_client();
         let waiters = [(); N].map(|()| harness.connect());

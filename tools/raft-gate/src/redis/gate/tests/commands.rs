@@ -22,7 +22,7 @@ fn key_is_absent_exactly_at_expiry() {
     );
 }
 
-/// Redis has this command since version 8.4, which the tests don't install.
+/// `DELEX` was added in Redis 8.4, which the tests don't install.
 #[test]
 fn delex_requires_valid_condition() {
     let (mut harness, client) = Harness::with_client();
@@ -216,7 +216,7 @@ fn config_get_reports_constant_parameters() {
 fn info_has_fields_that_clients_check_on_connect() {
     let (mut harness, client) = Harness::with_client();
     let info = harness.call(client, &["INFO"]);
-    // ioredis waits until nothing is being loaded; the tests of redis-py need the others.
+    // ioredis waits for `loading:0`; the redis-py tests need the other lines.
     for line in
         ["redis_version:7.2.4", "arch_bits:64", "loading:0", "role:master", "cluster_enabled:0"]
     {
@@ -274,7 +274,7 @@ fn fencing_token_is_log_index_of_lock_write() {
 #[test]
 fn once_rejects_seq_reused_for_different_command() {
     let (mut harness, client) = Harness::with_client();
-    // Commands, their replies, and others that come with the same number.
+    // Each case has a command, its reply, and different commands that reuse its sequence number.
     let cases = [
         ("SET k v", "+OK", ["INCR k", "DEL k", "MSET k v l w"]),
         ("SET k v NX", "$-1", ["SET k v", "INCR k", "DEL k"]),

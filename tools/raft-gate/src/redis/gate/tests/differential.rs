@@ -1,4 +1,5 @@
-//! The same commands to the gate and to a real Redis: the same replies.
+//! Differential tests: the gate and a real Redis server must give the same replies to the same
+//! commands.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -13,8 +14,8 @@ pub(super) struct RedisServer {
     stream: TcpStream,
 }
 
-/// A connection alone proves nothing: a child that another test is starting may still hold the listener that has
-/// chosen the port.
+/// A successful connect alone proves nothing: a child process that another test is spawning may
+/// still hold the listener that was used to pick the port.
 fn connect_and_ping(port: u16) -> std::io::Result<TcpStream> {
     let mut stream = TcpStream::connect(("127.0.0.1", port))?;
     stream.set_read_timeout(Some(Duration::from_secs(10)))?;
@@ -65,17 +66,18 @@ impl RedisServer {
         String::from_utf8_lossy(&reply).into_owned()
     }
 
-    /// A new gate, whose client uses this version of the protocol, as the connection to Redis does from now on.
+    /// Creates a harness, and switches both its client and the Redis connection to this protocol
+    /// version.
     pub(super) fn new_harness(&mut self, version: &str) -> (Harness, ClientId) {
         let (mut harness, client) = Harness::with_client();
-        // What the server says of itself differs.
+        // The server details in the two replies differ, so only the reply type is checked.
         for hello in [self.call(&["HELLO", version]), harness.call(client, &["HELLO", version])] {
             assert_eq!(hello.starts_with('%'), version == "3", "{hello}");
         }
         (harness, client)
     }
 
-    /// Sends a command to both, and compares the replies.
+    /// Sends a command to both the gate and Redis, and asserts that the replies are equal.
     pub(super) fn assert_same_reply(
         &mut self,
         harness: &mut Harness,
@@ -87,7 +89,7 @@ impl RedisServer {
     }
 }
 
-/// How long the first reply is; `None` if it isn't complete.
+/// The length of the first reply; `None` if it is incomplete.
 fn reply_len(bytes: &[u8]) -> Option<usize> {
     let header_len = bytes.iter().position(|byte| *byte == b'\n')? + 1;
     let header_value =
@@ -107,13 +109,13 @@ fn reply_len(bytes: &[u8]) -> Option<usize> {
 
 impl Drop for RedisServer {
     fn drop(&mut self) {
-        // It may have ended already.
+        // The process may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// Numbers from a seed.
+/// A seeded linear congruential generator.
 pub(super) struct TestRng(pub(super) u64);
 
 impl TestRng {
@@ -132,8 +134,8 @@ const KEYS: &[&str] = &["a", "b", "c", "d"];
 const VALUES: &[&str] = &["", "0", "7", "-3", "007", "9223372036854775807", "some text", "x"];
 const NUMBERS: &[&str] = &["0", "1", "-1", "5", "-9223372036854775808", "x", "3000"];
 
-/// A command, mostly a valid one. Times are far from those that could pass during the test, and
-/// `seconds` is another one for each command: two equal ones would differ by what has passed.
+/// A random command, usually a valid one. TTLs are far longer than the test could take. `seconds`
+/// must differ for each command, because two equal TTLs would differ by the elapsed time.
 fn random_command<'a>(rng: &mut TestRng, seconds: &'a str) -> Vec<&'a str> {
     let (key, other_key, value) = (rng.choose(KEYS), rng.choose(KEYS), rng.choose(VALUES));
     let number = rng.choose(NUMBERS);
@@ -227,7 +229,8 @@ fn random_commands_match_redis() {
     }
 }
 
-/// What clients send beside their commands for keys, in this order. Words are separated by spaces.
+/// Commands that clients send besides ordinary key commands, run in this order. Arguments are
+/// separated by spaces.
 const CONNECTION_COMMANDS: &[&str] = &[
     "PING hello",
     "PING a b",
@@ -242,7 +245,7 @@ const CONNECTION_COMMANDS: &[&str] = &[
     "CLIENT ID x",
     "CLIENT NO-EVICT ON",
     "CLIENT NO-EVICT FOO",
-    // go-redis and redis-py ask for it, and accept this answer.
+    // go-redis and redis-py send this command, and accept the reply.
     "CLIENT MAINT_NOTIFICATIONS ON",
     "HELLO 4",
     "HELLO x",
@@ -303,7 +306,7 @@ const CONNECTION_COMMANDS: &[&str] = &[
     "PSETEX k 9223372036854775807 v",
     "PEXPIRE k 9223372036854775807",
     "EXPIRE k 9223372036854775",
-    // Mistakes that leave a transaction as it is, and others that don't.
+    // Errors that leave a transaction intact, and errors that abort it.
     "MULTI",
     "MULTI",
     "WATCH k",

@@ -1,4 +1,4 @@
-//! What one client can make the gate hold or do before the others have their turn.
+//! Tests of the limits on the memory and time that one client can take from other clients.
 
 use super::differential::RedisServer;
 use super::*;
@@ -10,14 +10,13 @@ const VALUE_LEN: usize = 1 << 20;
 /// The length of the reply to `GET` of such a value.
 const VALUE_REPLY_LEN: usize = "$1048576\r\n".len() + VALUE_LEN + "\r\n".len();
 
-/// A store with the longest possible value at `k`.
+/// A harness with a maximum-size value at key `k`.
 fn harness_with_large_value() -> (Harness, ClientId) {
     let (mut harness, client) = Harness::with_client();
     assert_eq!(harness.call(client, &["SET", "k", &"v".repeat(VALUE_LEN)]), "+OK\r\n");
     (harness, client)
 }
 
-/// The same command many times.
 fn repeat_request(args: &[&str], count: usize) -> Vec<u8> {
     encode_request(args).repeat(count)
 }
@@ -38,7 +37,7 @@ fn replies_stay_ordered_when_batch_executes_in_parts() {
 
 #[test]
 fn unread_output_is_capped_at_32_mib() {
-    // What follows a script goes in the same entry.
+    // The commands after a script go into the same log entry.
     for first in [encode_request(&["PING"]), encode_request(&["EVAL", "return 1", "0"])] {
         let (mut harness, client) = harness_with_large_value();
         harness.feed(client, &[first, repeat_request(&["GET", "k"], 100)].concat());
@@ -84,7 +83,7 @@ fn largest_client_is_evicted_when_over_budget() {
     assert_eq!(evictions, [None, None, None, Some(clients[1].slot)]);
     harness.gate.disconnect(clients[1].slot);
     assert_eq!(harness.gate.update_memory_usage(clients[0].slot), None);
-    // A long answer makes room before it is copied.
+    // A large response triggers an eviction before it is copied.
     assert_eq!(harness.gate.client_to_evict(40_000), Some(clients[3].slot));
     harness.gate.settings.max_client_memory = 200_000;
     assert_eq!(harness.gate.client_to_evict(1 << 30), None, "no client is to blame for that");
@@ -204,7 +203,7 @@ fn protocol_errors_close_connection_and_match_redis() {
         &format!("*1\r\n${long_number}"),
     ] {
         let (mut harness, client) = Harness::with_client();
-        // What was sent before is answered first.
+        // The earlier request gets its reply first.
         let bytes = [b"PING\r\n", malformed.as_bytes()].concat();
         let reply = harness.send(client, &bytes);
         assert!(harness.gate.clients[client.slot].is_closing);

@@ -1,4 +1,4 @@
-//! The gate with a store in memory in place of a cluster.
+//! The test harness: a gate that is backed by an in-memory store instead of a cluster.
 
 mod admin;
 mod blocking;
@@ -28,8 +28,8 @@ use raft_wire::{RejectionCode, ReplyBody};
 
 use super::{Batch, BatchKind, ClientId, ClockReading, Gate, GateSettings, UserId, WorkItem};
 
-/// Stands in for Lua where thousands of scripts run. A script is commands with `&` between them and commas
-/// between their words, and returns their replies.
+/// Replaces Lua in tests that run thousands of scripts. A script is a list of commands separated by
+/// `&`, each with comma-separated arguments. It returns the commands' replies.
 struct FakeScriptEngine;
 
 impl ScriptEngine for FakeScriptEngine {
@@ -45,13 +45,13 @@ impl ScriptEngine for FakeScriptEngine {
     }
 }
 
-/// The gate, and the store that answers it at once.
+/// A gate, and an in-memory node that executes its requests synchronously.
 struct Harness {
     gate: Gate,
     node: LocalExecutor,
-    /// How many calls of a batch are executed at most.
+    /// The maximum number of calls that the node executes per batch.
     max_calls: usize,
-    /// The answers to the numbers that clients have chosen.
+    /// The cached `RAFT.ONCE` responses, by session name and sequence number.
     once_responses: BTreeMap<(Bytes, u64), ReplyBody>,
     now: ClockReading,
 }
@@ -87,38 +87,39 @@ impl Harness {
         self.gate.connect("test".to_owned())
     }
 
-    /// Lets time pass, also in the log.
+    /// Advances the clocks, including log time, without firing the gate's timers.
     fn advance_clock(&mut self, duration: Duration) {
         self.node.advance_time(duration);
         self.now.time = self.now.time + duration;
         self.now.unix_millis += duration.as_millis() as i64;
     }
 
-    /// Lets time pass, and then lets the gate handle its timeouts and timers.
+    /// Advances the clocks, and then fires the gate's timeouts and timers.
     fn advance_time(&mut self, duration: Duration) {
         self.advance_clock(duration);
         self.gate.handle_timeouts(self.now);
     }
 
-    /// Sends bytes as a client does, and returns the replies after all is done.
+    /// Sends bytes from a client, runs all resulting work, and returns the client's replies.
     fn send(&mut self, client: ClientId, bytes: &[u8]) -> String {
         self.feed(client, bytes);
         self.run_and_read(client)
     }
 
-    /// Answers all questions, and returns the replies that a client has got.
+    /// Runs all pending work, and returns the client's replies.
     fn run_and_read(&mut self, client: ClientId) -> String {
         while self.step() {}
         self.read_replies(client)
     }
 
-    /// The replies that a client has got so far.
+    /// Takes the replies that a client has received so far.
     fn read_replies(&mut self, client: ClientId) -> String {
         self.gate.clients[client.slot].on_caught_up();
         self.take_output(client)
     }
 
-    /// Like `read`, but the gate doesn't learn that the replies were written, so the pipeline goes on.
+    /// Like `read_replies`, but the gate isn't notified that the replies were written, so the
+    /// pipeline continues.
     fn take_output(&mut self, client: ClientId) -> String {
         String::from_utf8_lossy(&self.gate.clients[client.slot].output.split()).into_owned()
     }
@@ -128,7 +129,7 @@ impl Harness {
         self.send(client, &encode_request(args))
     }
 
-    /// Delivers bytes from a client and begins its requests. The store answers nothing yet.
+    /// Delivers bytes from a client and starts its requests. The node executes nothing yet.
     fn feed(&mut self, client: ClientId, mut bytes: &[u8]) {
         while !bytes.is_empty() {
             self.gate.receive(client.slot, &mut bytes, &mut [0; 1 << 12], self.now).unwrap();
@@ -137,19 +138,19 @@ impl Harness {
         }
     }
 
-    /// Gives a client one turn with these bytes.
+    /// Buffers these bytes, and serves the client for a single iteration.
     fn serve_once(&mut self, client: ClientId, mut bytes: &[u8]) {
         self.gate.clients[client.slot].input.fill(&mut bytes, &mut [0; 1 << 16]).unwrap();
         self.gate.serve(client.slot, self.now);
     }
 
-    /// Answers this question now.
+    /// Executes `work`, and delivers the response to the gate.
     fn complete(&mut self, work: WorkItem) {
         let response = self.execute(&work);
         self.gate.handle_response(work, Ok(response), self.now);
     }
 
-    /// Answers one question of the gate. Returns whether there was one.
+    /// Executes one work item. Returns whether there was one.
     fn step(&mut self) -> bool {
         self.serve_woken();
         let Some(work) = self.next_work() else { return false };
@@ -159,7 +160,7 @@ impl Harness {
         true
     }
 
-    /// The next question of any user.
+    /// Takes the next work item of any user.
     fn next_work(&mut self) -> Option<WorkItem> {
         let users =
             [vec![UserId::GATE], self.gate.users.with_unsent_batches(UserId::GATE)].concat();
@@ -169,7 +170,7 @@ impl Harness {
         })
     }
 
-    /// Gives a turn to each client that the gate has woken.
+    /// Serves each client that the gate has woken.
     fn serve_woken(&mut self) {
         while let Some(client) = self.gate.woken.pop() {
             if self.gate.client_mut(client).is_some() {
@@ -178,7 +179,7 @@ impl Harness {
         }
     }
 
-    /// Carries out a piece of work in the store, and returns what a node would answer.
+    /// Executes a work item on the node, and returns the response.
     fn execute(&mut self, work: &WorkItem) -> ReplyBody {
         let permissions = self.node.machine.permissions();
         let user = self.gate.users.get_mut(work.user()).filter(|_| permissions.is_enabled());
@@ -237,7 +238,7 @@ impl Harness {
         ReplyBody::Done { at, answer: response }
     }
 
-    /// Answers all questions, and returns their kinds.
+    /// Runs all pending batches, and returns their kinds.
     fn run_batches(&mut self) -> Vec<BatchKind> {
         let mut kinds = Vec::new();
         while let Some(WorkItem::Batch(batch)) = self.next_work() {
@@ -249,7 +250,8 @@ impl Harness {
     }
 }
 
-/// Sends each of these requests, and compares the replies, in which spaces stand for the ends of lines.
+/// Sends the requests of each case, and asserts the replies. In the expected text, spaces stand for
+/// line endings.
 #[track_caller]
 fn check_replies(harness: &mut Harness, client: ClientId, cases: &[(&str, &str)]) {
     for (command, expected) in cases {
@@ -259,7 +261,7 @@ fn check_replies(harness: &mut Harness, client: ClientId, cases: &[(&str, &str)]
     }
 }
 
-/// A request as clients encode it.
+/// Encodes a request as a RESP array.
 fn encode_request(args: &[&str]) -> Vec<u8> {
     let mut bytes = format!("*{}\r\n", args.len()).into_bytes();
     for arg in args {
@@ -268,14 +270,13 @@ fn encode_request(args: &[&str]) -> Vec<u8> {
     bytes
 }
 
-/// Requests whose words have no spaces, with semicolons between them.
+/// Encodes semicolon-separated requests with space-separated arguments.
 fn encode_pipeline(text: &str) -> Vec<u8> {
     text.split("; ")
         .flat_map(|command| encode_request(&command.split(' ').collect::<Vec<_>>()))
         .collect()
 }
 
-/// The first words of a command, and many more.
 fn concat_args<'a>(prefix: &[&'a str], rest: &'a [String]) -> Vec<&'a str> {
     prefix.iter().copied().chain(rest.iter().map(String::as_str)).collect()
 }
@@ -297,7 +298,7 @@ fn memory_full_error() -> ClientError {
     rejected_error(RejectionReason::Node { code: RejectionCode::DiskFull, text })
 }
 
-/// The answer of the cluster was lost.
+/// The cluster's response was lost.
 fn unknown_outcome_error() -> ClientError {
     let reason = UnknownOutcomeReason::TimedOut(Duration::from_secs(3));
     ClientError::Unknown(Box::new(UnknownOutcomeError { doubt: reason, tried: Vec::new() }))

@@ -1,7 +1,9 @@
-//! Several clients send random requests for the same keys at once. Meanwhile the cluster refuses some changes,
-//! answers get lost, time passes, and other clients disconnect. Whatever happens, there must be an order in which
-//! a store that carries out one request after the other gives each client the replies that it got, and leaves the
-//! same keys: the test looks for one.
+//! A randomized test that the gate's replies are serializable.
+//!
+//! Several clients concurrently send random requests for the same keys. Meanwhile the cluster
+//! rejects some writes, responses get lost, time passes, and other clients disconnect. The test
+//! then searches for a serial order of the requests in which a reference model gives each client
+//! the replies that it received, and ends up with the same keys.
 
 mod search;
 
@@ -12,13 +14,13 @@ use self::search::{ModelClient, OrderSearch, ReferenceModel};
 use super::differential::TestRng;
 use super::*;
 
-/// The keys that all clients use. A user with few rights may only use those that begin with `bot`.
+/// The keys that all clients use. The restricted user may only use those that start with `bot`.
 const KEYS: &[&str] = &["bot/1", "bot/2", "cat"];
 
-/// How many clients get replies that are checked.
+/// The number of clients whose replies are checked.
 const CHECKED_CLIENTS: usize = 3;
 
-/// The beginnings of replies that say that nothing was done.
+/// The prefixes of replies that mean that the command had no effect.
 const REJECTION_PREFIXES: &[&str] = &["-OOM ", "-LOADING ", "-NOTREADY "];
 
 const OK: &str = "+OK\r\n";
@@ -29,7 +31,7 @@ type Argv = Vec<String>;
 #[derive(Clone, Copy)]
 struct TestConfig {
     has_two_gates: bool,
-    /// Whether the clients have logged in as bot, who may use few keys.
+    /// Whether the clients log in as `bot`, who may access only some keys.
     is_restricted: bool,
 }
 
@@ -53,7 +55,7 @@ fn two_gates_are_serializable_for_restricted_user() {
     check_serializable(TestConfig { has_two_gates: true, is_restricted: true }, 1300..1600);
 }
 
-/// Checks the replies to the requests that each of these seeds gives.
+/// Runs and checks one random workload per seed.
 fn check_serializable(config: TestConfig, seeds: Range<u64>) {
     for seed in seeds {
         let mut rng = TestRng(seed);
@@ -95,7 +97,7 @@ struct Transcript {
     replies: String,
 }
 
-/// What one seed leads to. It is printed if the test fails.
+/// The transcripts of one seed, which are printed if the test fails.
 struct TestCase {
     seed: u64,
     transcripts: Vec<Transcript>,
@@ -118,12 +120,12 @@ impl Drop for TestCase {
     }
 }
 
-/// A request whose words have no spaces.
 fn split_args(text: &str) -> Argv {
     text.split(' ').map(str::to_owned).collect()
 }
 
-/// A random command. It writes the given value, which no other request writes, or a common one.
+/// A random command. A write uses either `unique_value`, which no other request writes, or a common
+/// value.
 fn random_command(rng: &mut TestRng, unique_value: &str) -> Argv {
     let (key, other_key) = (rng.choose(KEYS), rng.choose(KEYS));
     let value = if rng.below(3) == 0 { unique_value } else { rng.choose(&["1", "7"]) };
@@ -186,7 +188,8 @@ fn random_requests(rng: &mut TestRng, client: usize) -> Vec<Argv> {
     pipeline
 }
 
-/// A transaction of up to two random commands. Some are given up or have a mistake.
+/// A transaction of up to two random commands. Some transactions are discarded or contain an
+/// invalid command.
 fn random_transaction(rng: &mut TestRng, unique_value: &str) -> Vec<Argv> {
     let mut pipeline = vec![split_args("MULTI")];
     for _ in 0..rng.below(3) {
@@ -209,23 +212,23 @@ struct Connection {
     unsent: Vec<u8>,
 }
 
-/// Clients, gates and a cluster, and what is under way between them.
+/// Clients, gates and a cluster, and the messages in flight between them.
 struct Network {
     is_restricted: bool,
     rng: TestRng,
-    /// The cluster, with the gate that acts now.
+    /// The cluster, with the active gate.
     harness: Harness,
-    /// The number of that gate: 0 or 1.
+    /// The index of the active gate: 0 or 1.
     active_gate: usize,
     /// The other gate, if there are two.
     other_gate: Option<Gate>,
     /// The clients whose replies are checked, and after them those that disconnect at some time.
     connections: Vec<Connection>,
-    /// What the gates have asked the cluster.
+    /// The requests that the gates have sent to the cluster, each with its gate's index.
     pending_work: Vec<(usize, WorkItem)>,
-    /// What the cluster has answered, and the gates haven't received yet.
+    /// The responses that the gates haven't received yet.
     pending_responses: Vec<(usize, WorkItem, Result<ReplyBody, ClientError>)>,
-    /// Whether the cluster refuses some questions, and some answers get lost.
+    /// Whether the cluster rejects some requests, and some responses get lost.
     has_faults: bool,
     /// When the first request could be sent.
     started_at: Time,
@@ -260,7 +263,7 @@ impl Network {
         network
     }
 
-    /// Adds a client that will send this.
+    /// Adds a client that will send the bytes in `unsent`.
     fn connect(&mut self, unsent: Vec<u8>) -> ClientId {
         let gate = self.connections.len() % self.gate_count();
         self.activate_gate(gate);
@@ -270,7 +273,7 @@ impl Network {
         id
     }
 
-    /// Lets this gate act next.
+    /// Swaps the given gate into the harness.
     fn activate_gate(&mut self, gate: usize) {
         if gate != self.active_gate {
             let other = self.other_gate.as_mut().expect("there are two gates");
@@ -283,7 +286,7 @@ impl Network {
         1 + usize::from(self.other_gate.is_some())
     }
 
-    /// Lets everything happen in a random order, until nothing is left to do.
+    /// Runs events in random order, until nothing is left to do.
     fn run(&mut self) {
         for _ in 0..200_000 {
             let gate = self.rng.below(self.gate_count());
@@ -323,7 +326,7 @@ impl Network {
         panic!("the requests are never done");
     }
 
-    /// Lets some client send a part of what it has.
+    /// Makes a random client send a random prefix of its remaining bytes.
     fn send_random_chunk(&mut self) {
         let index = self.rng.below(self.connections.len());
         let Connection { gate, id, ref mut unsent } = self.connections[index];
@@ -335,11 +338,11 @@ impl Network {
         }
     }
 
-    /// Lets the cluster answer some question, or fail to.
+    /// Makes the cluster execute a random pending request, or injects a fault.
     fn execute_random_work(&mut self) {
         let Some((gate, work)) = take_random(&mut self.rng, &mut self.pending_work) else { return };
         self.activate_gate(gate);
-        // No two changes have the same time, so watches notice each new lifetime of a key.
+        // No two writes have the same timestamp, so `WATCH` detects every TTL update.
         self.harness.advance_clock(Duration::from_millis(1));
         self.harness.max_calls = 1 + self.rng.below(4);
         let fault = if self.has_faults { self.rng.below(20) } else { 20 };
@@ -355,7 +358,7 @@ impl Network {
         self.pending_responses.push((gate, work, response));
     }
 
-    /// Now and then, one of the clients disconnects whose replies aren't checked.
+    /// Occasionally disconnects one of the unchecked clients.
     fn maybe_disconnect(&mut self) {
         let unchecked_clients = self.connections.len() - CHECKED_CLIENTS;
         if unchecked_clients > 0 && self.rng.below(4) == 0 {
@@ -366,14 +369,14 @@ impl Network {
         }
     }
 
-    /// Now and then, lets so much time pass that some requests may time out.
+    /// Occasionally advances time far enough that some requests may time out.
     fn maybe_advance_time(&mut self) {
         if self.rng.below(12) == 0 {
             self.harness.advance_time(Duration::from_millis(self.rng.below(400) as u64));
         }
     }
 
-    /// Asks the cluster something that a gate still wants to know. Returns whether there was anything.
+    /// Sends one work item that a gate still has queued. Returns whether there was one.
     fn poll_remaining_work(&mut self) -> bool {
         (0..self.gate_count()).any(|gate| {
             self.activate_gate(gate);
@@ -385,13 +388,13 @@ impl Network {
         })
     }
 
-    /// Whether the clients may have been told that something wasn't done, or that this is unknown.
+    /// Whether clients may legitimately have received a rejection or an unknown outcome.
     fn may_have_failures(&self) -> bool {
         self.has_faults
             || self.harness.now.time.since(self.started_at) >= self.harness.gate.timeout()
     }
 
-    /// What a client was sent. Nothing more may be under way for it.
+    /// Takes the replies that a client has received. It must have nothing in progress.
     fn take_replies(&mut self, index: usize) -> String {
         let Connection { gate, id, .. } = self.connections[index];
         self.activate_gate(gate);
@@ -400,7 +403,7 @@ impl Network {
         self.harness.take_output(id)
     }
 
-    /// Lets one more client read all keys.
+    /// Connects one more client, which reads all keys.
     fn read_all_keys(&mut self) -> Transcript {
         let id = self.connect(Vec::new());
         let mut transcript = Transcript { requests: Vec::new(), replies: String::new() };
@@ -418,7 +421,6 @@ impl Network {
     }
 }
 
-/// Takes some item, if there is one.
 fn take_random<T>(rng: &mut TestRng, items: &mut Vec<T>) -> Option<T> {
     if items.is_empty() { None } else { Some(items.swap_remove(rng.below(items.len()))) }
 }

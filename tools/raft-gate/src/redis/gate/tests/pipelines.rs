@@ -1,10 +1,12 @@
-//! Pipelines of clients that retry as redis-py and go-redis do, while the cluster fails.
+//! Tests that no write is duplicated when the cluster fails and clients retry whole pipelines, as
+//! redis-py and go-redis do.
 
 use raft_wire::{PERMISSION_DENIED, UNKNOWN_USER};
 
 use super::*;
 
-/// What pipelines are made of. `N` is a counter that only this place of the pipeline increments.
+/// The building blocks of the pipelines. `N` is replaced with a counter key that is unique to the
+/// part's position.
 const PIPELINE_PARTS: &[&str] = &[
     "GET x",
     "EXISTS x",
@@ -17,17 +19,17 @@ const PIPELINE_PARTS: &[&str] = &[
     "WATCH x; MULTI; INCR N; EXEC",
 ];
 
-/// The ways in which a question to the cluster fails.
+/// The ways in which a request to the cluster can fail.
 #[derive(Clone, Copy, Debug)]
 enum Fault {
-    /// It is never sent.
+    /// The request times out before it is sent.
     Expired,
     NoLeader,
     /// A node doesn't know the token.
     UnknownUser,
     Denied,
     MemoryFull,
-    /// It is carried out, and the answer is lost.
+    /// The request is executed, but the response is lost.
     ResponseLost,
 }
 
@@ -45,7 +47,7 @@ fn would_retry(replies: &str) -> bool {
 }
 
 impl Harness {
-    /// Lets the next question fail. Returns false if there is none.
+    /// Fails the next request to the cluster. Returns false if there is none.
     fn inject_fault(&mut self, fault: Fault) -> bool {
         self.serve_woken();
         let timeout = self.gate.timeout();
@@ -78,8 +80,9 @@ impl Harness {
     }
 }
 
-/// Sends a pipeline, and again if its replies say so. The question of this number fails. Returns false if
-/// there aren't so many.
+/// Sends a pipeline, fails the cluster request with index `fault_index`, and retries the pipeline
+/// if the replies call for it. Returns false if the pipeline makes too few requests to reach that
+/// index.
 fn check_retry(harness: &mut Harness, parts: [&str; 3], fault: Fault, fault_index: usize) -> bool {
     let parts = [0, 1, 2].map(|index| {
         parts[index].replace(" N", &format!(" n{index}")).replace(",N", &format!(",n{index}"))
@@ -119,7 +122,8 @@ fn no_write_is_duplicated_for_any_fault_at_any_position() {
     harness.node.scripts = Box::new(FakeScriptEngine);
     let count = PIPELINE_PARTS.len();
     for combination in 0..count.pow(3) {
-        // The three digits of `combination` in base `count` choose the parts, so all combinations occur.
+        // The three digits of `combination` in base `count` choose the parts, so all combinations
+        // occur.
         let parts =
             [1, count, count * count].map(|step| PIPELINE_PARTS[combination / step % count]);
         // The leader may leave calls to the next batch.
@@ -143,7 +147,7 @@ fn pipeline_without_effect_may_be_retried() {
         ("INCR n; INCR n", "-NOTREADY -NOTREADY"),
     ] {
         let (mut harness, client) = Harness::with_client();
-        // Single changes before it don't count.
+        // An earlier write that wasn't pipelined doesn't count.
         assert_eq!(harness.call(client, &["SET", "x", "1"]), "+OK\r\n");
         harness.feed(client, &encode_pipeline(pipeline));
         assert!(harness.inject_fault(Fault::Expired));
@@ -157,7 +161,7 @@ fn rest_of_pipeline_is_rejected_if_it_arrives_after_error() {
     let pipeline = encode_pipeline("GET x; MULTI; INCR n; EXEC; INCR n");
     let boundaries =
         ["GET x", "GET x; MULTI; INCR n; EXEC"].map(|sent| encode_pipeline(sent).len());
-    // Between two commands, the rest can't be told from a new pipeline.
+    // If the cut is between two commands, the rest is indistinguishable from a new pipeline.
     for cut in (boundaries[0]..pipeline.len()).filter(|cut| !boundaries.contains(cut)) {
         let (mut harness, client) = Harness::with_client();
         harness.feed(client, &pipeline[..cut]);
@@ -241,7 +245,7 @@ fn transaction_aborts_if_pipelined_watch_failed() {
             .feed(client, &encode_pipeline(&format!("{watch}; WATCH bot; MULTI; INCR bot; EXEC")));
         assert_eq!(harness.reply_codes(client), format!("{code} +OK +OK +QUEUED -EXECABORT"));
     }
-    // A client that has seen the error knows what it does.
+    // A client that has already seen the error proceeds deliberately.
     harness.send(client, &encode_pipeline("WATCH cat"));
     harness.feed(client, &encode_pipeline("MULTI; INCR bot; EXEC"));
     assert_eq!(harness.reply_codes(client), "+OK +QUEUED *1 :1");

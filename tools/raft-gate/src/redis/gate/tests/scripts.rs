@@ -1,4 +1,4 @@
-//! The scripts that the gate keeps, and sends to the nodes.
+//! Tests of the gate's script cache, and of how scripts are sent to the nodes.
 
 use super::*;
 
@@ -55,7 +55,7 @@ fn batched_script_calls_share_log_entry_and_script_text() {
     }
     let Some(WorkItem::Batch(batch)) = harness.next_work() else { panic!("there are calls") };
     assert_eq!((batch.calls.calls.len(), batch.calls.scripts.len()), (50, 1));
-    // Those that are sent again need the text, too.
+    // Resent calls need the script text too.
     harness.max_calls = 20;
     harness.complete(WorkItem::Batch(batch));
     for (number, client) in (1..).zip(clients) {
@@ -105,7 +105,7 @@ fn script_that_fails_to_compile_is_not_cached() {
             );
         }
     }
-    // One that fails when it runs is kept.
+    // A script that fails only at run time stays cached.
     assert!(harness.call(client, &["EVAL", "error()", "0"]).starts_with("-ERR "));
     assert_eq!(harness.call(client, &["SCRIPT", "EXISTS", &digest("error()")]), "*1\r\n:1\r\n");
 }

@@ -1,4 +1,6 @@
-//! Clients with caches. The tests play the leader's side of the link, and choose what overtakes what.
+//! Tests of client-side caching (`CLIENT TRACKING`). The tests play the leader's side of the link,
+//! the connection that carries change notifications, and control the order of notifications and
+//! responses.
 
 use raft_commands::redis::link::{ChangeCause, ChangedKey, LinkNotification};
 use raft_model::Index;
@@ -11,7 +13,8 @@ const INVALIDATE_K: &str = ">2 $10 invalidate *1 $1 k";
 const INVALIDATE_ALL: &str = ">2 $10 invalidate _";
 
 impl Harness {
-    /// A store with a client that has sent `CLIENT TRACKING` with these words, and another client.
+    /// A harness with a client that has sent `CLIENT TRACKING` with these options, and a second
+    /// client.
     fn with_tracking(options: &str) -> (Harness, ClientId, ClientId) {
         let (mut harness, other) = Harness::with_client();
         let client = harness.connect();
@@ -26,7 +29,7 @@ impl Harness {
         self.node.machine.applied().index
     }
 
-    /// The link says that the last entry has changed these keys.
+    /// Reports over the link that the last log entry has changed these keys.
     fn notify_changed(&mut self, cause: ChangeCause, keys: &[&'static str]) {
         let index = self.last_index();
         let to_notification = |name: &&'static str| {
@@ -41,7 +44,7 @@ impl Harness {
         self.notify_changed(ChangeCause::Command, &["k"]);
     }
 
-    /// A client reads `k`, and a change of it overtakes the answer.
+    /// A client reads `k`, and the notification of a later write overtakes the response.
     fn race_read_with_write(&mut self, client: ClientId) {
         self.feed(client, &encode_pipeline("GET k"));
         let read = self.next_work().unwrap();
@@ -71,7 +74,7 @@ fn invalidation_that_overtakes_read_follows_its_reply() {
     }
 }
 
-/// Cashews does that.
+/// The Cashews library listens and reads on separate connections.
 #[test]
 fn broadcast_is_repeated_if_it_overtakes_read_on_other_connection() {
     let (mut harness, listener, reader) = Harness::with_tracking("ON BCAST PREFIX k");
@@ -167,7 +170,7 @@ fn noloop_still_reports_other_writers_and_expiry() {
     harness.assert_replies(client, &format!(":0 {INVALIDATE_K}"));
 }
 
-/// These are the pipelines of rueidis.
+/// rueidis sends pipelines like this one.
 #[test]
 fn client_caching_covers_one_transaction_without_extra_round_trip() {
     let (mut harness, client, _) = Harness::with_tracking("ON OPTIN");
@@ -207,7 +210,7 @@ fn read_replayed_from_session_flushes_cache() {
     let (mut harness, client, _) = Harness::with_tracking("ON");
     harness.feed(client, &encode_pipeline("RPUSH l a; GET k"));
     let Some(WorkItem::Batch(mut batch)) = harness.next_work() else { panic!("there is a batch") };
-    // Sessions remember no reports.
+    // The responses that a session caches contain no reports.
     batch.calls.report = None;
     harness.complete(WorkItem::Batch(batch));
     harness.notify_changed(ChangeCause::Command, &["l"]);

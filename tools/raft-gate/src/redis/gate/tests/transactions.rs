@@ -1,4 +1,4 @@
-//! `MULTI`, `EXEC` and `WATCH`.
+//! Tests of `MULTI`, `EXEC` and `WATCH`.
 
 use super::*;
 
@@ -14,7 +14,7 @@ fn transaction_aborts_if_watched_key_changed() {
     check_replies(&mut harness, watcher, &[("INCR k", "+QUEUED")]);
     check_replies(&mut harness, other, &[("SET k 5", "+OK")]);
     check_replies(&mut harness, watcher, &[("EXEC", "*-1"), ("GET k", "$1 5")]);
-    // Also one that only reads, which needs no entry.
+    // So does a read-only transaction, which needs no log entry.
     check_replies(
         &mut harness,
         watcher,
@@ -113,7 +113,8 @@ fn watch_does_not_miss_write_in_open_batch() {
     let (watcher, writer) = (harness.connect(), harness.connect());
     harness.feed(watcher, &encode_pipeline("RPUSH l a; WATCH l; LLEN l"));
     harness.feed(writer, &encode_pipeline("RPUSH l b"));
-    // Had `WATCH` gone with them, it would have seen one element and the index of both.
+    // If `WATCH` had been batched with the two pushes, it would have seen one element but the log
+    // index of both.
     assert_eq!(harness.run_and_read(watcher), ":1\r\n+OK\r\n:2\r\n");
     check_replies(&mut harness, watcher, &[("MULTI; LPOP l; EXEC", "+OK +QUEUED *1 $1 a")]);
 }

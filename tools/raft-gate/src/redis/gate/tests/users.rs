@@ -1,4 +1,4 @@
-//! Clients that log in as users of the cluster.
+//! Tests of logins and per-user permissions.
 
 use raft_state::kv::{
     AccessRight, Action, Operation, PermissionChange, Role, TokenHash, Transaction,
@@ -14,8 +14,9 @@ const NOPERM: &str =
     "-NOPERM this user has no permissions to access one of the keys used as arguments\r\n";
 
 impl Harness {
-    /// A store with the users ann, who is an admin, and bot and cat, who may each read and write the keys
-    /// that begin with their names. The token of each is the name and `-token`.
+    /// A harness with three users: the admin `ann`, and `bot` and `cat`, who may each read and
+    /// write the keys that start with their name. Each user's token is the name followed by
+    /// `-token`.
     pub(super) fn with_users() -> Harness {
         let mut harness = Harness::new();
         for name in ["ann", "bot", "cat"] {
@@ -46,7 +47,8 @@ impl Harness {
         client
     }
 
-    /// Decides as nodes do whether the user may send this. The executor judges each call.
+    /// Checks, as a node does, whether the user may send `work`. Individual calls are checked by
+    /// the executor.
     pub(super) fn authorize(&self, work: &WorkItem) -> Result<(), ClientError> {
         let permissions = self.node.machine.permissions();
         if !permissions.is_enabled() || matches!(work, WorkItem::Logins(_)) {
@@ -74,7 +76,7 @@ fn token_hash(name: &str) -> TokenHash {
     TokenHash::from_token(format!("{name}-token").as_bytes())
 }
 
-/// The keys that a transaction uses, and what for.
+/// The keys that a transaction accesses, each with the permission that the access needs.
 fn accessed_keys(transaction: &Transaction<'_>) -> Vec<(AccessRight, Vec<u8>)> {
     let conditions = transaction.conditions();
     let mut keys: Vec<_> =
@@ -95,7 +97,7 @@ fn accessed_keys(transaction: &Transaction<'_>) -> Vec<(AccessRight, Vec<u8>)> {
     keys
 }
 
-/// What a client sends that must log in, and then may only use the keys of bot.
+/// The commands of a client that must log in, and may then access only the keys of `bot`.
 const LOGIN_COMMANDS: &[&str] = &[
     "GET x",
     "PING",
@@ -215,7 +217,8 @@ fn any_default_password_is_accepted_when_permissions_are_disabled() {
     assert_eq!(harness.call(client, &["AUTH", "default", "anything"]), WRONGPASS);
 }
 
-/// What two users may do with the keys of one of them, in all ways in which commands go to the cluster.
+/// Commands that cover every path to the cluster. `@` is replaced with a key that belongs to one
+/// user.
 const COMMAND_TEMPLATES: &[&str] = &[
     "SET @ 1",
     "GET @",
@@ -238,7 +241,7 @@ fn commands_of_different_users_never_mix() {
     for template in COMMAND_TEMPLATES {
         for owner in ["bot", "cat"] {
             let command = template.replace('@', owner);
-            // All wait at the same time.
+            // The three commands are queued at the same time.
             for client in [bot, cat, anonymous] {
                 harness.feed(client, &encode_pipeline(&command));
             }
@@ -276,7 +279,7 @@ fn denied_command_does_not_affect_its_batch() {
     for (index, client) in clients.iter().enumerate() {
         for command in commands {
             harness.feed(*client, &encode_pipeline(command));
-            // Some wait for the replies to what they have sent first.
+            // Some clients first wait for the replies to their earlier commands.
             if index % 7 == 0 && command.starts_with("GET") {
                 harness.step();
             }
@@ -365,7 +368,7 @@ fn disconnect_does_not_affect_other_clients_in_resent_batch() {
     for (client, key) in clients.iter().zip(["cat", "bot/1", "bot/2", "bot/3"]) {
         harness.feed(*client, &encode_request(&["INCR", key]));
     }
-    // They were refused, and go again in two parts.
+    // The batch is rejected, and its commands are queued to be resent.
     assert!(harness.step());
     harness.gate.disconnect(clients[0].slot);
     harness.gate.disconnect(clients[1].slot);
@@ -385,7 +388,7 @@ fn client_with_revoked_token_must_log_in_again() {
     );
     harness.change_permissions(&PermissionChange::RemoveUser { name: "bot" });
     assert_eq!(harness.call(sequential, &["GET", "bot"]), NOAUTH);
-    // redis-py would repeat a whole pipeline after the other code.
+    // redis-py would retry a whole pipeline after `NOAUTH`.
     assert_eq!(harness.call(pipelining, &["GET", "bot"]), NOAUTH.replace("NOAUTH", "NOPERM"));
     assert_eq!(harness.call(sequential, &["AUTH", "bot", "bot-token"]), WRONGPASS);
     assert_eq!(harness.call(sequential, &["AUTH", "cat", "cat-token"]), "+OK\r\n");

@@ -1,15 +1,16 @@
-//! A simulated client of etcd with one stream of watches. It talks directly to the `WatchFeed`, the part of
+//! A simulated etcd client with one watch stream. It talks directly to the `WatchFeed`, the part of
 //! `raft-gate` that serves watches. `watch_gate.rs` owns both, and decides when the client acts.
 //!
 //! Like etcd's Go client, it creates its watches one at a time. A watch moves through three fields:
 //!
 //! ```text
-//! add_watch -> `unsent` -> begin_check, create -> `unconfirmed` -> the client reads "created" -> `open`
+//! add_watch -> `unsent` -> start_access_check, create_watch -> `unconfirmed` -> "created" -> `active`
 //! ```
 //!
-//! Between `begin_check` and `create`, the gate asks the cluster whether the user may read the keys. A watch
-//! ends when the client reads "canceled". If the stream breaks, all watches go back to `unsent`, and each
-//! resumes after its last event or progress message.
+//! Between `start_access_check` and `create_watch`, the gate checks with the cluster that the user
+//! may read the keys. A watch is active from the "created" response until the "canceled" response.
+//! If the stream breaks, all watches go back to `unsent`, and each resumes after its last event or
+//! progress notification.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::mem::take;
@@ -25,15 +26,16 @@ use crate::check::etcd_history::{EtcdHistory, EtcdObservation, WatchDelivery};
 use crate::simulation::random::Random;
 use crate::simulation::recorder;
 
-/// The `key` and `range_end` of watches. An empty end means a single key, "\0" means no end, and "{"
-/// follows "z". Their first bytes differ, so that a feed's poll grows and shrinks.
+/// The `key` and `range_end` of watches. An empty end means a single key, "\0" means unbounded, and
+/// "{" follows "z". The first bytes differ, so that the range that the feed polls grows and
+/// shrinks.
 const KEY_RANGES: [(&str, &str); 7] =
     [("y", "\0"), ("y", "z"), ("z", "{"), ("y3", "z2"), ("y1", ""), ("z1", ""), ("z2", "")];
 
-/// The most watches of one client.
+/// The maximum number of watches per client.
 const MAX_WATCHES: usize = 3;
 
-/// The id in a progress message for all watches of the stream.
+/// The watch id of a progress notification that applies to all watches on the stream.
 const BROADCAST_WATCH_ID: i64 = -1;
 
 /// A watch, as the request that would resume it: `start_revision` is the first revision that it still needs.
@@ -41,19 +43,20 @@ const BROADCAST_WATCH_ID: i64 = -1;
 type Watch = WatchCreateRequest;
 
 pub(super) struct WatchClient {
-    /// The number of its present stream in the feed.
+    /// The id of the client's current stream in the feed.
     pub(super) stream_id: Serial,
-    /// Whether it asks the gate to end its stream when the cluster has no leader.
+    /// Whether the gate should close the stream when the cluster has no leader.
     requires_leader: bool,
-    /// How often the client reads when it has the chance, in thousandths. A low rate makes it slow.
+    /// The probability that the client reads when it gets the chance. A low value simulates a slow
+    /// consumer.
     read_permille: u64,
-    /// The watches that the feed hasn't got yet.
+    /// The watches that haven't been sent to the feed yet.
     unsent: VecDeque<Watch>,
-    /// Whether the gate's access check for the first of `unsent` is in progress.
+    /// Whether the gate's access check for the first watch in `unsent` is in progress.
     is_check_pending: bool,
-    /// The watches that the feed has got, until the client has read their ids.
+    /// The watches that were sent to the feed, but whose "created" response hasn't been read yet.
     unconfirmed: VecDeque<Watch>,
-    /// The confirmed watches, by the ids that the feed has given them.
+    /// The confirmed watches, keyed by the id that the feed assigned.
     active: BTreeMap<i64, Watch>,
 }
 
@@ -71,7 +74,7 @@ impl WatchClient {
         }
     }
 
-    /// Opens a new stream for all its watches. What it hasn't read of the old one is lost.
+    /// Resumes all watches on a new stream. Unread messages on the old stream are lost.
     pub(super) fn resume(&mut self, feed: &mut WatchFeed) {
         if !self.active.is_empty() {
             recorder::mark("world", "a watch of etcd resumes");
@@ -82,8 +85,8 @@ impl WatchClient {
         self.unsent.extend(take(&mut self.active).into_values());
     }
 
-    /// Plans another watch: from now, from the past, or from the near future. `latest` is the highest revision
-    /// that any client has seen.
+    /// Queues a new watch that starts now, in the past, or in the near future. `latest` is the
+    /// highest revision that any client has seen.
     pub(super) fn add_watch(&mut self, rng: &mut Random, latest: Index) {
         if self.unsent.len() + self.unconfirmed.len() + self.active.len() >= MAX_WATCHES {
             return;
@@ -108,8 +111,8 @@ impl WatchClient {
         });
     }
 
-    /// Returns the watch whose access the gate must check next, unless a check is in progress. The check lasts
-    /// until [`WatchClient::create_watch`], or until the stream breaks.
+    /// Returns the next watch that needs an access check, unless a check is already in progress.
+    /// The check lasts until [`WatchClient::create_watch`], or until the stream breaks.
     pub(super) fn start_access_check(&mut self) -> Option<&Watch> {
         if self.is_check_pending {
             return None;
@@ -119,8 +122,8 @@ impl WatchClient {
         Some(watch)
     }
 
-    /// Hands the feed the watch that the gate has checked at this revision. `permit` is the watch's share of the
-    /// gate's limit on watches.
+    /// Passes the watch to the feed after its access check has succeeded at `revision`. `permit`
+    /// counts the watch against the gate's watch limit.
     pub(super) fn create_watch(
         &mut self,
         feed: &mut WatchFeed,
@@ -133,7 +136,8 @@ impl WatchClient {
         self.unconfirmed.push_back(watch);
     }
 
-    /// Asks the feed to cancel a random watch. The watch stays open until the client reads "canceled".
+    /// Cancels a random watch. The watch stays active until the client reads the "canceled"
+    /// response.
     pub(super) fn cancel_random_watch(&self, feed: &mut WatchFeed, rng: &mut Random) {
         let ids: Vec<i64> = self.active.keys().copied().collect();
         if let Some(&id) = rng.pick(&ids) {
@@ -148,7 +152,7 @@ impl WatchClient {
     /// Reads all messages that the feed has for the stream. If the stream has ended, resumes on a new one.
     pub(super) fn read_responses(&mut self, feed: &mut WatchFeed, revisions: &mut EtcdHistory) {
         while let Poll::Ready(messages) = feed.poll_take(self.stream_id, Waker::noop()) {
-            // Each message puts its own revision into this header. The client looks at no other field.
+            // Each message fills in its own revision. The client ignores the other header fields.
             let header = Some(ResponseHeader::default());
             let responses =
                 messages.into_iter().map(|message| message.into_responses(header.clone()));
@@ -198,7 +202,7 @@ impl WatchClient {
     }
 }
 
-/// Records a response for the check at the end of the world, and moves the watch past it.
+/// Records a response for the check at the end of the run, and advances the watch past it.
 fn record_delivery(watch: &mut Watch, response: WatchResponse, revisions: &mut EtcdHistory) {
     let index = Index(header_revision(&response).cast_unsigned());
     let delivery = WatchDelivery { watch: watch.clone(), response };

@@ -1,15 +1,19 @@
-//! A simulated gate that serves etcd's watches to a few [`WatchClient`]s. It runs the real [`WatchFeed`] of
-//! `raft-gate`, which has the rules for watches, but no sockets or clocks.
+//! A simulated gate that serves etcd watches to a few [`WatchClient`]s. It runs the real
+//! [`WatchFeed`] of `raft-gate`, which implements the watch logic without sockets or clocks.
 //!
-//! The gate has no connection either. It belongs to a *worker*, a simulated client that carries its questions
-//! to the nodes, one per call. Each question is a [`GateTask`], and moves through three fields:
+//! The gate has no connection of its own. It belongs to a *worker*, a simulated client that
+//! forwards the gate's requests to the nodes one at a time. Each request is a [`GateTask`], and
+//! moves through three fields:
 //!
-//! 1. `unasked`: the feed or a client needs an answer from the cluster.
-//! 2. `in_flight`: [`WatchGate::next_request`] has chosen the task at random, and given it to the worker.
-//! 3. `answered`: [`WatchGate::handle_response`] has got the answer, or the call has failed.
+//! 1. `pending`: the feed or a client needs a response from the cluster.
+//! 2. `in_flight`: [`WatchGate::next_request`] has picked the task at random and given it to the
+//!    worker.
+//! 3. `completed`: [`WatchGate::handle_response`] has received the response, or the request has
+//!    failed.
 //!
-//! Some later random step hands the result to the feed. So the feed sees its jobs overlap and overtake each
-//! other, as they do on a real gate's connections, although the worker makes only one call at a time.
+//! A later random step delivers the result to the feed. So the feed sees its jobs overlap and
+//! complete out of order, as they do on a real gate's connections, although the worker has only one
+//! request in flight.
 
 use std::fmt;
 use std::sync::Arc;
@@ -32,40 +36,42 @@ use crate::check::etcd_history::{EtcdHistory, EtcdObservation};
 use crate::simulation::random::Random;
 use crate::simulation::scenario::Scenario;
 
-/// How many of a thousand calls of the worker are for the gate, while that has questions.
+/// The share of the worker's requests that go to the gate while it has pending tasks.
 const GATE_REQUEST_PERMILLE: u64 = 850;
 
-/// How many of a thousand answers the gate loses, as if its connection had broken.
+/// The share of responses that the gate drops, as if its connection had broken.
 const LOSS_PERMILLE: u64 = 20;
 
-/// The most steps of the gate and its clients before each call of the worker.
+/// The maximum number of steps that the gate and its clients take before each worker request.
 const MAX_STEPS: u64 = 16;
 
 const MAX_CLIENTS: u64 = 3;
 
-/// The bounds of the size of an outbox, in which a stream's messages wait for its client. Outboxes are small,
-/// so that slow clients fall behind.
+/// The size range of an outbox, which buffers a stream's messages for its client. Outboxes are
+/// small, so that slow clients fall behind.
 const OUTBOX_BYTES: (u64, u64) = (128, 16 << 10);
 
-/// The bounds of how far the feed's clock advances for each call, in milliseconds. That clock only spaces
-/// notifications. It runs faster than the world's, so that a short run reaches their long pauses.
+/// The range by which the feed's clock advances per request. That clock only paces notifications.
+/// It runs faster than simulated time, so that a short run covers their long intervals.
 const CLOCK_STEP_MS: (u64, u64) = (5, 5_000);
 
-/// Something for which the gate must ask the cluster.
+/// Work for which the gate must query the cluster.
 enum GateTask {
-    /// A job of the feed: a poll for changes, or a new check of the access to watched keys.
+    /// A poll for changes, or a repeated access check for watched keys.
     FeedJob(FeedJob),
     /// The client of this stream wants to watch these keys. The gate must check its access first.
     CreateWatch(Serial, KeySpan),
-    /// The client of this stream asks for progress. The gate needs the cluster's revision for that.
+    /// The client of this stream has requested a progress notification, which needs the cluster's
+    /// revision.
     Progress(Serial),
 }
 
-/// What the cluster has answered to a task.
+/// The cluster's response to a task.
 enum TaskResponse {
-    /// The answer to a poll.
+    /// The response to a poll.
     Changes(PollResponse),
-    /// The answer to any other task. These are all access checks, whose header tells the revision.
+    /// The response to any other task. These tasks are all access checks, whose header carries the
+    /// revision.
     Header(ResponseHeader),
 }
 
@@ -81,16 +87,16 @@ pub(super) struct WatchGate {
     backlog: Arc<Backlog>,
     clients: Vec<WatchClient>,
     pending: Vec<GateTask>,
-    /// The task of the last call, until its answer arrives or the next call begins.
+    /// The task of the latest request, until its response arrives or the next request starts.
     in_flight: Option<GateTask>,
-    /// How many calls the worker has made for the gate. That is also the number of the last one.
+    /// The id of the gate's latest request. Ids are consecutive and start at 1.
     last_request_id: u64,
-    /// The tasks whose result the feed hasn't got yet.
+    /// The tasks whose results haven't been delivered to the feed yet.
     completed: Vec<(GateTask, Result<TaskResponse, EtcdError>)>,
 }
 
 impl WatchGate {
-    /// The gate of the client with this index. Only the last worker has one.
+    /// Creates the gate for the client with this index. Only the last worker has one.
     pub(super) fn for_client(scenario: &Scenario, index: usize) -> Option<WatchGate> {
         if index + 1 != scenario.total_clients() {
             return None;
@@ -120,13 +126,13 @@ impl WatchGate {
         })
     }
 
-    /// Lets the gate and its clients act. Returns the worker's next call with its number, unless the worker
-    /// is free for one of its own.
+    /// Runs a few random steps of the gate and its clients. Returns the gate's next request and its
+    /// id, or `None` if the worker should send a request of its own.
     pub(super) fn next_request(
         &mut self,
         revisions: &mut EtcdHistory,
     ) -> Option<(ClientRequest, u64)> {
-        // The worker reports no failures. If a task is still in flight, its call has failed.
+        // The worker doesn't report errors, so a task that is still in flight has failed.
         if let Some(task) = self.in_flight.take() {
             self.completed.push((task, Err(TIMED_OUT)));
         }
@@ -146,7 +152,8 @@ impl WatchGate {
         Some((request, self.last_request_id))
     }
 
-    /// Takes the answer to the call with this number. Returns the index of the entry whose state it shows.
+    /// Handles the response to request `request_id`. Returns the log index that the response
+    /// reflects.
     pub(super) fn handle_response(
         &mut self,
         request_id: u64,
@@ -156,7 +163,7 @@ impl WatchGate {
         let ReplyBody::Answer { read_index, answer: payload, .. } = body else {
             return Err(format!("a question of a gate is answered with {body:?}"));
         };
-        // An answer to an earlier call is ignored: its task has already counted as timed out.
+        // Ignore a response to an earlier request: its task has already been treated as timed out.
         let Some(task) = self.in_flight.take_if(|_| request_id == self.last_request_id) else {
             return Ok(read_index);
         };
@@ -176,8 +183,8 @@ impl WatchGate {
         Ok(read_index)
     }
 
-    /// Makes one random thing happen. Actions that cause tasks are rare, because each call of the worker
-    /// carries only one task, and they would pile up.
+    /// Performs one random action. Actions that create tasks are rare, because each worker request
+    /// carries only one task, so tasks would otherwise pile up.
     fn step(&mut self, revisions: &mut EtcdHistory) {
         let WatchGate { feed, rng, clients, .. } = self;
         let index = rng.below(clients.len() as u64) as usize;
@@ -191,7 +198,7 @@ impl WatchGate {
                 feed.close_stream(client.stream_id);
                 client.resume(feed);
             }
-            // The client leaves for good, and another one comes.
+            // The client disconnects permanently, and a new client replaces it.
             39 => {
                 feed.close_stream(client.stream_id);
                 *client = WatchClient::connect(feed, rng);
@@ -206,13 +213,14 @@ impl WatchGate {
         }
     }
 
-    /// The gate is stopped or killed, and its clients resume at a new one.
+    /// Shuts down or kills the gate. Its clients resume their watches on a new instance.
     fn restart(&mut self, revisions: &mut EtcdHistory) {
         let is_graceful = self.rng.flip_coin();
         if is_graceful {
-            // Unlike a kill, a clean stop lets the clients read their last messages.
+            // Unlike a kill, a graceful shutdown lets the clients read their last messages.
             for client in &mut self.clients {
-                // Clients resume after any error, so it needn't be that of a real stop.
+                // Clients resume after any error, so this needn't be the error that a real shutdown
+                // sends.
                 self.feed.end_stream(client.stream_id, NO_LEADER);
                 client.read_responses(&mut self.feed, revisions);
             }
@@ -225,7 +233,7 @@ impl WatchGate {
         }
     }
 
-    /// Adds the new questions of the feed and of the clients to `unasked`.
+    /// Adds new tasks from the feed and the clients to `pending`.
     fn collect_tasks(&mut self) {
         while let Some(job) = self.feed.next_job(Waker::noop()) {
             self.pending.push(GateTask::FeedJob(job));
@@ -238,7 +246,7 @@ impl WatchGate {
         }
     }
 
-    /// Hands the result of a random answered task to the feed.
+    /// Delivers the result of a random completed task to the feed.
     fn deliver_random_result(&mut self) {
         let Some(completed) = remove_random(&mut self.completed, &mut self.rng) else { return };
         match completed {
@@ -259,7 +267,8 @@ impl WatchGate {
                 self.feed.observe_header(&header);
                 self.feed.request_progress(stream_id, header.revision.cast_unsigned());
             }
-            // The check for a client's request has failed. The gate repeats it until it succeeds.
+            // The access check for a client's request has failed. The gate retries it until it
+            // succeeds.
             (task, _) => self.pending.push(task),
         }
     }
@@ -272,12 +281,12 @@ impl fmt::Debug for WatchGate {
 }
 
 impl GateTask {
-    /// The request to the cluster: a poll, or else an access check.
+    /// Builds the request to the cluster: either a poll or an access check.
     fn to_request(&self) -> ClientRequest {
         let span = match self {
             GateTask::FeedJob(job) => match &job.request {
                 JobRequest::Poll(poll) => return ClientRequest::poll(poll),
-                // The worker may read all keys, so one check stands for all.
+                // The worker may read all keys, so checking one range is enough.
                 JobRequest::CheckAccess(spans) => spans.first().cloned(),
             },
             GateTask::CreateWatch(_, span) => Some(span.clone()),
@@ -288,7 +297,8 @@ impl GateTask {
     }
 }
 
-/// Puts the result of a job into the form that the feed takes. One access check counts for all its spans.
+/// Converts a response into the feed's result type. A single access check is used for all of the
+/// job's key ranges.
 fn to_job_result(query: &JobRequest, response: Result<TaskResponse, EtcdError>) -> JobResult {
     match (query, response) {
         (JobRequest::Poll(_), Ok(TaskResponse::Changes(changes))) => JobResult::Poll(Ok(changes)),
@@ -303,9 +313,9 @@ fn to_job_result(query: &JobRequest, response: Result<TaskResponse, EtcdError>) 
     }
 }
 
-/// Removes a random item.
 fn remove_random<T>(items: &mut Vec<T>, rng: &mut Random) -> Option<T> {
-    // The number is drawn even if there are no items. Skipping that would change the world of each seed.
+    // Consume a random number even if there are no items. Skipping it would change the run of every
+    // seed.
     let index = rng.below(items.len() as u64) as usize;
     (!items.is_empty()).then(|| items.swap_remove(index))
 }
@@ -338,7 +348,8 @@ mod tests {
             assert_eq!(report.violation, None, "seed {}", scenario.seed);
             missing.retain(|marker| !report.markers.contains_key(marker));
             if missing.is_empty() {
-                // The feed has hash maps, whose order differs from run to run.
+                // Check determinism, because the feed uses hash maps, whose iteration order differs
+                // between runs.
                 let rerun = run(&scenario, false);
                 assert_eq!((rerun.hash, rerun.markers), (report.hash, report.markers));
                 return;

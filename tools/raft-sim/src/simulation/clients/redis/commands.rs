@@ -1,8 +1,9 @@
-//! Draws the Redis commands that [workers](super) send. They use a few lists as job queues: they push *jobs*,
-//! which are unique strings, pop them, and move them to the next list. A hash counts the moves.
+//! Generates the Redis commands that [workers](super) send. Workers use a few lists as job queues:
+//! they push *jobs* (unique strings), pop them, and move them to the next list. A hash counts the
+//! moves.
 //!
-//! Each function returns one `Call`: a single command, or a `MULTI` transaction. A batch is a list of calls.
-//! The model in `check/redis_model.rs` must know every command that is drawn here.
+//! Each generator returns one `Call`: a single command or a `MULTI` transaction. A batch is a list
+//! of calls. The model in `check/redis_model.rs` must support every command that is generated here.
 
 use std::collections::BTreeSet;
 
@@ -20,28 +21,28 @@ const LIST_KEYS: [&str; 3] = ["w0", "w1", "w2"];
 const HASH_KEY: &str = "wh";
 const MOVES_FIELD: &str = "moves";
 
-/// The keys that get a time to live.
+/// The keys that are given a TTL.
 const EXPIRING_KEYS: [&str; 2] = [LIST_KEYS[2], HASH_KEY];
 
-/// The bounds of that time to live, in milliseconds.
 const MIN_TTL_MS: u64 = 5;
 const MAX_TTL_MS: u64 = 2_000;
 
-/// A session remembers each answer for retries: a short one always, and a long one only if it has room. A
-/// reply with a job of this length makes an answer long.
+/// A session caches responses for retries: short ones always, and long ones only if it has
+/// capacity. A response that contains a job of this size counts as long.
 const LONG_JOB_BYTES: usize = 7_400;
 
-/// How many of a thousand jobs are that long.
+/// The share of jobs that are padded by `LONG_JOB_BYTES`.
 const LONG_JOB_PERMILLE: u64 = 60;
 
-/// `EXISTS` with so many keys is more work than a node does on its event loop, and ends its batch early.
+/// `EXISTS` with this many keys is more work than a node does on its event loop, and ends its batch
+/// early.
 const LARGE_KEY_COUNT: usize = 8_200;
 
-/// Makes names for one worker's jobs and mailboxes, which are unique in the world.
+/// Generates names for one worker's jobs and mailboxes. The names are unique within the run.
 #[derive(Debug)]
 pub(super) struct NameGenerator {
     worker_index: usize,
-    /// How many names were made so far.
+    /// The number of names generated so far.
     count: u64,
 }
 
@@ -56,10 +57,10 @@ impl NameGenerator {
     }
 }
 
-/// Draws a call for a batch of writes. Such a batch may also contain reads.
+/// Generates a call for a write batch, which may also contain reads.
 ///
-/// A *mailbox* is a list for which only one worker ever waits, so a push to it must wake that worker.
-/// `mailboxes` are those whose workers are waiting now.
+/// A *mailbox* is a list that only one worker ever waits for, so a push to it must wake that
+/// worker. `mailboxes` lists the mailboxes of the workers that are currently waiting.
 pub(super) fn random_write(
     rng: &mut Random,
     names: &mut NameGenerator,
@@ -76,7 +77,7 @@ pub(super) fn random_write(
         }
         30..58 => single_call(&["LPOP", list]),
         58..66 => {
-            // If this blocks, `list_wait.rs` takes the last key as the worker's mailbox.
+            // If this blocks, `list_wait.rs` uses the last key as the worker's mailbox.
             let mailbox = format!("wm{}", names.next_name());
             let no_timeout = "0";
             single_call(&["BLPOP", list, &mailbox, no_timeout])
@@ -96,8 +97,8 @@ fn random_job(rng: &mut Random, names: &mut NameGenerator) -> Bytes {
     Bytes::from(names.next_name() + &"j".repeat(padding_bytes))
 }
 
-/// Draws a transaction that moves a job to the next list and counts the move. The transaction aborts if one
-/// of the `watched` keys has changed.
+/// Generates a transaction that moves a job to the next list and counts the move. The transaction
+/// aborts if any `watched` key has changed.
 pub(super) fn random_move(rng: &mut Random, watched: Vec<WatchedKey>) -> Call {
     let from = rng.below(LIST_KEYS.len() as u64) as usize;
     let to = (from + 1) % LIST_KEYS.len();
@@ -108,7 +109,7 @@ pub(super) fn random_move(rng: &mut Random, watched: Vec<WatchedKey>) -> Call {
     Call { is_transaction: true, watched, commands, ..Call::default() }
 }
 
-/// Draws a call that only reads.
+/// Generates a read-only call.
 pub(super) fn random_read(rng: &mut Random) -> Call {
     let list = pick_key(rng, &LIST_KEYS);
     match rng.below(100) {
@@ -116,18 +117,19 @@ pub(super) fn random_read(rng: &mut Random) -> Call {
         2..40 => single_call(&["LRANGE", list, "0", "-1"]),
         40..55 => single_call(&["HGET", HASH_KEY, MOVES_FIELD]),
         55..70 => single_call(&["GET", SHARED_COUNTER_KEY]),
-        // This is the read with which a gate serves a client's `WATCH`.
+        // A gate implements a client's `WATCH` with this read.
         _ => single_call(&["RAFT.WATCH", pick_key(rng, &[list, HASH_KEY])]),
     }
 }
 
-/// Reads every key that a worker has written from the state that the nodes end with. The replies are recorded
-/// in `batches` as if a worker had got them, so the check at the end also compares that state with the model.
+/// Reads every key that a worker has written from the nodes' final state. The replies are recorded
+/// in `batches` as if a worker had received them, so that the final check also compares that state
+/// with the model.
 pub(in crate::simulation) fn record_final_state(
     state: &State,
     batches: &mut BatchHistory,
 ) -> Result<(), String> {
-    // The keys of all pushes include the mailboxes.
+    // Collecting the keys of all pushes also finds the mailboxes.
     let commands = batches.sent.values().flatten().flat_map(|call| &call.commands);
     let pushed_keys = commands.filter(|args| args[0] == "RPUSH").map(|args| &args[1][..]);
     let lists = BTreeSet::from_iter(pushed_keys.chain(LIST_KEYS.map(str::as_bytes)));
@@ -138,7 +140,7 @@ pub(in crate::simulation) fn record_final_state(
     for list in lists {
         calls.push(single_call(&["LRANGE", &String::from_utf8_lossy(list), "0", "-1"]));
     }
-    // Each call is a batch of its own, since a node may execute only the beginning of a longer one.
+    // Use one batch per call, since a node may execute only a prefix of a longer batch.
     for calls in calls.chunks(1) {
         let time = state.log_time();
         let response =

@@ -1,4 +1,4 @@
-//! Sends requests to a bucket over HTTP, and repeats those that fail for a transient reason.
+//! An HTTP client for one S3 bucket, which retries transient errors.
 
 use std::io::{self, Read};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,10 +18,11 @@ use super::retry::Backoff;
 use super::tls::TlsConnector;
 use super::xml::Document;
 
-/// Enough for 32 parallel reads or deletions, and the uploads beside them.
+/// Enough for 32 parallel reads or deletions, plus concurrent uploads.
 const MAX_IDLE_CONNECTIONS: usize = 36;
 
-/// The limits of an answer that isn't a file. Its time is a multiple of the allowed silence.
+/// The limits for a response body other than an object. Total timeout = idle timeout *
+/// `TEXT_TIMEOUT_FACTOR`.
 const MAX_TEXT_BYTES: u64 = 10 << 20;
 const TEXT_TIMEOUT_FACTOR: u32 = 12;
 
@@ -33,11 +34,11 @@ pub(super) struct S3Client {
     agent: Agent,
     bucket: Bucket,
     credentials: Credentials,
-    /// Whether any request has got an answer of S3.
+    /// Whether any request has received a valid S3 response.
     has_responded: AtomicBool,
 }
 
-/// An answer that reports a success.
+/// A successful response with its parsed XML body.
 pub(super) struct ParsedResponse<'a> {
     pub(super) headers: &'a HeaderMap,
     pub(super) document: Option<Document<'a>>,
@@ -47,7 +48,7 @@ impl S3Client {
     pub(super) fn new(bucket: Bucket, credentials: Credentials, tls: ClientConfig) -> S3Client {
         let config = Agent::config_builder()
             .http_status_as_error(false)
-            // A signature holds for one host only.
+            // A signature is valid for only one host.
             .max_redirects(0)
             .max_idle_connections(MAX_IDLE_CONNECTIONS)
             .max_idle_connections_per_host(MAX_IDLE_CONNECTIONS)
@@ -64,7 +65,8 @@ impl S3Client {
         self.fetch(request, |_| Some(()))
     }
 
-    /// Reads the whole answer. `extract` returns `None` if that isn't the expected one.
+    /// Sends a request and reads the whole response. `extract` returns `None` if the response is
+    /// not the expected one.
     pub(super) fn fetch<T>(
         &self,
         request: &S3Request<'_>,
@@ -82,7 +84,8 @@ impl S3Client {
         })
     }
 
-    /// Passes a response with a successful status to `receive`, whose failures are retried, too.
+    /// Sends a request and passes a successful response to `receive`. Errors from `receive` are
+    /// retried too.
     pub(super) fn stream<T>(
         &self,
         request: &S3Request<'_>,
@@ -150,7 +153,7 @@ impl S3Client {
         io::Error::new(error.kind(), format!("{}{note}", error.message))
     }
 
-    /// Leaves out the proxy's user and password.
+    /// Describes the proxy for error messages, without its user name and password.
     fn proxy_note(&self) -> Option<String> {
         let server = self.bucket.base_url().as_str().parse().ok()?;
         let proxy = self.agent.config().proxy().filter(|proxy| !proxy.is_no_proxy(&server))?;

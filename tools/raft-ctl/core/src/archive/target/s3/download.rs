@@ -1,4 +1,4 @@
-//! Reads an object, and resumes where a connection has failed.
+//! Downloads an S3 object, and resumes with a range request if the connection fails.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -21,7 +21,7 @@ pub(super) struct Download {
     progress: DownloadProgress,
 }
 
-/// Which object is read, as far as the first response says, and how much of it has arrived.
+/// The object's ETag and length, if the first response had them, and the number of bytes received.
 struct DownloadProgress {
     etag: Option<String>,
     length: Option<u64>,
@@ -38,7 +38,8 @@ impl Download {
         Ok(Download { client, key, body, progress })
     }
 
-    /// The first read is a part of the attempt, so only progress earns further retries.
+    /// Requests the rest of the object. The first read is part of the attempt, so the retry budget
+    /// is renewed only after progress.
     fn resume(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         self.body = None;
         let mut request = S3Request::new(Method::Get, &self.key);
@@ -80,7 +81,8 @@ impl DownloadProgress {
         Ok(length)
     }
 
-    /// The body from the current position on. A server may have ignored `If-Match` or `Range`.
+    /// Returns the body starting at the current position. The server may have ignored `If-Match` or
+    /// `Range`.
     fn remaining_body(&self, response: Response) -> Result<BodyReader<'static>, S3Error> {
         if self.etag.as_deref().zip(strong_etag(&response)).is_some_and(|(old, new)| old != new) {
             return Err(S3Error::permanent("it was replaced during the download"));
@@ -105,7 +107,7 @@ fn header(response: &Response, name: HeaderName) -> Option<&str> {
     response.headers().get(name)?.to_str().ok()
 }
 
-/// A weak one never satisfies `If-Match`.
+/// Returns the ETag unless it is weak, since a weak ETag never satisfies `If-Match`.
 fn strong_etag(response: &Response) -> Option<&str> {
     header(response, ETAG).filter(|etag| !etag.starts_with("W/"))
 }

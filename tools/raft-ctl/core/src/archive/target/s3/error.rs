@@ -1,11 +1,12 @@
-//! Why an attempt has failed, and whether another may succeed. The archiver acts on these kinds of errors:
+//! Classifies S3 errors as transient or permanent. The archiver acts on the following
+//! `io::ErrorKind`s:
 //!
 //! - `NotFound`: the key is missing.
 //! - `PermissionDenied`: a policy forbids the request.
 //! - `StorageFull`: the disks are full, or a quota is used up.
 //! - `InvalidInput`: the credentials will never work again.
 //!
-//! All others have the kind `Other`.
+//! All other errors have the kind `Other`.
 
 use std::io::{self, ErrorKind};
 
@@ -13,10 +14,10 @@ use http::StatusCode;
 
 use super::xml::Document;
 
-/// How much of the server's description of an error is shown.
+/// The server's error description is truncated to this length.
 const MAX_DESCRIPTION_CHARS: usize = 200;
 
-/// These are transient with any status, which may be 200 or 400.
+/// Error codes that are transient regardless of the HTTP status, which may even be 200 or 400.
 const TRANSIENT_CODES: &[&str] = &[
     "BadDigest",
     "BandwidthLimitExceeded",
@@ -39,7 +40,7 @@ const TRANSIENT_CODES: &[&str] = &[
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum ErrorClass {
-    /// The connection has failed, or the answer wasn't one of S3.
+    /// The connection failed, or the response wasn't a valid S3 response.
     NoResponse,
     /// The server is overloaded, or has had an internal error.
     Transient,
@@ -65,7 +66,8 @@ impl S3Error {
         S3Error::no_response("the server's answer isn't one of S3")
     }
 
-    /// Shows only the code and the message of an error. The rest may repeat the request with its credentials.
+    /// Converts an error response. Keeps only its code and message, since other fields may echo the
+    /// request's credentials.
     pub(super) fn from_response(
         status: StatusCode,
         document: Option<&Document<'_>>,
@@ -111,7 +113,8 @@ impl From<ureq::Error> for S3Error {
     }
 }
 
-/// A status alone says little: a missing bucket has 404, and a wrong signature or a proxy's filter 403.
+/// Classifies an error response. The status alone is not enough: a missing bucket also gives 404,
+/// and a bad signature or a filtering proxy also gives 403.
 fn classify(status: StatusCode, code: &str, message: &str, has_token: bool) -> ErrorClass {
     let kind = match code {
         _ if status == StatusCode::TOO_MANY_REQUESTS => return ErrorClass::Transient,
@@ -120,7 +123,8 @@ fn classify(status: StatusCode, code: &str, message: &str, has_token: bool) -> E
         "ExpiredToken" | "InvalidToken" | "InvalidTokenId" | "TokenRefreshRequired" => {
             ErrorKind::InvalidInput
         }
-        // MinIO and R2 forget temporary keys that have expired. A permanent key may be enabled again.
+        // MinIO and R2 report expired temporary keys as unknown. A permanent key may be enabled
+        // again.
         "InvalidAccessKeyId" | "Unauthorized" if has_token => ErrorKind::InvalidInput,
         "InsufficientCapacity" | "XMinioStorageFull" => ErrorKind::StorageFull,
         _ if code.ends_with("QuotaExceeded") => ErrorKind::StorageFull,
@@ -140,7 +144,7 @@ fn is_transient(status: StatusCode) -> bool {
         || (status.is_server_error() && status != StatusCode::NOT_IMPLEMENTED)
 }
 
-/// Only the message tells a policy from Backblaze's spending caps, and from a wrong clock.
+/// Only the message distinguishes a policy denial from a Backblaze spending cap or from clock skew.
 fn classify_access_denied(message: &str) -> ErrorKind {
     const OTHER_REASONS: [&str; 4] =
         ["cap exceeded", "has expired", "not valid yet", "not yet valid"];

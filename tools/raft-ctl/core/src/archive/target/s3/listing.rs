@@ -1,4 +1,5 @@
-//! Lists the keys of a bucket. It asks for no URL encoding, about whose `+` servers disagree.
+//! Lists the keys in a bucket. URL encoding is not requested, because servers disagree about the
+//! meaning of `+`.
 
 use std::io;
 
@@ -8,7 +9,7 @@ use super::client::S3Client;
 use super::request::S3Request;
 use super::xml::Document;
 
-/// The limits of one listing. One archiver fills four pages in an hour.
+/// The limits of one listing. An archiver produces four pages of keys per hour.
 const MAX_PAGES: usize = 1000;
 const MAX_BYTES: usize = 256 << 20;
 
@@ -25,7 +26,7 @@ impl ListPage {
         let token = document.field("NextContinuationToken").map(str::to_owned);
         let next_token = match document.field("IsTruncated") {
             Some("false") => None,
-            // A partial listing must not pass as a whole one.
+            // A truncated listing must not be mistaken for a complete one.
             Some(_) => Some(token?),
             None => token,
         };
@@ -35,7 +36,7 @@ impl ListPage {
     }
 }
 
-/// The keys of the files and folders directly within a folder.
+/// Lists the keys of the files and subdirectories directly within a directory.
 pub(super) fn list_keys(client: &S3Client, dir_key: &str) -> io::Result<Vec<String>> {
     let mut request = list_request(dir_key);
     let mut keys = Vec::new();

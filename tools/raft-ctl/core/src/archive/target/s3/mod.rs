@@ -1,4 +1,4 @@
-//! An archive in a bucket of S3. [`error`] says what the kinds of its errors mean.
+//! Stores an archive in an S3 bucket. The `error` module documents the meaning of each error kind.
 
 mod client;
 mod download;
@@ -26,12 +26,12 @@ use crate::error::CliError;
 
 pub(super) struct S3Store {
     client: Arc<S3Client>,
-    /// Empty, or with a slash at its end.
+    /// The key prefix. It is either empty or ends with a slash.
     prefix: String,
 }
 
 impl S3Store {
-    /// Takes the server and the credentials from the environment.
+    /// Reads the endpoint and the credentials from the environment.
     pub(super) fn new(bucket_and_prefix: &str) -> Result<S3Store, CliError> {
         let (name, prefix) = bucket_and_prefix.split_once('/').unwrap_or((bucket_and_prefix, ""));
         let bucket = settings::resolve_bucket(name, &settings::env_var)?;
@@ -52,7 +52,7 @@ impl ObjectStore for S3Store {
         let dir_key = self.object_key(dir);
         let keys = listing::list_keys(&self.client, &dir_key)?;
         let names = keys.iter().filter_map(|key| key.strip_prefix(&dir_key));
-        // Some tools store an object for the folder itself.
+        // Some tools store a marker object for the directory itself.
         let names = names.filter(|name| !name.is_empty());
         Ok(names.map(|name| format!("{dir}{name}")).collect())
     }

@@ -1,4 +1,4 @@
-//! A request for S3: its content, its signature, and how long it may take.
+//! Builds and signs S3 requests, and computes their timeouts.
 
 use std::time::Duration;
 
@@ -9,24 +9,28 @@ use rusty_s3::{Bucket, Credentials, Map, Method, signing};
 
 use super::retry::{RETRY_BUDGET, TRANSFER_RETRY_BUDGET};
 
-/// How long a signature is valid. The clocks of client and server may differ by about as much.
+/// How long a signature is valid. This is also roughly the tolerated clock skew between client and
+/// server.
 const SIGNATURE_TTL: Duration = Duration::from_secs(15 * 60);
 
-/// How long the server may be silent. No limit covers a whole download, since a base may have any size.
+/// How long the server may be idle. A download has no total timeout, since a full backup can be of
+/// any size.
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long the server may take to store a part, or to join all of them. No new entry waits for that.
+/// How long the server may take to store a part or to complete a multipart upload. New log entries
+/// don't wait for these requests.
 const MULTIPART_IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Sockets and proxies buffer megabytes, so a server that still reads a body looks silent. It gets the
-/// time to read at the first rate, which detects a dead connection soon, and in a retry at the second.
+/// Sockets and proxies buffer megabytes, so a server that is still reading a body appears idle. The
+/// timeout allows for reading the body at the expected rate, which detects a dead connection
+/// quickly, or at the minimum rate on a retry.
 const EXPECTED_BYTES_PER_SECOND: usize = 100_000;
 const MIN_BYTES_PER_SECOND: usize = 5_000;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum AttemptMode {
     Normal,
-    /// An earlier one got no answer.
+    /// An earlier attempt got no response.
     Cautious,
 }
 
@@ -35,7 +39,7 @@ pub(super) struct S3Request<'a> {
     /// Empty for the bucket itself.
     key: &'a str,
     pub(super) query: Map<'a>,
-    /// The names are in lower case.
+    /// Header names must be lowercase.
     pub(super) headers: Map<'a>,
     pub(super) body: Option<&'a [u8]>,
     pub(super) retry_budget: Duration,
@@ -55,7 +59,7 @@ impl<'a> S3Request<'a> {
         }
     }
 
-    /// The server checks the body by its MD5. A bucket with Object Lock demands that.
+    /// Creates a PUT request with a `Content-MD5` header, which buckets with Object Lock require.
     pub(super) fn put(key: &'a str, body: &'a [u8]) -> S3Request<'a> {
         let mut request = S3Request { body: Some(body), ..S3Request::new(Method::Put, key) };
         request.headers.insert("content-md5", BASE64_STANDARD.encode(Md5::digest(body)));
@@ -66,7 +70,7 @@ impl<'a> S3Request<'a> {
         S3Request { body: Some(body.as_bytes()), ..S3Request::new(Method::Post, key) }
     }
 
-    /// Makes it a step of a multipart upload.
+    /// Makes the request part of a multipart upload.
     pub(super) fn with_upload_id(mut self, id: &'a str) -> S3Request<'a> {
         self.query.insert("uploadId", id);
         self.retry_budget = TRANSFER_RETRY_BUDGET;
@@ -104,7 +108,8 @@ impl<'a> S3Request<'a> {
         for (name, value) in self.headers.iter() {
             builder = builder.header(name, value);
         }
-        // A server that refuses a long body disconnects, which hides its reason. Asking first costs a round trip.
+        // A server that rejects a large body disconnects, which hides the reason. `Expect` avoids
+        // that, but costs a round trip.
         if attempt == AttemptMode::Cautious && self.body_len() > 0 {
             builder = builder.header(http::header::EXPECT, "100-continue");
         }

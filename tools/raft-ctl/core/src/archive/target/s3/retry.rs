@@ -1,25 +1,25 @@
-//! When a failed request is repeated: after an exponential backoff with jitter.
+//! The retry policy of S3 requests: exponential backoff with jitter.
 
 use std::time::Duration;
 
 use super::error::ErrorClass;
 
-/// How long a request is repeated after its first failure.
+/// How long a request is retried after its first failure.
 pub(super) const RETRY_BUDGET: Duration = Duration::from_secs(10);
 
-/// The same in the middle of a transfer, which a failure would waste.
+/// The retry budget in the middle of a transfer, where giving up would waste the progress so far.
 pub(super) const TRANSFER_RETRY_BUDGET: Duration = Duration::from_secs(60);
 
-/// How long a server is tried that has never answered. Its address is probably wrong.
+/// The retry budget for a server that has never responded. Its address is probably wrong.
 const STARTUP_RETRY_BUDGET: Duration = Duration::from_secs(1);
 
 const INITIAL_DELAY: Duration = Duration::from_millis(100);
 const MAX_DELAY: Duration = Duration::from_secs(3);
 
-/// The retries of one request.
+/// The backoff state of one request.
 pub(super) struct Backoff {
     retry_budget: Duration,
-    /// Since the start of the first attempt.
+    /// The time of the first failure, relative to the start of the first attempt.
     first_failure: Option<Duration>,
     delay_ceiling: Duration,
 }
@@ -29,7 +29,8 @@ impl Backoff {
         Backoff { retry_budget, first_failure: None, delay_ceiling: INITIAL_DELAY }
     }
 
-    /// The pause before the next attempt, or `None` to give up. `elapsed` includes all attempts.
+    /// Returns the delay before the next attempt, or `None` to give up. `elapsed` includes all
+    /// attempts.
     pub(super) fn next_delay(
         &mut self,
         class: ErrorClass,
@@ -52,7 +53,7 @@ impl Backoff {
 mod tests {
     use super::*;
 
-    /// The pauses if each attempt fails after this time.
+    /// Returns all delays of a request whose attempts each fail after `attempt_duration`.
     fn collect_delays(
         class: ErrorClass,
         attempt_duration: Duration,

@@ -1,4 +1,4 @@
-//! Where the bucket is, and who may use it: the variables that the tools of AWS read.
+//! Reads the S3 endpoint, region and credentials from the standard AWS environment variables.
 
 use std::env;
 use std::path::Path;
@@ -8,12 +8,13 @@ use rusty_s3::{Bucket, Credentials, UrlStyle};
 
 use crate::error::CliError;
 
-/// What most servers without regions expect in a signature.
+/// The signing region that most servers without regions expect.
 const DEFAULT_REGION: &str = "us-east-1";
 
 type EnvLookup<'a> = &'a dyn Fn(&str) -> Option<String>;
 
-/// A Secret of Kubernetes often ends with a line break, and a file for systemd has empty values.
+/// Reads and trims a variable, and treats an empty value as unset. Kubernetes Secrets often end
+/// with a newline, and systemd environment files contain empty values.
 pub(super) fn env_var(name: &str) -> Option<String> {
     let value = env::var(name).ok()?.trim().to_owned();
     (!value.is_empty()).then_some(value)
@@ -22,7 +23,7 @@ pub(super) fn env_var(name: &str) -> Option<String> {
 pub(super) fn resolve_bucket(name: &str, get_env: EnvLookup<'_>) -> Result<Bucket, CliError> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
     if name.is_empty() || !name.bytes().all(is_allowed) {
-        // The message leaves the text out, since it may have a password.
+        // Don't echo the name, since it may contain a password.
         return Err(CliError::usage("the name of a bucket must follow s3://"));
     }
     let region = get_env("AWS_REGION").or_else(|| get_env("AWS_DEFAULT_REGION"));
@@ -45,7 +46,8 @@ fn url_style(
 ) -> Result<UrlStyle, CliError> {
     match get_env("AWS_S3_ADDRESSING_STYLE").as_deref().unwrap_or("auto") {
         "path" => Ok(UrlStyle::Path),
-        // A private server seldom has a DNS name for each bucket. AWS' certificates cover none with dots.
+        // A private server rarely has a DNS name per bucket, and the AWS certificates don't cover
+        // bucket names with dots.
         "auto" if has_endpoint || bucket_name.contains('.') => Ok(UrlStyle::Path),
         "auto" | "virtual" => Ok(UrlStyle::VirtualHost),
         _ => Err(CliError::usage("AWS_S3_ADDRESSING_STYLE must be auto, path or virtual")),
@@ -66,10 +68,10 @@ fn invalid_endpoint_error(error: impl std::error::Error) -> CliError {
         .hint("AWS_ENDPOINT_URL has the form https://HOST:PORT, and AWS_REGION eu-central-1")
 }
 
-/// The start of all keys: empty, or with a slash at its end.
+/// Normalizes the key prefix, so that it is either empty or ends with a slash.
 pub(super) fn normalize_prefix(text: &str) -> Result<String, CliError> {
     let segments = text.split('/').filter(|segment| !segment.is_empty());
-    // A URL would resolve these, and a listing wouldn't.
+    // These segments would be resolved in a URL, but not in a listing.
     if segments.clone().any(|segment| matches!(segment, "." | "..")) {
         return Err(CliError::usage("the prefix in a bucket can't have the parts . and .."));
     }
@@ -88,7 +90,7 @@ pub(super) fn credentials(get_env: EnvLookup<'_>) -> Result<Credentials, CliErro
     })
 }
 
-/// Those of the system, and those in `AWS_CA_BUNDLE`.
+/// Loads the system's root certificates and the certificates in `AWS_CA_BUNDLE`.
 pub(super) fn trusted_certificates(
     get_env: EnvLookup<'_>,
 ) -> Result<Vec<CertificateDer<'static>>, CliError> {

@@ -1,4 +1,4 @@
-//! TLS for `ureq`, whose own connector takes no custom verifier of certificates.
+//! A TLS connector for `ureq`, whose built-in one doesn't support a custom certificate verifier.
 
 use std::fmt;
 use std::io::{Read, Write};
@@ -56,7 +56,7 @@ impl<Plain: Transport> Transport for TlsTransport<Plain> {
     fn transmit_output(&mut self, length: usize, timeout: NextTimeout) -> Result<(), Error> {
         self.stream.sock.set_timeout(timeout);
         self.stream.write_all(&self.buffers.output()[..length])?;
-        // Only this reports an error of the last write.
+        // An error in the last write surfaces only on flush.
         Ok(self.stream.flush()?)
     }
 

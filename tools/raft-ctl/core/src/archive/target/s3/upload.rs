@@ -1,4 +1,4 @@
-//! Writes an object: a short one with one request, and a long one in parts.
+//! Uploads an S3 object: a small one with a single PUT, and a large one as a multipart upload.
 
 use std::io::{self, Write};
 
@@ -9,7 +9,8 @@ use super::client::S3Client;
 use super::request::S3Request;
 use super::{Upload, listing, xml};
 
-/// One part is in memory at a time. S3 takes at most so many parts, which limits a base to 156 GiB.
+/// One part is buffered at a time. S3 allows at most `MAX_PARTS` parts, which limits a full backup
+/// to 156 GiB.
 const PART_BYTES: usize = 16 << 20;
 const MAX_PARTS: usize = 10_000;
 
@@ -18,9 +19,9 @@ pub(super) struct ObjectUpload<'a> {
     key: String,
     buffer: Vec<u8>,
     sent_bytes: u64,
-    /// Set while a multipart upload is under way.
+    /// Set while a multipart upload is in progress.
     upload_id: Option<String>,
-    /// The server's receipt for each part.
+    /// The ETag of each uploaded part.
     etags: Vec<String>,
 }
 
@@ -36,7 +37,7 @@ impl ObjectUpload<'_> {
         }
     }
 
-    /// Returns the id of the multipart upload, which it begins if there is none.
+    /// Returns the id of the multipart upload, and starts the upload if necessary.
     fn ensure_multipart_upload(&mut self) -> io::Result<String> {
         if let Some(id) = &self.upload_id {
             return Ok(id.clone());
@@ -75,7 +76,8 @@ impl ObjectUpload<'_> {
         let result = self.client.fetch(&request, |response| {
             (response.document?.root == "CompleteMultipartUploadResult").then_some(())
         });
-        // If the answer to a successful attempt was lost, the next one finds no such upload.
+        // If the response to a successful attempt was lost, the retry fails because the upload no
+        // longer exists.
         if result.is_err() && !self.is_stored() {
             return result;
         }
@@ -83,7 +85,8 @@ impl ObjectUpload<'_> {
         Ok(())
     }
 
-    /// The size suffices, since a name in an archive never gets another content.
+    /// Whether the object exists. Comparing sizes is enough, since an archive never reuses a name
+    /// for different content.
     fn is_stored(&self) -> bool {
         listing::has_object(self.client, &self.key, self.sent_bytes).unwrap_or(false)
     }
@@ -119,7 +122,8 @@ impl Drop for ObjectUpload<'_> {
         let Some(id) = &self.upload_id else { return };
         let mut request = S3Request::new(Method::Delete, &self.key);
         request.query.insert("uploadId", id);
-        // If this fails, too, the parts take space until a rule of the bucket removes them.
+        // If the abort fails too, the parts use space until a lifecycle rule of the bucket removes
+        // them.
         let _ = self.client.execute(&request);
     }
 }

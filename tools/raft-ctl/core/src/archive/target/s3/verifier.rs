@@ -1,7 +1,7 @@
-//! Which certificates a server may show: a trusted one, or one that a trusted authority has issued.
+//! Verifies server certificates. A certificate must be trusted directly, or issued by a trusted CA.
 //!
-//! The self-signed certificates of MinIO and OpenSSL have `CA:TRUE`. The usual verifier of `rustls`
-//! refuses that for a server, even if the user trusts this very certificate.
+//! The self-signed certificates of MinIO and OpenSSL have `CA:TRUE`. The default `rustls` verifier
+//! rejects such a server certificate, even if the user trusts it explicitly.
 
 use std::sync::Arc;
 

@@ -1,8 +1,9 @@
-//! Reads the XML in answers. It ignores namespaces: Google has its own, and Backblaze may send none.
+//! A minimal parser for the XML in S3 responses. It ignores namespaces: Google uses its own, and
+//! Backblaze may send none.
 
 use xmlparser::{ElementEnd, Reference, Stream, Token, Tokenizer};
 
-/// A page of a listing has about 10,000.
+/// For comparison, a listing page has about 10,000 elements.
 const MAX_ELEMENTS: usize = 200_000;
 
 pub(super) struct Document<'a> {
@@ -17,7 +18,7 @@ struct Element<'a> {
 }
 
 impl<'a> Document<'a> {
-    /// `None` unless the text is a complete document.
+    /// Parses `text`. Returns `None` unless it is a complete document.
     pub(super) fn parse(text: &'a str) -> Option<Document<'a>> {
         let mut stack: Vec<Element<'a>> = Vec::new();
         let mut elements = Vec::new();
@@ -62,7 +63,8 @@ pub(super) fn escape(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }
 
-/// Keeps an invalid reference as it is, so that a foreign key with a control character fails no listing.
+/// Resolves character references. Invalid ones are kept as is, so that an unrelated key with a
+/// control character doesn't fail the listing.
 fn unescape(mut text: &str) -> String {
     let mut unescaped = String::new();
     while let Some(start) = text.find('&') {

@@ -1,4 +1,4 @@
-//! The real nodes, clocks and keys, as the archiver uses them.
+//! The archiver's I/O in production: real nodes, clocks and encryption keys.
 
 use std::sync::mpsc::Sender;
 use std::sync::{Mutex, MutexGuard, Once};
@@ -21,7 +21,7 @@ use crate::context::Context;
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(3600);
 
 pub(super) struct ClusterIo {
-    /// Its endpoints follow the members.
+    /// The context's endpoints are updated as the membership changes.
     context: Mutex<Context>,
     recipients: Recipients,
     event_tx: Sender<Result<ArchiverEvent, ArchiveError>>,
@@ -88,7 +88,7 @@ impl ArchiverIo for ClusterIo {
     fn report_status(&self, status: &(dyn Fn() -> ArchiverStatus + Sync)) {
         let context = self.context();
         let nodes = ClusterStatus::query(&context);
-        // In time, all nodes that raft.ini named at the start may be replaced.
+        // Over time, every node that raft.ini listed at startup may be replaced.
         if nodes.has_quorum() {
             self.lock_context().endpoints = status::member_endpoints(&nodes, &context.endpoints);
         }

@@ -1,4 +1,4 @@
-//! What the archiver prints.
+//! Prints the archiver's events as text or JSON.
 
 use raft_archive::WallTime;
 use raft_archive::archiver::{ArchiverConfig, ArchiverEvent};
@@ -10,16 +10,41 @@ use crate::output::{self, BAD, Output, Seconds, VERSION, styled};
 
 pub(super) struct EventPrinter<'a>(pub(super) &'a ArchiverConfig);
 
+/// The event-specific JSON fields. The variant names are part of the output format.
 #[derive(Serialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
 enum EventFields {
-    Following { after_index: Option<u64>, keep_seconds: Seconds, base_interval_seconds: Seconds },
-    Base { index: u64, bytes: u64 },
-    Gap { first_index: u64, last_index: u64, from: WallTime },
-    Expired { files: u64, oldest: WallTime },
-    Missing { after_index: Option<u64> },
-    Mended { first_index: u64, last_index: u64 },
-    RolledBack { lost_index: u64, timeline: u32 },
+    Following {
+        after_index: Option<u64>,
+        keep_seconds: Seconds,
+        base_interval_seconds: Seconds,
+    },
+    /// A full backup was stored.
+    Base {
+        index: u64,
+        bytes: u64,
+    },
+    Gap {
+        first_index: u64,
+        last_index: u64,
+        from: WallTime,
+    },
+    Expired {
+        files: u64,
+        oldest: WallTime,
+    },
+    Missing {
+        after_index: Option<u64>,
+    },
+    /// Repaired: lost entries were archived again.
+    Mended {
+        first_index: u64,
+        last_index: u64,
+    },
+    RolledBack {
+        lost_index: u64,
+        timeline: u32,
+    },
     CaughtUp,
 }
 

@@ -1,4 +1,4 @@
-//! Fetches entries from a follower where that is as quick, since the leader is the busiest node.
+//! Fetches entries from a nearby, up-to-date follower when possible, to take load off the leader.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -10,16 +10,16 @@ use raft_wire::{LogPage, LogRequest, PeerReport, StatusReply};
 use crate::commands::cluster_status::{ClusterStatus, QueriedNode, STATUS_POLL_TIMEOUT};
 use crate::context::Context;
 
-/// A follower that is further from the leader is probably in another region.
+/// A follower with a longer round trip to the leader is probably in another region.
 const MAX_ROUND_TRIP: Duration = Duration::from_millis(25);
 
-/// For so long after a follower has failed, the leader sends all entries.
+/// How long all entries are fetched from the leader after a follower fails.
 const FAILURE_BACKOFF: Duration = Duration::from_secs(10);
 
 pub(super) struct FollowerReader {
-    /// Each one connects at its first request.
+    /// Each client connects on its first request.
     clients: BTreeMap<NodeId, Client>,
-    /// The one to ask in this round.
+    /// The follower to read from in this round.
     selected: Option<NodeId>,
     failed_at: Option<Instant>,
 }
@@ -33,7 +33,7 @@ impl FollowerReader {
         FollowerReader { clients, selected: None, failed_at: None }
     }
 
-    /// Chooses the nearest follower that has stored all that the leader has applied.
+    /// Selects the nearest follower that has stored every entry that the leader has applied.
     pub(super) fn select_follower(&mut self, leader: &StatusReply) {
         self.selected = None;
         if self.failed_at.is_some_and(|failed_at| failed_at.elapsed() < FAILURE_BACKOFF) {
@@ -47,14 +47,15 @@ impl FollowerReader {
         let nearest = leader.peers.iter().filter(is_suitable).min_by_key(|peer| peer.round_trip);
         let Some(PeerReport { member, .. }) = nearest else { return };
         let Some(client) = self.clients.get_mut(&member.id) else { return };
-        // A node of another cluster may have taken its address.
+        // A node of another cluster may have taken over the follower's address.
         match client.status() {
             Ok(status) if status.node == *member => self.selected = Some(member.id),
             _ => self.failed_at = Some(Instant::now()),
         }
     }
 
-    /// `None` if the leader must be asked.
+    /// Reads entries from the selected follower. Returns `None` if the caller must fall back to the
+    /// leader.
     pub(super) fn read_log(&mut self, request: LogRequest) -> Option<LogPage> {
         let response = self.clients.get_mut(&self.selected?)?.log(request);
         if response.is_err() {

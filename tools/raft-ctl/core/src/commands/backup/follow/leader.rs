@@ -1,4 +1,4 @@
-//! Learns from the leader what is committed, and fetches these entries.
+//! Queries the leader for the end of the committed log, and fetches the committed entries.
 
 use std::time::Duration;
 
@@ -18,16 +18,17 @@ use crate::context::Context;
 use crate::diagnose;
 use crate::error::CliError;
 
-/// How long a request may take, unless `--timeout` is given. After that, another node may lead.
+/// The default request timeout. After this long, another node may have become leader.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 const BOOTSTRAP_ID: LogId = LogId { term: Term::ZERO, index: Index(1) };
 
-/// One process that leads.
+/// A client for one specific leader.
 pub(super) struct LeaderClient {
     connection: NodeConnection,
     followers: FollowerReader,
-    /// Identifies its data directory. An emptied node at the same address may lead another cluster.
+    /// Identifies the leader's data directory. A wiped node at the same address may lead another
+    /// cluster.
     member: Member,
     cluster_hash: ClusterHash,
 }
@@ -72,7 +73,7 @@ impl archiver::LeaderConnection for LeaderClient {
         if status.role != StatusRole::Leader || status.node != self.member {
             return Err(ArchiveError::NoLeader);
         }
-        // The log has no such entry until a new leader has applied one of its own term.
+        // This log id doesn't exist until a new leader has applied an entry of its own term.
         let last = LogId::new(status.term, status.applied);
         let page = self.connection.read_log(last, last)?;
         if page.behind.is_none() {
@@ -99,7 +100,7 @@ impl archiver::LeaderConnection for LeaderClient {
 }
 
 impl NodeConnection {
-    /// Reads the bootstrap entry from the log, or else from a snapshot.
+    /// Hashes the bootstrap entry, which is read from the log or else from a snapshot.
     fn read_cluster_hash(&mut self) -> Result<ClusterHash, CliError> {
         let bootstrap_entry = self.read_log(LogId::ORIGIN, BOOTSTRAP_ID)?.entries;
         if !bootstrap_entry.is_empty() {
@@ -131,7 +132,7 @@ fn cluster_hash_from_snapshot(first_chunk: &[u8]) -> Result<ClusterHash, CliErro
     Ok(ClusterHash::from_bootstrap_entry(&header.founding.batch().bytes()))
 }
 
-/// The refusal of a node, if all of them say that they are in another cluster.
+/// Returns one node's rejection if every node reports that it belongs to another cluster.
 fn wrong_cluster_error(nodes: &ClusterStatus) -> Option<&ClientError> {
     let is_wrong_cluster = |error: &&ClientError| match error {
         ClientError::Refused(rejection) => {

@@ -27,7 +27,8 @@ use crate::exit::Exit;
 use crate::output::{self, Output};
 use crate::signals;
 
-/// `backup base` stores entries only so that none is missing before its base.
+/// The configuration for `backup base`, which takes a single full backup. It archives log entries
+/// only to avoid a gap before that backup.
 const ONE_SHOT_CONFIG: ArchiverConfig = ArchiverConfig {
     interval: Duration::from_secs(1),
     full_backup_interval: Duration::MAX,
@@ -38,7 +39,8 @@ const ONE_SHOT_CONFIG: ArchiverConfig = ArchiverConfig {
     id: 0,
 };
 
-/// An archiver, and the channel to the main thread, which prints events and exits at an error.
+/// A running archiver, and its channel to the main thread, which prints events and exits on an
+/// error.
 struct ArchiverHandle {
     archiver: Arc<Archiver>,
     event_tx: Sender<Result<ArchiverEvent, ArchiveError>>,
@@ -55,7 +57,7 @@ pub(super) fn run(args: &FollowArgs, context: Context, out: &mut Output) -> Resu
         ..ONE_SHOT_CONFIG
     };
     warn_about_retention(args);
-    // The process may end at any moment, since a file appears only when it is whole.
+    // It is safe to exit at any time, since a file becomes visible only once it is complete.
     signals::exit_successfully_on_signal()?;
     let handle = ArchiverHandle::start(&args.archive, config, &context)?;
     let first_event = handle.next_event()?;
@@ -72,7 +74,7 @@ pub(super) fn run(args: &FollowArgs, context: Context, out: &mut Output) -> Resu
     }
     let mut event = first_event;
     loop {
-        // A backup must not end because nobody reads its output.
+        // The backup must keep running even if nobody reads its output.
         let _ = EventPrinter(&config).print(event, out);
         event = handle.next_event()?;
     }
@@ -83,9 +85,9 @@ pub(super) fn run_full_backup(
     context: &Context,
     out: &mut Output,
 ) -> Result<Exit, CliError> {
-    // A mistyped TARGET must not look like a mended archive.
+    // Require an existing archive, so that a mistyped TARGET doesn't look like a successful repair.
     Timeline::read_all(&open_target(&args.place.target)?)?;
-    // The archiver would wait for a cluster that is down.
+    // Fail now if the cluster is down, since the archiver would wait for it.
     LeaderClient::find(context)?;
     let handle = ArchiverHandle::start(args, ONE_SHOT_CONFIG, context)?;
     handle.spawn_task(|archiver| Err(archiver.ship_log()));
@@ -98,7 +100,7 @@ pub(super) fn run_full_backup(
             other => printer.print(other, out)?,
         }
     };
-    // After that event, the task still checks that the target lists the base.
+    // After emitting the event, the task still checks that the target lists the new backup.
     backup_thread.join().expect("a task doesn't panic");
     for event in handle.event_rx.try_iter() {
         printer.print(event?, out)?;
@@ -142,7 +144,7 @@ impl ArchiverHandle {
             ..config
         };
         let target = open_target(&args.place.target)?;
-        // A target that fails from the start is probably a mistake, so that ends the command.
+        // A target that fails at startup is probably misconfigured, so exit instead of retrying.
         target.list_files(FULL_BACKUP_DIR)?;
         let (event_tx, event_rx) = channel();
         let io = ClusterIo::new(context.clone(), recipients, event_tx.clone());
@@ -158,7 +160,7 @@ impl ArchiverHandle {
         let event_tx = self.event_tx.clone();
         thread::spawn(move || {
             if let Err(error) = task(&archiver) {
-                // Without a receiver, the command is ending anyway.
+                // If the receiver is gone, the command is exiting anyway.
                 let _ = event_tx.send(Err(error));
             }
         })

@@ -1,4 +1,5 @@
-//! The age of the archive. The archiver tells it to the nodes, which raise the alarm when it falls silent.
+//! Reports and queries the age of the archive. The archiver sends its status to the nodes, which
+//! raise an alert when the reports stop.
 
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ pub(super) fn send_status(
     status: ArchiverStatus,
 ) -> Result<Option<ArchiveState>, ClientError> {
     match query_archive_state(client, &AdminRequest::ArchiverReport(status)) {
-        // A node of version 0.9 doesn't know that question.
+        // Nodes of version 0.9 don't support this request.
         Err(ClientError::Refused(_)) => query_archive_state(
             client,
             &AdminRequest::Archive { report: status.to_legacy_report() },
@@ -22,7 +23,8 @@ pub(super) fn send_status(
     }
 }
 
-/// A member keeps its known address while it is down, since its own may not work from here.
+/// Returns the endpoints of the current members. A member that is down keeps its known address,
+/// since its advertised address may not be reachable from here.
 pub(super) fn member_endpoints(nodes: &ClusterStatus, known: &[Endpoint]) -> Vec<Endpoint> {
     let mut endpoints = known.to_vec();
     for node in &nodes.nodes {
@@ -35,15 +37,15 @@ pub(super) fn member_endpoints(nodes: &ClusterStatus, known: &[Endpoint]) -> Vec
     endpoints
 }
 
-/// How long ago the archive had all entries, as the leader knows it, or else another node. `None` without
-/// a continuous backup.
+/// Returns how long ago the archive was last up to date, according to the leader or else another
+/// node. Returns `None` if there is no continuous backup.
 pub fn archive_age(nodes: &ClusterStatus, context: &Context) -> Option<Duration> {
     let member = nodes.most_up_to_date()?.node;
     let node = nodes
         .nodes
         .iter()
         .find(|node| node.status().is_some_and(|status| status.node == member))?;
-    // A node of an earlier version refuses the question.
+    // Nodes of older versions reject this request.
     query_archive_state(&mut node.client(context), &AdminRequest::Archive { report: None })
         .ok()??
         .age

@@ -1,4 +1,5 @@
-//! `backup verify`: says what is wrong with an archive, what can still be restored, and what to do.
+//! `backup verify`: report what is wrong with an archive, what can still be restored, and what to
+//! do.
 
 mod verifier;
 
@@ -18,7 +19,7 @@ use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::{self, BAD, GOOD, Output, VERSION, styled};
 
-/// With the wrong key, every file is a finding.
+/// Limits the output, since every file fails if the decryption key is wrong.
 const MAX_PRINTED_ERRORS: usize = 100;
 
 #[derive(Default, Serialize)]
@@ -28,7 +29,7 @@ struct VerifyJson {
     files: usize,
     matched_hashes: u64,
     findings: Vec<FindingJson>,
-    /// What can be restored without the bad files.
+    /// The recovery windows that remain without the bad files.
     periods: Vec<RecoveryWindowJson>,
 }
 
@@ -46,7 +47,8 @@ pub(super) fn run(args: &BackupVerifyArgs, out: &mut Output) -> Result<Exit, Cli
         remove_before(&mut timelines, WallTime::from(since));
     }
     let mut report = VerifyJson { v: VERSION, ..VerifyJson::default() };
-    // The newest comes first, since its last good base makes up for all bad files before it.
+    // Start with the newest timeline, since its last good full backup supersedes all earlier bad
+    // files.
     let mut newest_good_backup = None;
     for (age, timeline) in timelines.iter().rev().enumerate() {
         let machine = ReplayMachine::start(args.machine.program.as_deref(), &identities)?;
@@ -86,7 +88,7 @@ pub(super) fn run(args: &BackupVerifyArgs, out: &mut Output) -> Result<Exit, Cli
     Ok(if is_intact { Exit::Success } else { Exit::Corrupt })
 }
 
-/// Leaves out what no restore to this time or a later one needs.
+/// Drops the files from the listing that aren't needed to restore to `time` or later.
 fn remove_before(timelines: &mut Vec<Timeline>, time: WallTime) {
     let has_started = |timeline: &Timeline| {
         timeline.catalog.full_backups.first().is_some_and(|backup| backup.timestamp.wall <= time)
@@ -95,7 +97,8 @@ fn remove_before(timelines: &mut Vec<Timeline>, time: WallTime) {
     timelines[0].catalog.remove_before(time);
 }
 
-/// `newest_good_backup` is the newest one of the archive, with its timeline.
+/// Describes a file error and its remedy. `newest_good_backup` is the archive's newest intact full
+/// backup, with its timeline number.
 fn finding_json(
     error: FileError,
     timeline: &Timeline,
@@ -134,10 +137,10 @@ fn finding_json(
     FindingJson { kind: kind.name(), file: timeline.target.full_path(&file), message, remedy }
 }
 
-/// Tells what is no damage, but worth knowing.
+/// Warns about gaps and unknown files, which don't count as corruption.
 fn print_warnings(timeline: &Timeline) {
     ls::warn_about_gaps(&timeline.catalog);
-    // File managers and tools that copy leave hidden files.
+    // Ignore hidden files, which file managers and copy tools leave behind.
     let unknown_paths: Vec<&String> =
         timeline.catalog.unknown_paths.iter().filter(|path| !path.contains("/.")).collect();
     if let Some(example) = unknown_paths.first() {

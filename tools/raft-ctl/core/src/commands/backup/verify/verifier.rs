@@ -1,5 +1,5 @@
-//! Reads every file of a timeline, and replays all entries. The state must have the cluster's hash at each
-//! recorded checkpoint, and that of each base.
+//! Verifies a timeline by reading every file and replaying all entries. The replayed state hash
+//! must match the cluster's hash at each recorded checkpoint, and the hash of each full backup.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -15,7 +15,7 @@ use crate::progress::Progress;
 
 pub(super) struct TimelineReport {
     pub(super) file_errors: Vec<FileError>,
-    /// The good files.
+    /// The intact files.
     pub(super) restorable: Catalog,
     pub(super) matched_hashes: u64,
 }
@@ -24,11 +24,11 @@ struct TimelineVerifier<'a> {
     target: &'a ArchiveTarget,
     catalog: &'a Catalog,
     replayer: Replayer<ReplayMachine<'a>>,
-    /// The bases that the replay hasn't come to.
+    /// The full backups that the replay hasn't reached yet.
     pending_backups: VecDeque<FileName>,
-    /// The [holes](Catalog::holes) whose files nobody has named so far.
+    /// The [holes](Catalog::holes) for which the name of the missing file isn't known yet.
     holes: Vec<(Index, FileName)>,
-    /// By the path of the file.
+    /// Keyed by file path.
     file_errors: BTreeMap<String, FileError>,
 }
 
@@ -83,7 +83,8 @@ impl TimelineVerifier<'_> {
         self.replay_up_to(file, file.name.last.index)
     }
 
-    /// Replays a file up to an entry. After a break, the replay rests until the next base.
+    /// Replays `file` up to index `last`. After a discontinuity, the replay is suspended until the
+    /// next full backup.
     fn replay_up_to(&mut self, file: &LogFile, last: Index) -> Result<(), ArchiveError> {
         if self.replayer.can_apply(&file.name)
             && let Err(error) = self.replayer.advance(file, last)?
@@ -93,7 +94,7 @@ impl TimelineVerifier<'_> {
         Ok(())
     }
 
-    /// Compares a base with the replay, which then continues from the base.
+    /// Compares a full backup with the replayed state, and continues the replay from that backup.
     fn check_full_backup(&mut self, name: &FileName) -> Result<(), ArchiveError> {
         let is_reached = self.replayer.applied_index == Some(name.last.index);
         let replayed_hash = is_reached.then(|| self.replayer.machine.state_hash()).transpose()?;
@@ -110,7 +111,7 @@ impl TimelineVerifier<'_> {
         Ok(())
     }
 
-    /// Looks for the files that the writer of this one knew.
+    /// Checks that the full backup and the previous log file that `file` refers to exist.
     fn check_references(&mut self, file: &LogFile) {
         if let Some(backup) =
             file.full_backup.filter(|backup| !self.catalog.full_backups.contains(backup))
@@ -139,12 +140,13 @@ impl TimelineVerifier<'_> {
 
     fn finish(mut self) -> Result<TimelineReport, ArchiveError> {
         let Catalog { full_backups, logs, foreign_paths, .. } = self.catalog;
-        // An archiver may have added a base since the archive was listed, and deleted what has expired.
+        // Since the archive was listed, an archiver may have added a full backup and deleted
+        // expired files.
         let mut names = self.target.list_files(FULL_BACKUP_DIR)?;
         names.retain(|name| !foreign_paths.contains(&name.path()));
         let fresh_catalog = Catalog::from_names(names);
         let horizon = fresh_catalog.horizon.max(self.catalog.horizon);
-        // The finding for an original also discredits the merged file that has it.
+        // A state mismatch in an original file also invalidates the merged file that contains it.
         let mismatched =
             self.file_errors.values().filter(|error| error.kind == FileErrorKind::StateMismatch);
         let mismatched: Vec<FileName> =

@@ -2,7 +2,7 @@ use serde_json::{Value, json};
 
 use super::*;
 
-/// Voters, with the incarnation that `of` gives them.
+/// Returns voter records whose incarnations match those of `new_survivor`.
 fn voters(ids: &[u16]) -> Value {
     ids.iter().map(|id| member_json(*id, "voter")).collect()
 }
@@ -17,7 +17,7 @@ fn hex_id(id: u16) -> String {
     format!("{id:032x}")
 }
 
-/// A node whose log holds the entries whose terms these are, from 1 on.
+/// Returns a survivor whose log has one entry per element of `terms`, starting at index 1.
 fn new_survivor(node: u16, terms: &[u64], members: &Value) -> Survivor {
     let mut runs: Vec<Value> = Vec::new();
     for (i, term) in terms.iter().enumerate() {
@@ -85,7 +85,8 @@ fn data_loss_is_possible_only_if_lost_nodes_were_a_majority() {
         !build_plan(&two_survivors, &[]).unwrap().may_lose,
         "2 of 4 can't decide, nor could the other 2"
     );
-    // Node 2 knows of a change, from 1, 2, 3 to 1, 2, 4, 5, 6, that may have been committed.
+    // Node 2 knows of a membership change from {1, 2, 3} to {1, 2, 4, 5, 6} that may have been
+    // committed.
     let roles = [("voter", 1), ("voter", 2), ("outgoing", 3)];
     let incoming = [("incoming", 4), ("incoming", 5), ("incoming", 6)];
     let joint = roles.iter().chain(&incoming).map(|(role, id)| member_json(*id, role));
@@ -124,7 +125,7 @@ fn keep_list_must_include_most_up_to_date_survivor() {
     assert_eq!(error.code(), Code::NoPlan);
     assert!(error.to_json().contains("node 1 holds the most"), "{}", error.to_json());
     assert_eq!(plan_error(&survivors, &[1, 3]).code(), Code::Usage);
-    // Where both hold the same, either may go on alone.
+    // If both logs are equal, either node may continue alone.
     let equal_logs =
         [new_survivor(1, &[0, 1], &five_voters), new_survivor(2, &[0, 1], &five_voters)];
     assert_eq!(build_plan(&equal_logs, &[]).unwrap().base, 1);
@@ -152,7 +153,7 @@ fn inconsistent_survivors_are_rejected() {
 fn followers_must_not_form_quorum_without_base() {
     let new_voters = voters(&[1, 2, 3, 4, 5, 6, 7]);
     let node1 = new_survivor(1, &[0, 1, 1], &new_voters);
-    // Nodes 2 and 3 know only the set of 2, 3 and 9.
+    // Nodes 2 and 3 know only the configuration {2, 3, 9}.
     let old_voters = voters(&[2, 3, 9]);
     let node2 = new_survivor(2, &[0, 1], &old_voters);
     let node3 = new_survivor(3, &[0, 1], &old_voters);
@@ -182,7 +183,7 @@ fn survivor_behind_compacted_log_needs_snapshot() {
 #[test]
 fn last_common_index_matches_linear_scan() {
     let five_voters = voters(&[1, 2, 3, 4, 5]);
-    // All logs that follow one of two histories up to some entry, and then go on in a later term.
+    // Generate logs that share a prefix of varying length, and then continue in various terms.
     let mut logs = Vec::new();
     for prefix_len in 1..6 {
         for (term, suffix_len) in [(2, 0), (2, 3), (3, 1), (3, 4), (5, 2)] {

@@ -1,4 +1,4 @@
-//! What the fuzz target calls: the reader of dumps, without a cluster.
+//! The fuzzing entry point for the RDB parser. It needs no cluster.
 
 use std::io::Cursor;
 
@@ -8,14 +8,14 @@ use raft_state::kv::MapKind;
 use super::{RdbReader, RdbRecord, RdbValue};
 use crate::error::CliError;
 
-/// What a dump has in its collections, and what an import would print about it.
+/// The collection elements of a dump, and the messages that an import would print about the dump.
 #[derive(Default, Debug)]
 pub struct DumpContent {
     /// The elements of all collections, up to the error.
     pub elements: Vec<(MapKind, Element)>,
-    /// What can't be imported.
+    /// Descriptions of the data that can't be imported.
     pub warnings: Vec<String>,
-    /// Why the dump can't be read to its end.
+    /// The error that stopped parsing, if any.
     pub error: Option<String>,
 }
 

@@ -1,6 +1,6 @@
 //! Reads the numbers and strings of an RDB file.
 //!
-//! The first byte says how a number, or the length of a string, is stored:
+//! The first byte determines how a number, or the length of a string, is encoded:
 //!
 //! ```text
 //! 00nnnnnn            a number of 6 bits
@@ -29,14 +29,14 @@ const STRING_AS_I16: u8 = 0xc1;
 const STRING_AS_I32: u8 = 0xc2;
 const STRING_COMPRESSED: u8 = 0xc3;
 
-/// A longer string is skipped. That is more than any value of the cluster, or any packed collection
-/// with usual settings.
+/// Longer strings are skipped. The limit exceeds the cluster's maximum value size, and the size of
+/// any packed collection under typical Redis settings.
 const MAX_STRING_BYTES: u64 = 16 << 20;
 
 /// The file ends with a checksum of all that precedes it.
 pub(crate) const CHECKSUM_BYTES: u64 = 8;
 
-/// What Redis writes in place of the checksum with `rdbchecksum no`.
+/// The checksum that Redis writes with `rdbchecksum no`.
 const NO_CHECKSUM: u64 = 0;
 
 /// How much of the file is read at once to compute the checksum.
@@ -52,8 +52,9 @@ pub(super) struct RdbInput<R> {
     /// The offset of the next byte to read.
     pub(super) position: u64,
     pub(super) size: u64,
-    /// The length of the last string above [`MAX_STRING_BYTES`]. Such a string reads as empty, so that
-    /// parsing can go on. `Dump` resets this before each key, and checks it after the key's value.
+    /// The length of the last string that exceeded [`MAX_STRING_BYTES`]. Such a string is read as
+    /// empty, so that parsing can continue. `RdbReader` resets this field before each key, and
+    /// checks it after the key's value.
     pub(super) oversized_string_len: Option<u64>,
 }
 
@@ -89,7 +90,7 @@ impl<R: Read + Seek> RdbInput<R> {
         Ok(RdbInput { file, position: 0, size, oversized_string_len: None })
     }
 
-    /// The error for damage that was noticed at the current position.
+    /// Builds the error for corruption detected at the current position.
     pub(super) fn corruption_error(&self, reason: impl Display) -> CliError {
         let message =
             format!("the dump of Redis is damaged before byte {}: {reason}", self.position);
@@ -100,7 +101,7 @@ impl<R: Read + Seek> RdbInput<R> {
         self.size - self.position
     }
 
-    /// Reads the whole file, and returns whether its checksum is right or turned off.
+    /// Reads the whole file, and returns whether its checksum is valid or disabled.
     pub(super) fn verify_checksum(&mut self) -> Result<bool> {
         let mut digest = CRC.digest();
         let mut buffer = vec![0; CHUNK_BYTES as usize];
@@ -152,7 +153,7 @@ impl<R: Read + Seek> RdbInput<R> {
         Ok(byte)
     }
 
-    /// Reads a time in milliseconds since 1970.
+    /// Reads a Unix time in milliseconds.
     pub(super) fn read_time_ms(&mut self) -> Result<i64> {
         self.read_array().map(i64::from_le_bytes)
     }
@@ -231,7 +232,7 @@ impl<R: Read + Seek> RdbInput<R> {
         Ok(bytes.into())
     }
 
-    /// Notes and skips a string that is too long, and returns an empty one in its place.
+    /// Skips an oversized string, records its length, and returns an empty string in its place.
     fn skip_oversized(&mut self, stored_length: u64, length: u64) -> Result<Bytes> {
         self.oversized_string_len = Some(length);
         self.skip_bytes(stored_length)?;
@@ -239,7 +240,7 @@ impl<R: Read + Seek> RdbInput<R> {
     }
 }
 
-/// Decompresses LZF. Returns `None` unless that gives exactly `length` bytes.
+/// Decompresses LZF data. Returns `None` unless the output is exactly `length` bytes long.
 ///
 /// The data is a series of instructions. Each appends bytes to the output:
 ///

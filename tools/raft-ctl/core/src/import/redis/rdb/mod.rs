@@ -1,4 +1,4 @@
-//! Reads RDB files, the dumps of Redis and Valkey, one element at a time.
+//! A streaming parser for RDB files, the dump format of Redis and Valkey.
 //!
 //! ```text
 //! file    = header, records, END, checksum
@@ -6,7 +6,8 @@
 //! record  = an opcode and its data, or: value type, key, value
 //! ```
 //!
-//! `input.rs` reads the numbers and strings of which all records consist, and `value.rs` the values.
+//! `input.rs` reads the numbers and strings that make up all records, and `value.rs` reads the
+//! values.
 
 pub mod fuzzing;
 mod input;
@@ -32,23 +33,23 @@ use crate::output;
 
 // The opcodes. A record that begins with any other byte is a key, and that byte is its value type.
 
-/// Three numbers: a slot of Redis Cluster, its keys, and its keys that expire.
+/// Three numbers: a Redis Cluster slot, its key count, and its count of expiring keys.
 const OPCODE_SLOT_INFO: u8 = 244;
-/// A string: the source code of a library of functions.
+/// A string: the source code of a function library.
 const OPCODE_FUNCTION: u8 = 245;
-/// The data of a module that belongs to no key.
+/// Module data that belongs to no key.
 const OPCODE_MODULE_AUX: u8 = 247;
 /// A number: how long the next key has been idle, for eviction by LRU.
 const OPCODE_IDLE: u8 = 248;
 /// A byte: how often the next key is used, for eviction by LFU.
 const OPCODE_FREQ: u8 = 249;
-/// Two strings: the name and the value of a property of the dump. Redis calls it AUX.
+/// Two strings: the name and the value of an auxiliary metadata field.
 const OPCODE_AUX: u8 = 250;
-/// Two numbers: the keys of the current database, and its keys that expire.
+/// Two numbers: the current database's key count, and its count of expiring keys.
 const OPCODE_RESIZE_DB: u8 = 251;
-/// Eight bytes: when the next key expires, in milliseconds since 1970.
+/// Eight bytes: the next key's expiry, as a Unix time in milliseconds.
 pub(super) const OPCODE_EXPIRE_TIME_MS: u8 = 252;
-/// Four bytes: when the next key expires, in seconds since 1970.
+/// Four bytes: the next key's expiry, as a Unix time in seconds.
 const OPCODE_EXPIRE_TIME: u8 = 253;
 /// A number: the database of the following keys.
 pub(super) const OPCODE_SELECT_DB: u8 = 254;
@@ -57,13 +58,13 @@ pub(super) const OPCODE_EOF: u8 = 255;
 
 const HEADER_BYTES: u64 = 9;
 
-/// The most columns that a name from the dump takes in a message.
+/// The maximum width, in columns, of a name from the dump in a message.
 const MAX_NAME_WIDTH: usize = 60;
 
 /// A callback that gets each element of a collection.
 type ElementCallback<'a> = &'a mut dyn FnMut(MapKind, Element) -> Result<()>;
 
-/// An RDB file that is being read.
+/// A reader for the records of an RDB file.
 pub(super) struct RdbReader<R> {
     input: RdbInput<R>,
     dialect: RdbDialect,
@@ -74,11 +75,11 @@ pub(super) struct RdbReader<R> {
     pub(super) stream_database: i64,
 }
 
-/// What [`RdbReader::next_record`] has found.
+/// The result of [`RdbReader::next_record`].
 pub(super) enum RdbRecord {
     /// [`RdbReader::read_value`] must be called next.
     Key(RdbKey),
-    /// The description of data that belongs to no key, and that the cluster can't hold.
+    /// A description of data that belongs to no key, and that the cluster can't store.
     Unsupported(String),
     Eof,
 }
@@ -86,28 +87,28 @@ pub(super) enum RdbRecord {
 pub(super) struct RdbKey {
     pub(super) database: u64,
     pub(super) name: Bytes,
-    /// When the key expires, in milliseconds since 1970.
+    /// The key's expiry, as a Unix time in milliseconds.
     pub(super) expires_at_ms: Option<i64>,
     value_type: u8,
 }
 
-/// What [`RdbReader::read_value`] has found.
+/// The result of [`RdbReader::read_value`].
 #[derive(PartialEq, Debug)]
 pub(super) enum RdbValue {
     String(Bytes),
-    /// Its elements went to the callback.
+    /// A collection, whose elements were passed to the callback.
     Collection,
-    /// The cluster can't hold the value, for this reason.
+    /// The cluster can't store the value, for the given reason.
     Unsupported(String),
 }
 
-/// Whether a file with these first bytes is a dump.
+/// Whether a file that starts with `prefix` is an RDB file.
 pub(crate) fn is_dump(prefix: &[u8]) -> bool {
     prefix.starts_with(b"REDIS0") || prefix.starts_with(b"VALKEY0")
 }
 
 impl<R: Read + Seek> RdbReader<R> {
-    /// Checks the header and the checksum, and goes to the first record.
+    /// Verifies the header and the checksum, and seeks to the first record.
     pub(super) fn open(file: R) -> Result<RdbReader<R>> {
         let mut input = RdbInput::new(file)?;
         let header = input.read_bytes(HEADER_BYTES)?;
@@ -127,7 +128,7 @@ impl<R: Read + Seek> RdbReader<R> {
         Ok(reader)
     }
 
-    /// Goes back to the first record.
+    /// Seeks back to the first record.
     pub(super) fn rewind(&mut self) -> Result<()> {
         self.database = 0;
         self.input.seek_to(HEADER_BYTES)
@@ -143,7 +144,8 @@ impl<R: Read + Seek> RdbReader<R> {
         self.input.position
     }
 
-    /// Reads records up to the next one that the caller needs to know about.
+    /// Returns the next key, unsupported record or end of file. Metadata records are handled
+    /// internally.
     pub(super) fn next_record(&mut self) -> Result<RdbRecord> {
         let input = &mut self.input;
         input.oversized_string_len = None;
@@ -168,7 +170,7 @@ impl<R: Read + Seek> RdbReader<R> {
                     if name == "repl-stream-db" {
                         self.stream_database = parse_integer(&value).unwrap_or(0);
                     }
-                    // An overlong property must not make the next key unfit.
+                    // An oversized auxiliary field must not mark the next key as unsupported.
                     input.oversized_string_len = None;
                 }
                 OPCODE_FREQ => input.skip_bytes(1)?,
@@ -197,8 +199,9 @@ impl<R: Read + Seek> RdbReader<R> {
         }
     }
 
-    /// Reads the value of the key that [`RdbReader::next_record`] has just returned. The elements of a collection
-    /// go to `on_element` as they are read, even if the value then turns out to be unfit.
+    /// Reads the value of the key that [`RdbReader::next_record`] has just returned. The elements
+    /// of a collection are passed to `on_element` as they are read, even if the value later turns
+    /// out to be unsupported.
     pub(super) fn read_value(
         &mut self,
         key: &RdbKey,
@@ -214,7 +217,7 @@ impl<R: Read + Seek> RdbReader<R> {
     }
 }
 
-/// A value doesn't state its length, so one of an unknown type can't be skipped.
+/// Values have no length prefix, so a value of an unknown type can't be skipped.
 fn unknown_type_error(key: &RdbKey) -> CliError {
     let name = output::quote_truncated(&key.name, MAX_NAME_WIDTH);
     let message = format!("the key {name} has a type that the cluster lacks ({})", key.value_type);

@@ -1,13 +1,14 @@
-//! The three forms in which Redis packs a small collection into one string.
+//! The three encodings with which Redis packs a small collection into one string.
 //!
 //! ```text
 //! intset    bytes per integer (4), count (4), integers
-//! ziplist   total bytes (4), offset of the last word (4), count (2), words, 0xff
-//! listpack  total bytes (4), count (2), words, 0xff
+//! ziplist   total bytes (4), offset of the last item (4), count (2), items, 0xff
+//! listpack  total bytes (4), count (2), items, 0xff
 //! ```
 //!
-//! A *word* is one string or integer of the collection, such as a field or its value. Integers are
-//! returned in decimal, as Redis shows them. Numbers are little-endian unless a table says otherwise.
+//! An *item* is one string or integer of the collection, such as a field or its value. Integers are
+//! returned as decimal strings, as Redis returns them. Numbers are little-endian unless noted
+//! otherwise.
 
 use bytes::{Buf, Bytes};
 
@@ -27,22 +28,22 @@ pub(super) enum PackedEncoding {
     Listpack,
 }
 
-/// A cursor over the words of a packed string.
+/// A cursor over the items of a packed string.
 pub(super) struct PackedReader {
     encoding: PackedEncoding,
-    /// The words that weren't read yet.
+    /// The unread items.
     rest: Bytes,
     /// The size of each integer, if this is an intset.
     integer_bytes: usize,
-    /// Whether a word was missing or malformed. No further word is read after that.
+    /// Whether an item was missing or malformed. No more items are read after that.
     is_corrupt: bool,
 }
 
 impl PackedReader {
-    /// Returns `None` if the header is wrong.
+    /// Returns `None` if the header is invalid.
     pub(super) fn new(encoding: PackedEncoding, string: Bytes) -> Option<PackedReader> {
         let (rest, integer_bytes) = match encoding {
-            // An overlong string reads as an empty one. It has no words, and isn't damage.
+            // An oversized string is read as empty. It has no items, but isn't corrupt.
             _ if string.is_empty() => (string, 0),
             PackedEncoding::Intset => parse_intset_header(string)?,
             PackedEncoding::Ziplist => (list_body(&string, ZIPLIST_HEADER_BYTES)?, 0),
@@ -51,12 +52,12 @@ impl PackedReader {
         Some(PackedReader { encoding, rest, integer_bytes, is_corrupt: false })
     }
 
-    /// Whether all words were read, without damage.
+    /// Whether all items were read successfully.
     pub(super) fn is_done(&self) -> bool {
         self.rest.is_empty() && !self.is_corrupt
     }
 
-    /// Returns `None` if the word is missing or malformed.
+    /// Returns `None` if the item is missing or malformed.
     pub(super) fn next_item(&mut self) -> Option<Bytes> {
         let item = match self.encoding {
             _ if self.is_corrupt || self.rest.is_empty() => None,
@@ -87,7 +88,7 @@ fn parse_intset_header(mut string: Bytes) -> Option<(Bytes, usize)> {
     (has_valid_width && has_valid_length).then_some((string, integer_bytes))
 }
 
-/// Checks the length and the last byte of a ziplist or listpack, and returns its words.
+/// Validates the length and the end marker of a ziplist or listpack, and returns its encoded items.
 fn list_body(string: &Bytes, header_bytes: usize) -> Option<Bytes> {
     let total_bytes = u32::from_le_bytes(*string.first_chunk()?) as usize;
     if total_bytes != string.len() {
@@ -107,7 +108,7 @@ fn take_integer(rest: &mut Bytes, width: usize) -> Option<Bytes> {
     Some(to_decimal(sign_extend(bits, 8 * width)))
 }
 
-/// The number whose two's complement is in the lowest `bit_count` of these bits.
+/// Interprets the lowest `bit_count` bits as a two's complement number.
 fn sign_extend(bits: u64, bit_count: usize) -> i64 {
     let unused_bits = u64::BITS as usize - bit_count;
     (bits.cast_signed() << unused_bits) >> unused_bits
@@ -117,7 +118,7 @@ pub(super) fn to_decimal(number: impl ToString) -> Bytes {
     number.to_string().into()
 }
 
-/// A word of a ziplist is the length of the previous word, a tag, and the data. The tags are:
+/// A ziplist item consists of the length of the previous item, a tag, and the data. The tags are:
 ///
 /// ```text
 /// 00nnnnnn            a string of n bytes
@@ -126,7 +127,7 @@ pub(super) fn to_decimal(number: impl ToString) -> Bytes {
 /// 11......            an integer, as the constants below say
 /// ```
 fn take_ziplist_item(rest: &mut Bytes) -> Option<Bytes> {
-    /// The length of the previous word doesn't fit into this byte, and follows in four more.
+    /// The length of the previous item doesn't fit into this byte, and follows in four more.
     const BIG_PREV_LEN: u8 = 0xfe;
 
     const STRING_14_BITS: u8 = 0x40;
@@ -165,8 +166,8 @@ fn take_ziplist_item(rest: &mut Bytes) -> Option<Bytes> {
     }
 }
 
-/// A word of a listpack is a tag, the data, and the length of both, for reading backwards. The tags
-/// are:
+/// A listpack item consists of a tag, the data, and their combined length, which allows reading
+/// backwards. The tags are:
 ///
 /// ```text
 /// 0nnnnnnn            the integer n
@@ -214,14 +215,14 @@ fn take_listpack_item(rest: &mut Bytes) -> Option<Bytes> {
     Some(item)
 }
 
-/// Skips the length that follows a word of a listpack. `item_bytes` is the value of that length.
+/// Skips the length that follows a listpack item. `item_bytes` is the value of that length.
 fn skip_trailing_length(rest: &mut Bytes, item_bytes: usize) -> Option<()> {
-    /// The eighth bit of a byte only says whether it is the first of the length.
+    /// The high bit of each byte only indicates whether it is the first byte of the length.
     const BITS_PER_BYTE: usize = 7;
 
     let length_bytes = item_bytes.ilog2() as usize / BITS_PER_BYTE + 1;
-    // Some versions of Redis put a zero before the greatest length that fits into two or three bytes.
-    // No length begins with a zero otherwise.
+    // Some Redis versions put a zero before the maximum length that fits into two or three bytes.
+    // No other length starts with a zero.
     let has_padding = rest.first() == Some(&0);
     take_bytes(rest, length_bytes + usize::from(has_padding))?;
     Some(())

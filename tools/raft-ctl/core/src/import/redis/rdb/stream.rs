@@ -1,4 +1,4 @@
-//! Reads a stream in an RDB file.
+//! Parses a Redis stream value in an RDB file.
 //!
 //! ```text
 //! stream    = count, nodes, length, last id,
@@ -15,9 +15,9 @@
 //!
 //! An id is two numbers, and a raw id 16 bytes. A *node* is a block of consecutive entries.
 //!
-//! The stream is passed on as *elements*: lists of byte strings, of which the first is a tag. Each
-//! `group` is followed by the `pending` entries of a consumer and that `consumer`, for each of its
-//! consumers. Then comes each `entry`, and at last `end` with the counters.
+//! The stream is emitted as *elements*: lists of byte strings that start with a tag. Each `group`
+//! is followed, for each of its consumers, by the consumer's `pending` entries and then the
+//! `consumer` itself. The `entry` elements come next, and finally `end` with the counters.
 //! [`raft_commands::redis::elements`] has the details.
 
 use std::cmp::Ordering;
@@ -40,10 +40,10 @@ const FLAG_SAME_FIELDS: i64 = 2;
 /// The "entries read" of a group if the dump doesn't have that counter.
 const UNKNOWN_COUNT: i64 = -1;
 
-/// Beyond this size, a group's pending entries move to a temporary file.
+/// Beyond this size, a group's pending entries spill to a temporary file.
 const MAX_PENDING_MEMORY_BYTES: usize = 8 << 20;
 
-/// The version of the layout, named after the Redis that introduced it.
+/// The layout version, named after the Redis release that introduced it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum StreamVersion {
     Redis5_0,
@@ -119,11 +119,11 @@ impl<R: Read + Seek> RdbInput<R> {
         Ok(StreamId { milliseconds, sequence })
     }
 
-    /// Reads what lies between the nodes and the groups, and returns it as the element `end`.
+    /// Reads the counters between the nodes and the groups, and returns them as the `end` element.
     fn read_counters(&mut self, version: StreamVersion) -> Result<Element> {
         let length = self.read_number()?;
         let last_id = self.read_id()?;
-        // Redis assumes the same for an older dump.
+        // Redis uses the same defaults for an older dump.
         let mut max_deleted_id = StreamId::default();
         let mut entries_added = length;
         if version >= StreamVersion::Redis7_0 {
@@ -228,9 +228,9 @@ impl<R: Read + Seek> RdbInput<R> {
         Ok(owned_count)
     }
 
-    /// Skips what `XADD ... IDMP` remembers for a short time, to recognize repeated requests.
+    /// Skips the short-lived state with which `XADD ... IDMP` deduplicates requests.
     fn skip_producers(&mut self) -> Result<()> {
-        self.skip_numbers(2)?; // how long, and how many, requests are remembered
+        self.skip_numbers(2)?; // the retention time and the maximum request count
         let producer_count = self.read_number()?;
         for _ in 0..producer_count {
             self.skip_string()?; // the producer's id
@@ -243,12 +243,12 @@ impl<R: Read + Seek> RdbInput<R> {
         self.skip_numbers(2) // statistics
     }
 
-    /// Passes on the entries of a node, except for the deleted ones.
+    /// Emits the entries of a node, except for deleted ones.
     fn read_node(&mut self, on_element: ElementCallback<'_>) -> Result<()> {
         let base_id = self.read_string()?;
         let listpack = self.read_string()?;
         if self.oversized_string_len.is_some() {
-            // The stream is unfit anyway, and a skipped listpack would look like damage.
+            // The stream is unsupported anyway, and a skipped listpack would look like corruption.
             return Ok(());
         }
         let corruption_error = || self.corruption_error("the entries of a stream are wrong");
@@ -267,16 +267,16 @@ fn spool_error(error: io::Error) -> CliError {
     CliError::local_io("a temporary file can't be used", error)
 }
 
-/// Consecutive entries of a stream, in one listpack with these words:
+/// Consecutive entries of a stream, stored in one listpack with these items:
 ///
 /// ```text
 /// node   = live count, deleted count, field count, fields, 0, entries
-/// entry  = flags, milliseconds and sequence after the base id, content, word count
-/// content with HAS_FIELDS_OF_NODE = a value for each field of the node
-/// content otherwise               = field count, fields with their values
+/// entry  = flags, milliseconds and sequence relative to the base id, content, item count
+/// content with FLAG_SAME_FIELDS = a value for each field of the node
+/// content otherwise             = field count, fields with their values
 /// ```
 struct StreamNode {
-    /// The ids of the entries are stored as differences from this one.
+    /// Entry ids are stored as deltas from this id.
     base_id: StreamId,
     /// An entry that has exactly these fields stores only their values.
     fields: Vec<Bytes>,
@@ -290,7 +290,7 @@ struct StreamEntry {
 }
 
 impl StreamNode {
-    /// Reads the words that precede the first entry.
+    /// Parses the header items that precede the first entry.
     fn new(base_id: &[u8], bytes: Bytes) -> Option<StreamNode> {
         let mut listpack = PackedReader::new(PackedEncoding::Listpack, bytes)?;
         let _live_count = listpack.next_item()?;

@@ -6,7 +6,7 @@ use rand::{RngExt, SeedableRng};
 use super::value::FIELD_TTL_MESSAGE;
 use super::*;
 
-/// What each version has saved after the commands of tests/dumps/commands.txt.
+/// The dumps that each server version saved after running tests/dumps/commands.txt.
 const DUMPS: [&[u8]; 4] = [
     include_bytes!("../../../../../tests/dumps/redis-6.2.rdb"),
     include_bytes!("../../../../../tests/dumps/redis-7.4.rdb"),
@@ -49,7 +49,7 @@ fn describe_keys(bytes: &[u8]) -> Result<Vec<String>> {
     Ok(lines)
 }
 
-/// Completes a dump with the zeros that turn its checksum off.
+/// Appends an all-zero checksum, which disables verification.
 fn without_checksum(body: &[u8]) -> Vec<u8> {
     [body, &[0; 8]].concat()
 }
@@ -57,7 +57,7 @@ fn without_checksum(body: &[u8]) -> Vec<u8> {
 #[test]
 fn dumps_of_all_versions_are_parsed() {
     for dump in DUMPS {
-        // Redis 6.2 lacks some counters of streams, and its fields can't expire.
+        // Redis 6.2 lacks some stream counters, and its hash fields can't expire.
         let is_old = dump == DUMPS[0];
         let entries_read = if is_old { -1 } else { 2 };
         let end = if is_old { "2 0-0" } else { "3 2-0" };

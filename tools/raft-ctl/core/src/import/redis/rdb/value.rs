@@ -1,8 +1,9 @@
-//! Reads the value of a key in an RDB file, in the encoding that its value type names.
+//! Parses the value of a key in an RDB file, according to its value type.
 //!
-//! A collection isn't held in memory: each *element* goes to a callback as it is read. An element
-//! is a list of *words* (byte strings): one for a list or set, a field and its value for a hash, a
-//! member and its score for a sorted set. A *packed* string is an intset, a ziplist or a listpack.
+//! Collections aren't held in memory: each *element* is passed to a callback as it is read. An
+//! element is a list of byte strings: a single member for a list or set, a field and its value for
+//! a hash, or a member and its score for a sorted set. A *packed* string is an intset, a ziplist or
+//! a listpack.
 
 use std::io::{Read, Seek};
 
@@ -57,7 +58,7 @@ const HASH_LISTPACK_EX: u8 = 25;
 pub(super) const FIELD_TTL_MESSAGE: &str = "fields of this hash have times to live";
 const MALFORMED_PACKED_MESSAGE: &str = "a packed collection is wrong";
 
-/// Which program wrote the dump. Value types from 22 on mean different things in the two.
+/// The server that wrote the dump. Value types 22 and above differ between Redis and Valkey.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum RdbDialect {
     Redis,
@@ -170,7 +171,7 @@ impl<R: Read + Seek> RdbInput<R> {
         Ok(RdbValue::Collection)
     }
 
-    /// Layout: one packed string with the words of all elements.
+    /// Layout: one packed string with the items of all elements.
     fn read_packed(
         &mut self,
         encoding: PackedEncoding,
@@ -199,7 +200,7 @@ impl<R: Read + Seek> RdbInput<R> {
         packed.next_items(count).ok_or_else(|| self.corruption_error(MALFORMED_PACKED_MESSAGE))
     }
 
-    /// Layout: a count, and for each field its name, its value and its deadline.
+    /// Layout: a count, and for each field its name, value and expiry time.
     fn read_hash_2(&mut self, on_element: ElementCallback<'_>) -> Result<RdbValue> {
         const NO_EXPIRY: i64 = -1;
 
@@ -215,7 +216,7 @@ impl<R: Read + Seek> RdbInput<R> {
         Ok(classify_hash(has_field_ttls))
     }
 
-    /// Layout: the earliest deadline, a count, and for each field its deadline relative to the
+    /// Layout: the earliest expiry time, a count, and for each field its expiry relative to the
     /// earliest one, its name and its value.
     fn read_hash_metadata(&mut self, on_element: ElementCallback<'_>) -> Result<RdbValue> {
         const NO_EXPIRY: u64 = 0;
@@ -233,7 +234,8 @@ impl<R: Read + Seek> RdbInput<R> {
         Ok(classify_hash(has_field_ttls))
     }
 
-    /// Layout: the earliest deadline, and a listpack with the name, value and deadline of each field.
+    /// Layout: the earliest expiry time, and a listpack with the name, value and expiry time of
+    /// each field.
     fn read_hash_listpack_ex(&mut self, on_element: ElementCallback<'_>) -> Result<RdbValue> {
         const ITEMS_PER_FIELD: i64 = 3;
         const NO_EXPIRY: &str = "0";
@@ -282,9 +284,9 @@ impl<R: Read + Seek> RdbInput<R> {
         Ok(format_double(score).into())
     }
 
-    /// Skips what a module has written, and returns the module's name.
+    /// Skips a module's data, and returns the module's name.
     ///
-    /// Layout: the module's id, and values that each follow a number with their type.
+    /// Layout: the module id, and a sequence of values, each preceded by a type code.
     pub(super) fn skip_module_data(&mut self) -> Result<String> {
         const END_OF_DATA: u64 = 0;
         const SIGNED: u64 = 1;
@@ -307,8 +309,8 @@ impl<R: Read + Seek> RdbInput<R> {
     }
 }
 
-/// The cluster has no times to live for fields. The value type alone doesn't show that there are any:
-/// a hash keeps its type after the last such field is gone.
+/// The cluster doesn't support per-field TTLs. The value type alone doesn't show whether a hash has
+/// any, because a hash keeps its type after its last expiring field is gone.
 fn classify_hash(has_field_ttls: bool) -> RdbValue {
     if has_field_ttls {
         RdbValue::Unsupported(FIELD_TTL_MESSAGE.to_owned())
@@ -317,7 +319,7 @@ fn classify_hash(has_field_ttls: bool) -> RdbValue {
     }
 }
 
-/// The id of a module is its name in nine letters of six bits each, and then ten bits of version.
+/// A module id consists of the name, as nine 6-bit characters, followed by a 10-bit version.
 fn module_name(id: u64) -> String {
     const ALPHABET: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
     const NAME_LEN: u32 = 9;

@@ -1,4 +1,4 @@
-//! Looks for an order of requests that explains all replies.
+//! A depth-first search for a serial order of requests that explains all observed replies.
 
 use raft_commands::redis::{
     BatchRequest, Call, CallOutcome, Database, ExecutionEnv, RespVersion, Script, WatchedKey,
@@ -9,7 +9,7 @@ use raft_state::kv::State;
 
 use super::*;
 
-/// A store that carries out one request after the other, each in an entry of its own.
+/// A store that executes requests serially, each in its own log entry.
 #[derive(Clone)]
 pub(super) struct ReferenceModel {
     state: State,
@@ -21,7 +21,7 @@ impl ReferenceModel {
         ReferenceModel { state: LocalExecutor::new(Box::new(())).machine.view(), last_index: 1 }
     }
 
-    /// Carries out a command, or those of a transaction, and returns the reply.
+    /// Executes a command, or the commands of a transaction, and returns the reply.
     fn execute(&mut self, commands: &[Argv], mut call: Call) -> Reply {
         let mut batch =
             raft_commands::redis::Batch { wall_clock_ms: 1_700_000_000_000, ..Default::default() };
@@ -53,7 +53,7 @@ impl ReferenceModel {
         }
     }
 
-    /// A key as it is now.
+    /// The current version of a key, as `WATCH` records it.
     fn watched_key(&mut self, database: Database, name: &str) -> WatchedKey {
         let call = Call { database, ..Call::default() };
         let reply = self.execute(&[split_args(&format!("RAFT.WATCH {name}"))], call);
@@ -66,24 +66,25 @@ impl ReferenceModel {
     }
 }
 
-/// How far a client has come in an order of the requests.
+/// A client's state and progress in a candidate order.
 #[derive(Clone, Default)]
 pub(super) struct ModelClient {
-    /// How many of its requests were carried out.
+    /// The number of the client's requests that have been executed.
     next_request: usize,
-    /// How many bytes its replies to them have.
+    /// The total length of the replies to the executed requests.
     reply_offset: usize,
     database: Database,
     /// The commands after `MULTI`.
     queue: Option<Vec<Argv>>,
-    /// The watched keys, as they were.
+    /// The watched keys, with their versions at the time of `WATCH`.
     watched: Vec<WatchedKey>,
-    /// Whether a `WATCH` was refused, which may abort a transaction.
+    /// Whether a `WATCH` was rejected, which may abort a transaction.
     has_failed_watch: bool,
 }
 
 impl ModelClient {
-    /// Carries out a request that doesn't need the cluster, and returns the reply. `None` if it needs it.
+    /// Executes a request that doesn't need the cluster, and returns the reply. Returns `None` for
+    /// any other request.
     fn execute_locally(&mut self, request: &Argv) -> Option<&'static str> {
         match (&request[0][..], &mut self.queue) {
             ("EXEC", Some(queue)) if queue.iter().any(|args| args[0] == "NONSENSE") => {
@@ -115,7 +116,8 @@ impl ModelClient {
         }
     }
 
-    /// Goes on to the next request if the client got this reply. The first word of an error is enough.
+    /// Advances to the next request if the client actually received `reply`. For an error, the code
+    /// is enough.
     fn match_reply(mut self, transcript: &Transcript, reply: &str) -> Option<ModelClient> {
         let rest = transcript.replies[self.reply_offset..].strip_prefix(reply)?;
         let rest = if reply.ends_with("\r\n") { rest } else { rest.split_once("\r\n")?.1 };
@@ -125,17 +127,16 @@ impl ModelClient {
     }
 }
 
-/// Looks for an order of the requests that gives the replies that the clients got.
+/// Searches for an order of the requests that produces the replies that the clients received.
 pub(super) struct OrderSearch<'a> {
-    /// The last client began when all others were done.
+    /// One per client. The last client started after all others had finished.
     pub(super) transcripts: &'a [Transcript],
     pub(super) is_restricted: bool,
-    /// The states that were reached before.
     pub(super) visited: HashSet<String>,
 }
 
 impl OrderSearch<'_> {
-    /// Whether an order of the requests that are left gives the rest of the replies.
+    /// Whether some order of the remaining requests produces the remaining replies.
     pub(super) fn has_valid_order(
         &mut self,
         model: &ReferenceModel,
@@ -156,7 +157,7 @@ impl OrderSearch<'_> {
         for index in &candidates {
             let (mut client, transcript) = (clients[*index].clone(), &self.transcripts[*index]);
             if let Some(reply) = client.execute_locally(&transcript.requests[client.next_request]) {
-                // Others don't notice it, so it can as well come first.
+                // A local request is invisible to other clients, so it may as well come first.
                 let client = client.match_reply(transcript, reply);
                 return client.is_some_and(|client| {
                     self.has_valid_order_after(model, clients, *index, client)
@@ -176,7 +177,7 @@ impl OrderSearch<'_> {
         })
     }
 
-    /// The same once this client has come further.
+    /// Like `has_valid_order`, after the client at `index` has advanced to the state `client`.
     fn has_valid_order_after(
         &mut self,
         model: &ReferenceModel,
@@ -189,8 +190,8 @@ impl OrderSearch<'_> {
         self.has_valid_order(model, &clients)
     }
 
-    /// What the client's next request can have led to if it is carried out now. Nothing if the client got
-    /// another reply.
+    /// The states that can result from executing the client's next request now. Empty if the client
+    /// received a different reply.
     fn successors(
         &self,
         model: &ReferenceModel,
@@ -235,7 +236,7 @@ impl OrderSearch<'_> {
             .collect()
     }
 
-    /// The errors that these commands may get if they aren't carried out.
+    /// The errors that these commands may get if they aren't executed.
     fn possible_errors(
         &self,
         client: &ModelClient,
@@ -248,7 +249,6 @@ impl OrderSearch<'_> {
     }
 }
 
-/// A reply as clients get it.
 fn encode_reply(reply: &Reply) -> String {
     let mut bytes = BytesMut::new();
     reply.encode(RespVersion::Resp2, &mut bytes);
