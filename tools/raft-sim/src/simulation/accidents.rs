@@ -113,7 +113,11 @@ impl Simulation {
             self.run_for(OBSERVATION_NANOS);
         } else {
             // The other two nodes could elect a leader before the witness responds.
-            self.hosts[witness].paused_until = self.now + self.faults.rng.below(SECOND);
+            let pause = self.faults.rng.below(SECOND);
+            self.hosts[witness].paused_until = self.now + pause;
+            self.start_process(absentee);
+            // Recovery would end the pause.
+            self.run_for(pause);
         }
         self.start_process(absentee);
         self.start_process(witness);

@@ -88,8 +88,13 @@ impl ForkChecker {
             && self.elections.range(id.term..=last.term).all(|(_, elections)| elections.len() == 1)
     }
 
-    /// Called when the nodes share one log again. Only commits from now on must survive.
-    pub(super) fn reset(&mut self) {
+    /// Called when the nodes share one log again, in `term`. Only commits from now on must survive.
+    pub(super) fn reset(&mut self, term: Term) {
+        // Rollbacks have erased every later term from all disks, so the cluster may use it again.
+        if !self.elections.split_off(&term.next()).is_empty() {
+            recorder::mark("world", "rollbacks erase a term");
+        }
+        self.state_hashes.retain(|(id, _), _| id.term <= term);
         self.commits.clear();
         self.has_undetected_copy_voted = false;
     }

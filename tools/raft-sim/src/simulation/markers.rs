@@ -116,6 +116,7 @@ const MARKERS: &[(&str, &str, &str)] = &[
     ("vote_restored", "", "votes again after a doubt"),
     ("world", "the log forks", "has a log that forks"),
     ("world", "all nodes are cloned", "meets clones of all nodes"),
+    ("world", "rollbacks erase a term", "loses a term on all disks"),
     ("world", "copies need an operator", "needs an operator after copies"),
     ("suspended", "", "is suspended"),
     ("second_claimant", "", "names a second claimant"),

@@ -37,7 +37,8 @@ impl Simulation {
             if !self.reconverge()? {
                 return Ok(());
             }
-            self.forks.reset();
+            let leader = self.sole_serving_leader().expect("the nodes share one log");
+            self.forks.reset(leader.last_log_id().term);
         }
         if !self.is_forked {
             self.heal_and_finish();
