@@ -93,7 +93,7 @@ impl Cluster {
         let mut cluster = Cluster { now: Time::ZERO, nodes, messages, applied };
         cluster.nodes[0].raft.handle(Time::ZERO, Input::Campaign);
         cluster.run_until_idle();
-        assert!(cluster.nodes[0].raft.leadership_term().is_some(), "it is elected");
+        assert!(cluster.nodes[0].raft.leadership_term().is_some(), "node 1 wasn't elected");
         cluster
     }
 
@@ -111,7 +111,7 @@ impl Cluster {
             self.nodes[0].raft.handle(self.now, input);
         }
         self.run_until_idle();
-        assert_eq!(self.applied, last, "all are committed");
+        assert_eq!(self.applied, last, "not all entries were applied");
     }
 
     /// Processes outputs and delivers messages until none remain.

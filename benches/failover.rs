@@ -34,20 +34,20 @@ fn main() {
     let mut cluster = processes::cluster(NODES, TIMINGS);
     cluster.start_all();
     let mut operator = cluster.retrying_client();
-    operator.open_session(b"operator").expect("the cluster forms");
+    operator.open_session(b"operator").expect("the cluster failed to bootstrap");
 
     let workload = CounterWorkload::start(&cluster, client_count);
     let mut kill_times = Vec::with_capacity(kill_count + 1);
     while kill_times.len() < kill_count {
         // A write connects the client to the leader, so the status request also goes to the leader.
-        operator.increment(b"operator", 1).expect("the cluster serves");
+        operator.increment(b"operator", 1).expect("the write failed");
         let Some(leader) = operator.status().ok().and_then(|status| status.leader) else {
             continue;
         };
         let leader = leader.number();
         kill_times.push(Instant::now());
         cluster.node(leader).kill();
-        let response = operator.increment(b"operator", 1).expect("another one leads");
+        let response = operator.increment(b"operator", 1).expect("no new leader was elected");
         cluster.start_node(leader);
         wait_until("the killed node to catch up", || {
             cluster.status(leader).is_some_and(|status| status.applied >= response.id.index)
@@ -58,16 +58,15 @@ fn main() {
 
     let completed: usize = client_stats.iter().map(|stats| stats.requests.len()).sum();
     println!(
-        "{client_count} clients, {completed} additions, {kill_count} leaders killed; in \
+        "{client_count} clients, {completed} increments, {kill_count} leaders killed; in \
          milliseconds:"
     );
     print_header();
     let (gaps, max_latencies) = measure_stalls(&client_stats, &kill_times);
-    let outage = print_percentiles("no client is answered", gaps);
-    print_percentiles("the longest call of a client", max_latencies);
+    let outage = print_percentiles("longest gap between responses", gaps);
+    print_percentiles("max latency per client", max_latencies);
     println!(
-        "the goals for the time in which nobody is answered: {} ms in the median {}, {} ms in 99 \
-         of 100 {}",
+        "targets for the gap between responses: median {} ms {}, p99 {} ms {}",
         MEDIAN_TARGET.as_millis(),
         verdict(outage.median <= MEDIAN_TARGET),
         P99_TARGET.as_millis(),

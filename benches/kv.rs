@@ -82,13 +82,14 @@ impl Fixture {
             let header = EntryHeader { kind: EntryKind::COMMAND, id, time: LogTime(index.0) };
             self.builder.push(header, &command);
         }
-        self.builder.take().expect("there are entries")
+        self.builder.take().expect("the batch is not empty")
     }
 
     fn apply(&mut self, batch: &Batch) {
         for entry in batch.iter() {
             self.response.clear();
-            let result = self.machine.apply(entry, &mut self.response).expect("a good command");
+            let result =
+                self.machine.apply(entry, &mut self.response).expect("the command is valid");
             black_box(result);
         }
     }
@@ -96,7 +97,7 @@ impl Fixture {
 
 fn key(number: u64) -> [u8; 16] {
     let text = format!("user:{number:011}");
-    *text.as_bytes().first_chunk().expect("it has 16 bytes")
+    *text.as_bytes().first_chunk().expect("the key has 16 bytes")
 }
 
 /// Returns the time taken to apply `entries` entries. `make_batch` runs outside the measured time.
@@ -111,7 +112,7 @@ fn time_apply(
         let batch = make_batch(fixture);
         let batch = batch
             .slice(batch.first().index, batch.first().index + (remaining.min(BATCH_ENTRIES) - 1))
-            .expect("it has entries");
+            .expect("the slice is not empty");
         remaining -= batch.len() as u64;
         let start = Instant::now();
         fixture.apply(&batch);
@@ -170,7 +171,7 @@ fn open_session(fixture: &mut Fixture, id: SessionId<'_>) {
         time: LogTime(index.0),
     };
     fixture.builder.push(header, &command);
-    let batch = fixture.builder.take().expect("there is an entry");
+    let batch = fixture.builder.take().expect("the batch is not empty");
     fixture.apply(&batch);
 }
 
@@ -195,7 +196,7 @@ fn read(criterion: &mut Criterion) {
                     ..Scan::ALL
                 })
                 .encode(&mut query);
-                fixture.machine.view().query(&query, &mut response).expect("a good query");
+                fixture.machine.view().query(&query, &mut response).expect("the query is valid");
                 black_box(response.len())
             });
         });
@@ -209,7 +210,7 @@ fn read(criterion: &mut Criterion) {
             query.clear();
             response.clear();
             Query::Get { keys: vec![&key] }.encode(&mut query);
-            fixture.machine.query(&query, &mut response).expect("a good query");
+            fixture.machine.query(&query, &mut response).expect("the query is valid");
             black_box(response.len())
         });
     });

@@ -8,7 +8,7 @@
 //! snapshot image slows down an event loop iteration, with the host's jitter filtered out.
 
 #[path = "snapshots/turns.rs"]
-#[expect(dead_code, reason = "the benchmark of snapshots needs more of it")]
+#[expect(dead_code, reason = "only the snapshots benchmark uses the whole module")]
 mod turns;
 
 use std::process::Command as Process;
@@ -54,7 +54,7 @@ impl KeyOrder {
             KeyOrder::Ascending => format!("{position:016}"),
             KeyOrder::Descending => format!("{:016}", u64::from(u32::MAX) - position),
         };
-        *text.as_bytes().first_chunk().expect("it has 16 bytes")
+        *text.as_bytes().first_chunk().expect("the key has 16 bytes")
     }
 }
 
@@ -78,7 +78,7 @@ impl Fixture {
             let start = thread_cpu_time();
             for entry in batch.iter() {
                 self.response.clear();
-                self.machine.apply(entry, &mut self.response).expect("a good command");
+                self.machine.apply(entry, &mut self.response).expect("the command is valid");
             }
             elapsed += thread_cpu_time() - start;
         }
@@ -98,13 +98,13 @@ impl Fixture {
             let header = EntryHeader { kind: EntryKind::COMMAND, id, time: LogTime(index.0) };
             self.builder.push(header, &command);
         }
-        self.builder.take().expect("there are entries")
+        self.builder.take().expect("the batch is not empty")
     }
 }
 
 /// The resident memory of this process, in bytes.
 fn resident_bytes() -> f64 {
-    let text = fs::read_to_string("/proc/self/statm").expect("Linux has it");
+    let text = fs::read_to_string("/proc/self/statm").expect("failed to read /proc/self/statm");
     let pages = text.split(' ').nth(1).and_then(|pages| pages.parse::<u64>().ok());
     pages.expect("the second number is the resident pages") as f64 * 4096.0
 }
@@ -120,7 +120,7 @@ fn measure(name: &str, order: KeyOrder, key_count: u64) {
     let elapsed = fixture.put_keys(key_count, |position| order.key(position));
     let rss_after_fill = resident_bytes();
     println!(
-        "{name}: {:.0} ns for a put, {:.1} resident bytes for a key",
+        "{name}: {:.0} ns per put, {:.1} resident bytes per key",
         nanos_per_op(elapsed, key_count),
         per_key(rss_after_fill - start)
     );
@@ -136,13 +136,13 @@ fn measure(name: &str, order: KeyOrder, key_count: u64) {
         write_time += thread_cpu_time() - start;
         bytes += chunk.len();
         let start = thread_cpu_time();
-        loader.feed(&chunk).expect("a good image");
+        loader.feed(&chunk).expect("the snapshot is valid");
         load_time += thread_cpu_time() - start;
     }
-    let copy = loader.finish().expect("a whole image");
+    let copy = loader.finish().expect("the snapshot is complete");
     println!(
-        "  snapshot: {:.1} bytes for a key; {:.0} ns to write it, {:.0} ns to load it; {:.1} \
-         resident bytes for a loaded key",
+        "  snapshot, per key: {:.1} bytes; {:.0} ns to write, {:.0} ns to load; {:.1} resident \
+         bytes after loading",
         per_key(bytes as f64),
         nanos_per_op(write_time, key_count),
         nanos_per_op(load_time, key_count),
@@ -158,8 +158,8 @@ fn measure(name: &str, order: KeyOrder, key_count: u64) {
     let view = fixture.machine.view();
     let time_with_view = fixture.put_keys(puts, random_key);
     println!(
-        "  puts of a tenth of the keys: {:.0} ns each; beside an image {:.0} ns and {:.0} resident \
-         bytes more for each",
+        "  puts of a tenth of the keys: {:.0} ns each; with a live image {:.0} ns and {:.0} \
+         extra resident bytes each",
         nanos_per_op(time_without_view, puts),
         nanos_per_op(time_with_view, puts),
         (resident_bytes() - rss_before_view) / puts as f64
@@ -209,8 +209,8 @@ fn measure_iterations(key_count: u64) {
         .map(|(with_image, without_image)| with_image.saturating_sub(*without_image))
         .collect();
     println!(
-        "a turn of {ENTRIES_PER_ITERATION} puts: longest {} us, beside an image {} us; the image \
-         adds {} us at the most",
+        "longest iteration of {ENTRIES_PER_ITERATION} puts: {} us, with a live image {} us; the \
+         image adds at most {} us",
         longest(&without_image).as_micros(),
         longest(&with_image).as_micros(),
         longest(&overhead).as_micros()
@@ -227,9 +227,9 @@ fn main() {
     if let Some((name, order)) = selected_order {
         return measure(name, *order, key_count);
     }
-    println!("{key_count} keys of 16 bytes with values of {VALUE_BYTES}");
+    println!("{key_count} keys of 16 bytes with values of {VALUE_BYTES} bytes");
     for (name, _) in KeyOrder::ALL {
-        let program = env::current_exe().expect("Linux has it");
+        let program = env::current_exe().expect("failed to locate the current executable");
         let status = Process::new(program).arg(name).arg(key_count.to_string()).status();
         if !status.is_ok_and(|status| status.success()) {
             process::exit(1);

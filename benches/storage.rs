@@ -49,7 +49,7 @@ fn segment_blocks() -> Vec<Batch> {
             let header = EntryHeader { kind: EntryKind::COMMAND, id, time: LogTime(last.0) };
             builder.push(header, &[7; COMMAND_BYTES]);
         }
-        builder.take().expect("there are entries")
+        builder.take().expect("the batch is not empty")
     };
     (0..BLOCKS_PER_SEGMENT).map(|_| next_block()).collect()
 }
@@ -68,7 +68,7 @@ fn time_appends<D: Disk>(writer: &mut LogWriter<D>, blocks: &[Batch]) -> Duratio
         .collect();
     let start = Instant::now();
     for job in jobs {
-        black_box(writer.perform(job).expect("the disk is good"));
+        black_box(writer.perform(job).expect("the log write failed"));
     }
     start.elapsed()
 }
@@ -90,7 +90,8 @@ fn storage(criterion: &mut Criterion) {
             elapsed
         });
     });
-    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("there is room");
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))
+        .expect("failed to create a temporary directory");
     time_appends(&mut open_log(RealDisk, directory.path()).writer, &blocks);
     group.throughput(Throughput::Bytes(block_bytes * BLOCKS_PER_SEGMENT as u64));
     group.sample_size(10);

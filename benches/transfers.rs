@@ -63,7 +63,7 @@ fn run_failing_transfers(client: &mut Client, cluster: &mut Cluster) -> Vec<(Ins
     while timings.len() < FAILED_TRANSFERS {
         // A write connects the client to the leader, so the following requests also go to the
         // leader.
-        client.increment(b"before a failure", 1).expect("the cluster serves");
+        client.increment(b"before a failure", 1).expect("the write failed");
         let leader = client.status().ok().and_then(|status| status.leader);
         let Some(target) = leader.and_then(|leader| NodeId::new(leader.number() % NODES + 1))
         else {
@@ -88,7 +88,7 @@ fn main() {
     let mut cluster = processes::cluster(NODES, "");
     cluster.start_all();
     let mut operator = cluster.retrying_client();
-    operator.increment(b"operator", 0).expect("the cluster forms");
+    operator.increment(b"operator", 0).expect("the cluster failed to bootstrap");
 
     let workload = CounterWorkload::start(&cluster, client_count);
     thread::sleep(Duration::from_secs(1));
@@ -106,36 +106,35 @@ fn main() {
 
     let completed: usize = client_stats.iter().map(|stats| stats.requests.len()).sum();
     println!(
-        "{client_count} clients, {completed} additions, {transfer_count} transfers; in \
+        "{client_count} clients, {completed} increments, {transfer_count} transfers; in \
          milliseconds:"
     );
     print_header();
     let (gaps, max_latencies) = measure_stalls(&client_stats, &baseline_periods);
-    print_percentiles("without: no client is answered", gaps);
-    print_percentiles("without: the longest call of a client", max_latencies);
+    print_percentiles("baseline: longest gap between responses", gaps);
+    print_percentiles("baseline: max latency per client", max_latencies);
     let period_bounds = |timings: &[(Instant, Duration)], end| {
         timings.iter().map(|(start, _)| *start).chain([end]).collect::<Vec<Instant>>()
     };
     let (gaps, max_latencies) =
         measure_stalls(&client_stats, &period_bounds(&successful, failed[0].0));
-    print_percentiles("transfer: no client is answered", gaps);
-    let transfer_latency =
-        print_percentiles("transfer: the longest call of a client", max_latencies);
+    print_percentiles("transfer: longest gap between responses", gaps);
+    let transfer_latency = print_percentiles("transfer: max latency per client", max_latencies);
     print_percentiles(
-        "transfer: as its caller sees it",
+        "transfer: duration of the request",
         successful.into_iter().map(|(_, duration)| duration).collect(),
     );
     let (gaps, max_latencies) = measure_stalls(&client_stats, &period_bounds(&failed, end));
-    print_percentiles("failed: no client is answered", gaps);
-    let failure_latency = print_percentiles("failed: the longest call of a client", max_latencies);
+    print_percentiles("failed: longest gap between responses", gaps);
+    let failure_latency = print_percentiles("failed: max latency per client", max_latencies);
     let max_latency = failure_latency.max.max(transfer_latency.max);
     print_percentiles(
-        "failed: as its caller sees it",
+        "failed: duration of the request",
         failed.into_iter().map(|(_, duration)| duration).collect(),
     );
     println!(
-        "the goals for the longest call of a client: {} ms in the median {}, 2 election timeouts \
-         ({} ms) always {}",
+        "targets for the max latency per client: median {} ms {}, max 2 election timeouts ({} \
+         ms) {}",
         MEDIAN_TARGET.as_millis(),
         verdict(transfer_latency.median < MEDIAN_TARGET),
         MAX_TARGET.as_millis(),

@@ -35,19 +35,19 @@ fn full_frame() -> AppendEntries {
         let header = EntryHeader { kind: EntryKind::COMMAND, id, time: LogTime(1) };
         builder.push(header, &[7; COMMAND_BYTES]);
     }
-    let batch = builder.take().expect("there are entries");
+    let batch = builder.take().expect("the batch is not empty");
     split_append(LogId::ORIGIN, Index(0), batch).next().expect("there is a first frame")
 }
 
 fn entries(append: &AppendEntries) -> Batch {
-    append.batch.clone().expect("it was made of entries")
+    append.batch.clone().expect("the message has entries")
 }
 
 fn decode_all(reader: &mut FrameReader, mut stream: &[u8]) {
     while !stream.is_empty() {
-        reader.fill(&mut stream, usize::MAX).expect("a slice has no errors");
-        while let Some(frame) = reader.next_frame().expect("the frames are sound") {
-            black_box(frame.decode().expect("the frames are sound"));
+        reader.fill(&mut stream, usize::MAX).expect("reading from a slice can't fail");
+        while let Some(frame) = reader.next_frame().expect("the frame is valid") {
+            black_box(frame.decode().expect("the frame is valid"));
         }
     }
 }

@@ -60,14 +60,14 @@ impl Cache {
             Err(WatchError::Gone { .. } | WatchError::Anew) => {
                 *self = Cache::open(self.options.clone())?;
             }
-            Err(WatchError::Failed(error)) => eprintln!("the copy may be outdated: {error}"),
+            Err(WatchError::Failed(error)) => eprintln!("the cache may be stale: {error}"),
         }
         Ok(())
     }
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
-    let nodes = std::env::args().nth(1).ok_or("which nodes? HOST:PORT,HOST:PORT,...")?;
+    let nodes = std::env::args().nth(1).ok_or("usage: cache HOST:PORT,HOST:PORT,...")?;
     let endpoints = nodes.split(',').map(Endpoint::parse).collect::<Result<Vec<_>, _>>()?;
     let options = Options::new(endpoints);
 

@@ -17,7 +17,7 @@ const CLIENTS: i64 = 4;
 const INCREMENTS_PER_CLIENT: i64 = 100;
 
 fn main() -> Result<(), Box<dyn Error>> {
-    let nodes = std::env::args().nth(1).ok_or("which nodes? HOST:PORT,HOST:PORT,...")?;
+    let nodes = std::env::args().nth(1).ok_or("usage: counter HOST:PORT,HOST:PORT,...")?;
     let endpoints = nodes.split(',').map(Endpoint::parse).collect::<Result<Vec<_>, _>>()?;
     let options = Options::new(endpoints);
 
@@ -35,7 +35,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     }
 
     let after = client.increment(b"visits", 0)?.answer.value;
-    println!("{} visits more, {after} in all", after - before);
+    println!("{} new visits, {after} in total", after - before);
     assert_eq!(after - before, CLIENTS * INCREMENTS_PER_CLIENT);
     Ok(())
 }

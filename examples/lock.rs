@@ -27,7 +27,10 @@ struct FencedStorage {
 impl FencedStorage {
     fn write(&mut self, token: u64, content: &str) -> Result<(), String> {
         if token < self.highest_token {
-            return Err(format!("token {token} is old, {} has written", self.highest_token));
+            return Err(format!(
+                "token {token} is stale, the latest write used {}",
+                self.highest_token
+            ));
         }
         self.highest_token = token;
         content.clone_into(&mut self.content);
@@ -36,7 +39,7 @@ impl FencedStorage {
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
-    let nodes = std::env::args().nth(1).ok_or("which nodes? HOST:PORT,HOST:PORT,...")?;
+    let nodes = std::env::args().nth(1).ok_or("usage: lock HOST:PORT,HOST:PORT,...")?;
     let endpoints = nodes.split(',').map(Endpoint::parse).collect::<Result<Vec<_>, _>>()?;
     let options = Options::new(endpoints);
     let ttl = Duration::from_secs(1);
@@ -53,9 +56,9 @@ fn main() -> Result<(), Box<dyn Error>> {
     storage.write(second.token(), "by the second")?;
     println!("the second worker has the lock, token {}, and has written", second.token());
 
-    let write_error = storage.write(first.token(), "by the first").expect_err("its token is old");
-    println!("the first worker continues, and is refused: {write_error}");
-    let renewal_error = first.renew().expect_err("its session has ended");
+    let write_error = storage.write(first.token(), "by the first").expect_err("the token is stale");
+    println!("the first worker resumes, and its write is rejected: {write_error}");
+    let renewal_error = first.renew().expect_err("the session has expired");
     assert!(renewal_error.is_session_ended());
     assert_eq!(storage.content, "by the second");
     second.release()?;

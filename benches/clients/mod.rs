@@ -38,7 +38,8 @@ impl CounterWorkload {
 
     pub(crate) fn stop(self) -> Vec<ClientStats> {
         self.stop.store(true, Ordering::Relaxed);
-        let join = |thread: JoinHandle<ClientStats>| thread.join().expect("it doesn't fail");
+        let join =
+            |thread: JoinHandle<ClientStats>| thread.join().expect("a client thread panicked");
         self.threads.into_iter().map(join).collect()
     }
 }
@@ -53,7 +54,9 @@ fn spawn_client(
     stop: Arc<AtomicBool>,
 ) -> JoinHandle<ClientStats> {
     thread::spawn(move || {
-        client.open_session(format!("client {client_id}").as_bytes()).expect("the cluster serves");
+        client
+            .open_session(format!("client {client_id}").as_bytes())
+            .expect("failed to open a session");
         let (key, mut stats) = (counter_key(client_id), ClientStats::default());
         while !stop.load(Ordering::Relaxed) {
             let sent_at = Instant::now();
@@ -109,7 +112,7 @@ pub(crate) struct Percentiles {
 
 /// Prints the column headers for [`print_percentiles`].
 pub(crate) fn print_header() {
-    println!("  {:42} {:>8} {:>8} {:>8} {:>8}", "", "least", "median", "99 %", "most");
+    println!("  {:42} {:>8} {:>8} {:>8} {:>8}", "", "min", "median", "p99", "max");
 }
 
 /// Prints a table row with the percentiles of `times`, and returns them.
@@ -135,15 +138,16 @@ pub(crate) fn verdict(is_met: bool) -> &'static str {
 pub(crate) fn assert_exactly_once(client: &mut Client, client_stats: &[ClientStats]) {
     let (mut lost, mut duplicated, mut failed) = (0, 0, 0);
     for (client_id, stats) in client_stats.iter().enumerate() {
-        let values = client.get(&[&counter_key(client_id)]).expect("the cluster serves").answer;
+        let values = client.get(&[&counter_key(client_id)]).expect("the read failed").answer;
         let value = values.into_iter().next().flatten().map(|value| value.value);
-        let text = String::from_utf8(value.unwrap_or_default()).expect("a number is text");
+        let text =
+            String::from_utf8(value.unwrap_or_default()).expect("a counter is stored as text");
         let counter: u64 = text.parse().unwrap_or(0);
         let acknowledged = stats.requests.len() as u64;
         lost += acknowledged.saturating_sub(counter);
         duplicated += counter.saturating_sub(acknowledged + stats.unknown);
         failed += stats.unknown + stats.rejected;
     }
-    println!("lost {lost}, doubled {duplicated}, refused or unknown to their clients {failed}");
-    assert!(lost == 0 && duplicated == 0, "an addition wasn't done exactly once");
+    println!("lost {lost}, duplicated {duplicated}, rejected or with unknown outcome {failed}");
+    assert!(lost == 0 && duplicated == 0, "an increment wasn't applied exactly once");
 }

@@ -35,7 +35,7 @@ fn milliseconds(duration: Duration) -> f64 {
 
 fn print_percentiles(name: &str, percentiles: &Percentiles) {
     println!(
-        "    {name}: median {:.2} ms, 99.9 % {:.2} ms, longest {:.2} ms",
+        "    {name}: median {:.2} ms, p99.9 {:.2} ms, max {:.2} ms",
         milliseconds(percentiles.median),
         milliseconds(percentiles.p999),
         milliseconds(percentiles.max)
@@ -46,17 +46,17 @@ fn print_percentiles(name: &str, percentiles: &Percentiles) {
 /// milliseconds. `time_per_entry` is the baseline cost of one entry without snapshots.
 fn print_report(name: &str, stats: &RunStats, time_per_entry: Duration) -> f64 {
     println!(
-        "  {name:7} snapshots: {:.0} writes a second, {:.0} ns of the loop for each; {} snapshots \
-         in {:.1} s",
+        "  {name:7} snapshots: {:.0} writes/s, {:.0} ns of event loop CPU time per write; {} \
+         snapshots in {:.1} s",
         stats.writes_per_second(),
         stats.cpu_nanos_per_write(),
         stats.snapshots,
         stats.elapsed.as_secs_f64()
     );
-    print_percentiles("a turn", &turns::cpu_time_percentiles(&stats.iterations));
+    print_percentiles("iteration", &turns::cpu_time_percentiles(&stats.iterations));
     let overhead = turns::overhead_percentiles(&stats.iterations, time_per_entry);
     print_percentiles(
-        &format!("beyond {} ns for each entry", time_per_entry.as_nanos()),
+        &format!("overhead above {} ns per entry", time_per_entry.as_nanos()),
         &overhead,
     );
     milliseconds(overhead.max)
@@ -66,9 +66,9 @@ fn prefilled_node(data_dir: &Path, key_count: u64) -> BenchNode {
     let mut node = BenchNode::start_as_leader(&data_dir.join("1"));
     let stats =
         node.write_until(|index| index, |progress| progress.writes + WRITES_IN_FLIGHT >= key_count);
-    println!("{key_count} keys of 16 bytes with values of {VALUE_BYTES}");
-    println!("  filled at {:.0} writes a second", stats.writes_per_second());
-    print_percentiles("a turn", &turns::cpu_time_percentiles(&stats.iterations));
+    println!("{key_count} keys of 16 bytes with values of {VALUE_BYTES} bytes");
+    println!("  filled at {:.0} writes/s", stats.writes_per_second());
+    print_percentiles("iteration", &turns::cpu_time_percentiles(&stats.iterations));
     node
 }
 
@@ -86,14 +86,14 @@ fn run_rounds(data_dir: &Path, key_count: u64, duration: Duration, rounds: u64) 
             .push(with_snapshots.writes_per_second() / baseline.writes_per_second() * 100.0);
         let median_iteration = turns::cpu_time_percentiles(&baseline.iterations).median;
         print_percentiles(
-            "the same computation",
+            "fixed computation (host jitter)",
             &turns::measure_host_jitter(median_iteration, duration),
         );
     }
     let (with_snapshots, baseline): (Vec<f64>, Vec<f64>) = max_overheads.into_iter().unzip();
     println!(
-        "median: {:.0} % of the writes without snapshots; longest time beyond that of its entries \
-         {:.2} ms of a turn with snapshots, {:.2} ms without",
+        "median: {:.0} % of the throughput without snapshots; max overhead per iteration {:.2} \
+         ms with snapshots, {:.2} ms without",
         median(throughput_percents),
         median(with_snapshots),
         median(baseline)
@@ -104,7 +104,8 @@ fn run_rounds(data_dir: &Path, key_count: u64, duration: Duration, rounds: u64) 
 fn main() {
     let args: Vec<u64> = env::args().skip(1).filter_map(|arg| arg.parse().ok()).collect();
     let arg_or = |index: usize, default: u64| args.get(index).copied().unwrap_or(default);
-    let data_dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("there is room");
+    let data_dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))
+        .expect("failed to create a temporary directory");
     let duration = Duration::from_secs(arg_or(1, 10));
     run_rounds(data_dir.path(), arg_or(0, 1_000_000), duration, arg_or(2, 3));
 }

@@ -97,11 +97,11 @@ impl BenchNode {
         let (report_tx, report_rx) = channel();
         let (log_tx, log_thread) = spawn_worker(&report_tx, move |job| {
             let start = Instant::now();
-            let report = writer.perform(job).expect("the disk is good");
+            let report = writer.perform(job).expect("log I/O failed");
             DriverInput::LogDone { report, elapsed: start.elapsed() }
         });
         let (files, file_thread) = spawn_worker(&report_tx, move |job| {
-            DriverInput::FileDone(files.perform(job).expect("the disk is good"))
+            DriverInput::FileDone(files.perform(job).expect("file I/O failed"))
         });
         let clients = [WRITE_CLIENT, SNAPSHOT_CLIENT].map(DriverInput::ClientConnected);
         let mut node = BenchNode {
@@ -152,7 +152,9 @@ impl BenchNode {
             match self.report_rx.recv_timeout(timeout.unwrap_or(MAX_WAIT)) {
                 Ok(report) => reports.push(report),
                 Err(RecvTimeoutError::Timeout) => {}
-                Err(RecvTimeoutError::Disconnected) => unreachable!("the node holds the threads"),
+                Err(RecvTimeoutError::Disconnected) => {
+                    unreachable!("the worker threads run until the node stops")
+                }
             }
         }
         let applied_before = self.driver.state().applied().index;
@@ -165,8 +167,10 @@ impl BenchNode {
         let (mut snapshot_saved, mut write_replies) = (false, Vec::new());
         while let Some(output) = self.driver.poll() {
             match output {
-                DriverOutput::Log(job) => self.log_tx.send(job).expect("the thread lives"),
-                DriverOutput::File(job) => self.file_tx.send(job).expect("the thread lives"),
+                DriverOutput::Log(job) => self.log_tx.send(job).expect("the log thread has exited"),
+                DriverOutput::File(job) => {
+                    self.file_tx.send(job).expect("the file thread has exited")
+                }
                 DriverOutput::SendToClient { client, replies } => {
                     let bytes = replies.len();
                     if client == WRITE_CLIENT {
@@ -175,7 +179,7 @@ impl BenchNode {
                     self.driver.handle(now, DriverInput::RepliesSent { client, bytes });
                 }
                 DriverOutput::Event(NodeEvent::SnapshotSaved { .. }) => snapshot_saved = true,
-                DriverOutput::Halt(error) => panic!("the node can't go on: {error:?}"),
+                DriverOutput::Halt(error) => panic!("fatal node error: {error:?}"),
                 _ => {}
             }
         }
@@ -198,19 +202,19 @@ impl BenchNode {
         let mut rest = replies;
         loop {
             while let Some(frame) =
-                self.reply_reader.next_frame().expect("a driver sends good frames")
+                self.reply_reader.next_frame().expect("the driver sends valid frames")
             {
                 match frame.decode() {
                     Ok(DecodedFrame::Reply(Reply { body: ReplyBody::Done { .. }, .. })) => {
                         self.writes_completed += 1;
                     }
-                    other => panic!("a write was not carried out: {other:?}"),
+                    other => panic!("a write failed: {other:?}"),
                 }
             }
             if rest.is_empty() {
                 return;
             }
-            self.reply_reader.fill(&mut rest, usize::MAX).expect("memory can be read");
+            self.reply_reader.fill(&mut rest, usize::MAX).expect("reading from a slice can't fail");
         }
     }
 
@@ -277,7 +281,7 @@ impl BenchNode {
         let BenchNode { log_tx, file_tx, threads, .. } = self;
         drop((log_tx, file_tx));
         for thread in threads {
-            thread.join().expect("it doesn't panic");
+            thread.join().expect("a worker thread panicked");
         }
     }
 }

@@ -134,7 +134,7 @@ fn digest(args: &mut Context<'_>) -> Result<i64> {
         hasher.update((bytes.len() as u64).to_le_bytes());
         hasher.update(bytes);
     }
-    Ok(i64::from_le_bytes(*hasher.finalize().first_chunk().expect("it has 32 bytes")) & MASK)
+    Ok(i64::from_le_bytes(*hasher.finalize().first_chunk().expect("SHA-256 is 32 bytes")) & MASK)
 }
 
 fn object_names(db: &Connection, schema: &str, kind: &str) -> Result<Vec<String>> {

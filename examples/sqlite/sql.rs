@@ -44,7 +44,7 @@ pub(crate) fn run(db: &mut Connection, sql: &str, parameters: &[String]) -> Resu
         Unknown | ConstraintViolation | TypeMismatch | TooBig | AuthorizationForStatementDenied => {
             Ok(json!(rows.map_err(|error| error.to_string())).to_string())
         }
-        _ => Err(rows.expect_err("it has a code")),
+        _ => Err(rows.expect_err("only an error has an error code")),
     }
 }
 

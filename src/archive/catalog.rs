@@ -242,7 +242,7 @@ mod tests {
         assert_eq!(
             window_ranges(&build_catalog(&files[..4])),
             [(5, 9)],
-            "entries are useless without a base"
+            "entries can't be restored without a full backup"
         );
     }
 
@@ -270,7 +270,11 @@ mod tests {
         let stepped = Catalog::from_names((0..).zip(seconds).map(log).collect());
         assert_eq!(stepped.find_ambiguity(WallTime(20_000)), None);
         assert_eq!(stepped.find_ambiguity(WallTime(60_000)), Some((Index(3), Index(5))));
-        assert_eq!(stepped.find_ambiguity(WallTime(100_000)), None, "a second is only skew");
+        assert_eq!(
+            stepped.find_ambiguity(WallTime(100_000)),
+            None,
+            "one second is within the allowed skew"
+        );
     }
 
     #[test]

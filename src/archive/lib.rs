@@ -11,7 +11,7 @@
 //! - A merge deletes its input files only after it has read the merged file back.
 //! - A restore verifies each file that it uses, and fails at a gap instead of skipping entries.
 
-#![allow(missing_docs, reason = "this is no stable API")]
+#![allow(missing_docs, reason = "not part of the stable API")]
 
 pub mod archiver;
 mod catalog;

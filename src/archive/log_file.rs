@@ -141,11 +141,11 @@ fn append_checksum(mut out: Vec<u8>) -> Vec<u8> {
 /// Verifies the header and the checksum, and returns a reader for the bytes between them.
 fn open_body(bytes: &[u8], expected_version: u16) -> Result<ByteReader<'_>, LogFileError> {
     let (content, checksum) =
-        bytes.split_last_chunk().ok_or(LogFileError::Corrupt("it is cut off"))?;
+        bytes.split_last_chunk().ok_or(LogFileError::Corrupt("it is truncated"))?;
     if crc32fast::hash(content) != u32::from_le_bytes(*checksum) {
         return Err(LogFileError::Corrupt("its checksum is wrong"));
     }
-    let body = content.strip_prefix(MAGIC).ok_or(LogFileError::Corrupt("it is no log file"))?;
+    let body = content.strip_prefix(MAGIC).ok_or(LogFileError::Corrupt("it isn't a log file"))?;
     let mut reader = ByteReader::new(body);
     match reader.u16("version")? {
         version if version == expected_version => Ok(reader),
@@ -170,7 +170,7 @@ fn read_entries(name: &FileName, bytes: Bytes) -> Result<Option<Batch>, LogFileE
         |batch: &Batch| batch.first().index == name.after.next() && batch.last() == name.last;
     match Batch::parse(bytes) {
         Ok(batch) if matches_name(&batch) => Ok(Some(batch)),
-        _ => Err(LogFileError::Corrupt("its entries aren't those in its name")),
+        _ => Err(LogFileError::Corrupt("its entries don't match its name")),
     }
 }
 

@@ -62,8 +62,7 @@ impl<M: Replayable> Replayer<M> {
     pub fn advance(&mut self, file: &LogFile, last: Index) -> CheckedResult<()> {
         if self.conflicts_with(file) {
             self.applied_index = None;
-            let message =
-                "it continues other entries than those before it: the nodes were rolled back";
+            let message = "it doesn't continue the entries before it: the nodes were rolled back";
             return Ok(Err(FileError::new(FileErrorKind::StateMismatch, &file.name, message)));
         }
         if let Some(checkpoint) = file.checkpoint
@@ -88,7 +87,7 @@ impl<M: Replayable> Replayer<M> {
         replayed: u128,
         recorded: u128,
     ) -> Result<(), FileError> {
-        let index = self.applied_index.expect("there is a state");
+        let index = self.applied_index.expect("a state is loaded");
         if replayed != recorded {
             let message = format!(
                 "the replay has the state hash {replayed:032x} at entry {index}, and the cluster \
@@ -113,8 +112,7 @@ impl<M: Replayable> Replayer<M> {
     }
 
     fn apply(&mut self, file: &LogFile, last: Index) -> Result<(), ArchiveError> {
-        let first =
-            self.applied_index.expect("the caller has checked that it reaches the file").next();
+        let first = self.applied_index.expect("the caller has checked `can_apply`").next();
         let Some(entries) = file.entries.as_ref().and_then(|batch| batch.slice(first, last)) else {
             return Ok(());
         };

@@ -48,12 +48,15 @@ pub fn restore<M: Replayable>(
 ) -> Result<RestoreOutcome, ArchiveError> {
     let timeline = Timeline::select(timelines, until)?;
     let window = match until {
-        Some(point) => timeline.window_containing(point).expect("it was chosen for that"),
+        Some(point) => {
+            timeline.window_containing(point).expect("the chosen timeline contains the point")
+        }
         None => newest_window(&timeline.catalog)?,
     };
     if until.is_none() && timelines.iter().any(|later| later.number() > timeline.number()) {
         log::warn!(target: log_target::ARCHIVE,
-            "the nodes were rolled back after this state, and the newer timeline has no base"
+            "the nodes were rolled back after this state, and the newer timeline has no full \
+             backup"
         );
     }
     let point = until.unwrap_or(RestorePoint::Entry(window.last_file.last.index));
@@ -83,7 +86,7 @@ pub fn restore<M: Replayable>(
 /// Returns the newest recovery window. Fails if a hole follows it, so that its end isn't mistaken
 /// for the newest archived state.
 fn newest_window(catalog: &Catalog) -> Result<RecoveryWindow, ArchiveError> {
-    let newest = catalog.windows().pop().expect("it has a base");
+    let newest = catalog.windows().pop().expect("the timeline has a full backup");
     let last = newest.last_file.last.index;
     if let Some((first, next)) =
         catalog.holes().into_iter().find(|(first, _)| *first == last.next())
@@ -98,7 +101,8 @@ fn newest_window(catalog: &Catalog) -> Result<RecoveryWindow, ArchiveError> {
     }
     if catalog.gaps.iter().any(|gap| gap.last.index > last) {
         log::warn!(target: log_target::ARCHIVE,
-            "a gap follows entry {last}, and the entries after it are useless without a base"
+            "a gap follows entry {last}, and the entries after it can't be restored without a \
+             full backup"
         );
     }
     Ok(newest)

@@ -264,7 +264,7 @@ mod tests {
             &["raft", "-n", "1", "--log", "loud"],
             &["raft", "-n", "1", "--restore", "raft.snap", "--form"],
         ] {
-            let error = CliArgs::try_parse_from(flags).expect_err("a wrong command line");
+            let error = CliArgs::try_parse_from(flags).expect_err("the command line is invalid");
             assert_eq!(error.exit_code(), 2, "{flags:?}");
         }
     }
@@ -284,13 +284,13 @@ mod tests {
             BootstrapMode::Join(Some(address))
         );
         assert!(parse_mode(&["--join", "10.0.0.1"]).is_err(), "the port is missing");
-        assert!(parse_mode(&["--join", "--form"]).is_err(), "one or the other");
+        assert!(parse_mode(&["--join", "--form"]).is_err(), "the flags conflict");
     }
 
     #[test]
     fn node_flags_become_config_overrides() {
         let flags = ["raft", "-n", "B", "--port", "4000", "--set", "Storage.Sync=none"];
-        let args = CliArgs::try_parse_from(flags).expect("a right command line");
+        let args = CliArgs::try_parse_from(flags).expect("the command line is valid");
         let overrides = args.overrides();
         assert_eq!(overrides.node.as_deref(), Some("B"));
         assert_eq!(overrides.port.as_deref(), Some("4000"));

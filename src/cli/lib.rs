@@ -252,7 +252,7 @@ fn run_node(args: &CliArgs, open: OpenMachineFn<'_>, output: &LineQueue) -> Resu
     let signals = Signals::install().map_err(report)?;
     let loaded = load_config(args, output)?;
     let Some(node) = selected_node(args, &loaded.config, output)? else {
-        unreachable!("the command line names a node, unless it asks for all or for a check")
+        unreachable!("clap requires a node unless another mode is selected")
     };
     let config = &loaded.config;
     let directory = config.data_directory(&node).join(MACHINE_DIRECTORY);

@@ -125,11 +125,11 @@ mod tests {
             let environment: [(&str, &str); 0] = [];
             let overrides = Overrides::default();
             let loaded = config::parse("raft.ini", file.as_bytes(), &overrides, environment);
-            loaded.expect("a right configuration").config
+            loaded.expect("the configuration is valid").config
         };
         let mut multi_host = config("192.0.2.1");
-        let warning =
-            unreachable_warning(&multi_host, &multi_host.nodes[0]).expect("it can't be reached");
+        let warning = unreachable_warning(&multi_host, &multi_host.nodes[0])
+            .expect("the node is unreachable");
         assert!(warning.contains("Host = localhost of node 1 resolves to"), "{warning}");
         assert_eq!(unreachable_warning(&multi_host, &multi_host.nodes[1]), None);
         multi_host.nodes[0].listen = Some(ListenAddress { host: "0.0.0.0".to_owned(), port: None });

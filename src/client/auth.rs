@@ -375,7 +375,7 @@ impl Eq for ClientAuth {}
 impl fmt::Debug for ClientAuth {
     /// Omits all secrets, because debug output often ends up in logs.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut debug = f.debug_struct("Access");
+        let mut debug = f.debug_struct("ClientAuth");
         #[cfg(feature = "tls")]
         debug.field("has_credentials", &self.credentials.is_some());
         debug.field("has_token", &self.token.is_some()).finish()

@@ -143,7 +143,7 @@ impl Client {
     pub fn status(&mut self) -> Result<Box<StatusReply>, ClientError> {
         match self.execute(ClientRequest::status())? {
             ReplyBody::Status(status) => Ok(status),
-            other => unreachable!("a call ends with the kind that was asked for, not {other:?}"),
+            other => unreachable!("reply kind was already checked, but got {other:?}"),
         }
     }
 
@@ -151,7 +151,7 @@ impl Client {
     pub fn admin_request(&mut self, request: &AdminRequest) -> Result<Bytes, ClientError> {
         match self.execute(ClientRequest::admin(request))? {
             ReplyBody::Answer { answer, .. } => Ok(answer),
-            other => unreachable!("a call ends with the kind that was asked for, not {other:?}"),
+            other => unreachable!("reply kind was already checked, but got {other:?}"),
         }
     }
 
@@ -197,7 +197,7 @@ impl Client {
     ) -> Result<(NodeId, Term), ClientError> {
         match self.execute(ClientRequest::transfer(to))? {
             ReplyBody::Transferred { leader, term } => Ok((leader, term)),
-            other => unreachable!("a call ends with the kind that was asked for, not {other:?}"),
+            other => unreachable!("reply kind was already checked, but got {other:?}"),
         }
     }
 
@@ -212,7 +212,7 @@ impl Client {
     ) -> Result<Index, ClientError> {
         match self.execute(ClientRequest::change_members(expected, members))? {
             ReplyBody::Members { index } => Ok(index),
-            other => unreachable!("a call ends with the kind that was asked for, not {other:?}"),
+            other => unreachable!("reply kind was already checked, but got {other:?}"),
         }
     }
 
@@ -223,7 +223,7 @@ impl Client {
             ReplyBody::Snapshots(snapshots) => snapshots.first().copied().ok_or_else(|| {
                 ClientError::rejected(RejectionReason::Answer(UNEXPECTED_RESPONSE), Vec::new())
             }),
-            other => unreachable!("a call ends with the kind that was asked for, not {other:?}"),
+            other => unreachable!("reply kind was already checked, but got {other:?}"),
         }
     }
 
@@ -231,7 +231,7 @@ impl Client {
     pub fn snapshots(&mut self) -> Result<Vec<RetainedSnapshot>, ClientError> {
         match self.execute(ClientRequest::snapshots())? {
             ReplyBody::Snapshots(snapshots) => Ok(snapshots),
-            other => unreachable!("a call ends with the kind that was asked for, not {other:?}"),
+            other => unreachable!("reply kind was already checked, but got {other:?}"),
         }
     }
 
@@ -248,7 +248,7 @@ impl Client {
             ReplyBody::Piece(_) => {
                 Err(ClientError::rejected(RejectionReason::Answer(UNEXPECTED_RESPONSE), Vec::new()))
             }
-            other => unreachable!("a call ends with the kind that was asked for, not {other:?}"),
+            other => unreachable!("reply kind was already checked, but got {other:?}"),
         }
     }
 
@@ -256,7 +256,7 @@ impl Client {
     pub fn log(&mut self, request: LogRequest) -> Result<LogPage, ClientError> {
         match self.execute(ClientRequest::log(request))? {
             ReplyBody::Log(page) => Ok(page),
-            other => unreachable!("a call ends with the kind that was asked for, not {other:?}"),
+            other => unreachable!("reply kind was already checked, but got {other:?}"),
         }
     }
 
@@ -291,8 +291,11 @@ impl Client {
         let reply = self.with_shared_deadline(|client| match send(client) {
             Err(error) if is_orphaned_write(&error) => {
                 client.reopen_state.remove_dependency(dependency);
-                let old_session =
-                    client.sequencer.session().cloned().expect("it has numbered the change");
+                let old_session = client
+                    .sequencer
+                    .session()
+                    .cloned()
+                    .expect("the sequence number came from an open session");
                 let successor = client.reopen_session(&old_session).ok_or(error)?;
                 client.sequencer.set_session(successor);
                 send(client)

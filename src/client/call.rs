@@ -146,7 +146,7 @@ impl Call {
             (CallState::BackingOff, CallEvent::TimePassed) => {
                 return self.next_action(None, finder, now);
             }
-            (state, event) => panic!("{event:?} can't happen to a call that is {state:?}"),
+            (state, event) => panic!("unexpected event {event:?} in call state {state:?}"),
         };
         match decision {
             AttemptDecision::Complete(result) => CallAction::End(result),
@@ -162,7 +162,7 @@ impl Call {
     /// If the last action wasn't [`CallAction::Send`].
     pub fn write_request(&self, channel: &mut Channel, id: u64) {
         let CallState::AwaitingReply { timeout, .. } = self.state else {
-            panic!("nothing is to be sent by a call that is {:?}", self.state);
+            panic!("nothing to send in call state {:?}", self.state);
         };
         self.tracker.write_request(channel, id, timeout);
     }

@@ -64,7 +64,7 @@ impl HandshakeOptions {
     }
 
     pub(super) const fn routes(&self) -> &RouteTable {
-        &self.auth.binding.as_ref().expect("each greeting has a home").routes
+        &self.auth.binding.as_ref().expect("handshake options always have a cluster binding").routes
     }
 
     /// Returns a copy without the token and the impersonated user. What remains determines which

@@ -267,7 +267,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
     pub fn replace_request(&mut self, request: ClientRequest) {
         assert!(
             self.requests.len() == 1 && !self.may_have_taken_effect(),
-            "it can still be taken back"
+            "only a sole request that has had no effect can be replaced"
         );
         self.pending_bytes = request.payload_len();
         self.requests[0].tracker.request = request;
@@ -529,7 +529,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
                 self.give_up(self.in_flight);
                 continue;
             };
-            let connection = self.connection.as_mut().expect("the node has accepted it");
+            let connection = self.connection.as_mut().expect("the Sending state has a connection");
             if let Some(node) =
                 connection.node.as_mut().filter(|_| request.tracker.request.has_effect())
             {
@@ -584,7 +584,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
 
     /// Removes the request at `index` from the queue and records its outcome.
     fn complete_request(&mut self, index: usize, result: Result<ReplyBody, ClientError>) {
-        let request = self.requests.remove(index).expect("it was found there");
+        let request = self.requests.remove(index).expect("the index is in bounds");
         self.pending_bytes -= request.tracker.request.payload_len();
         let PendingRequest { tag, tracker, .. } = request;
         match (result, tracker.session_dependency) {

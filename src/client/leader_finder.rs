@@ -169,7 +169,7 @@ mod tests {
     fn next_port(finder: &mut LeaderFinder) -> u16 {
         match finder.next_step() {
             FinderStep::Try(endpoint) => endpoint.address.port,
-            FinderStep::Backoff(delay) => panic!("a pause of {delay:?}"),
+            FinderStep::Backoff(delay) => panic!("unexpected backoff of {delay:?}"),
         }
     }
 
@@ -179,7 +179,9 @@ mod tests {
         let (mut total, mut last_delay) = (Duration::ZERO, Duration::ZERO);
         for _ in 0..30 {
             assert_eq!([1, 2, 3], [(); 3].map(|()| next_port(&mut finder)));
-            let FinderStep::Backoff(delay) = finder.next_step() else { panic!("no pause") };
+            let FinderStep::Backoff(delay) = finder.next_step() else {
+                panic!("expected a backoff")
+            };
             assert!(delay <= INITIAL_BACKOFF + total / 2, "{delay:?} after {total:?}");
             (total, last_delay) = (total + delay, delay);
         }
@@ -232,7 +234,7 @@ mod tests {
                 assert_eq!(ports[0], 1);
                 second_choices[usize::from(ports[1 % ports.len()]) - 1] += 1;
                 ports.sort_unstable();
-                assert!(ports.into_iter().eq(1..=count), "each has its turn");
+                assert!(ports.into_iter().eq(1..=count), "each node must be tried once");
             }
             let max_clients = *second_choices.iter().max().unwrap();
             assert!(

@@ -397,8 +397,8 @@ fn find_nearest_waiter(
                 return Ok((None, read_index));
             }
             for (distance, record) in candidates {
-                let session =
-                    waiter_session_name(queue_prefix, &record.key).expect("each place has one");
+                let session = waiter_session_name(queue_prefix, &record.key)
+                    .expect("candidates are well-formed waiter keys");
                 if client.session_state(session)?.answer.is_some_and(|state| !state.is_closed()) {
                     return Ok((Some(record), read_index));
                 }

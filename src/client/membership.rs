@@ -98,7 +98,7 @@ impl Client {
                 }
                 if !is_same_membership(&leader.configuration.target_members(), target) {
                     return Err(UnknownOutcomeReason::Node(
-                        "another change of members has followed this one".to_owned(),
+                        "another membership change has superseded this one".to_owned(),
                     ));
                 }
             }
@@ -161,7 +161,7 @@ fn members_with_voter(
         );
     }
     if target.len() >= MAX_MEMBERS as usize {
-        return reject("would exceed the limit of members");
+        return reject("would exceed the member limit");
     }
     if new_node.address.len() > usize::from(MAX_ADDRESS_BYTES) {
         return reject("has an address that is too long");

@@ -19,7 +19,7 @@ pub(super) const UNEXPECTED_RESPONSE: DecodeError =
 /// carry this flag, because a new variant or field in these released types would break applications
 /// that match on them.
 pub(super) const SUSPECTED_CRASH_PREFIX: &str =
-    "the request may have ended a node, and isn't sent to another: ";
+    "the request may have crashed a node, and isn't sent to another: ";
 
 /// The response to a write that was applied.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -55,7 +55,7 @@ impl<T> WriteResponse<T> {
         decode: impl FnOnce(&[u8]) -> Result<T, DecodeError>,
     ) -> Result<WriteResponse<T>, ClientError> {
         let ReplyBody::Done { at, answer } = reply else {
-            unreachable!("a call ends with the kind that was asked for, not {reply:?}");
+            unreachable!("reply kind was already checked, but got {reply:?}");
         };
         let to_client_error =
             |error| ClientError::unknown(UnknownOutcomeReason::Answer(error), Vec::new());
@@ -70,7 +70,7 @@ impl<T> ReadResponse<T> {
         decode: impl FnOnce(&[u8]) -> Result<T, DecodeError>,
     ) -> Result<ReadResponse<T>, ClientError> {
         let ReplyBody::Answer { read_index, log_time, heard_ago, answer } = reply else {
-            unreachable!("a call ends with the kind that was asked for, not {reply:?}");
+            unreachable!("reply kind was already checked, but got {reply:?}");
         };
         let to_client_error =
             |error| ClientError::rejected(RejectionReason::Answer(error), Vec::new());

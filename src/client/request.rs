@@ -193,9 +193,9 @@ impl ClientRequest {
 
     /// Returns a copy of this sequenced write with its session part replaced.
     pub(super) fn with_session(&self, session: &SessionHeader<'_>) -> ClientRequest {
-        const ENCODED_LOCALLY: &str = "this client has encoded the change";
+        const ENCODED_LOCALLY: &str = "this client encoded the command";
         let RequestKind::Write { command, .. } = &self.0 else {
-            unreachable!("only changes have numbers")
+            unreachable!("only writes have sequence numbers")
         };
         // The session part follows the state machine name if there is one, and the command's tag
         // byte otherwise.
@@ -524,12 +524,12 @@ impl ClientRequest {
 #[cfg(feature = "etcd")]
 fn encode_protobuf(message: &impl prost::Message, out: &mut Vec<u8>) {
     out.reserve(message.encoded_len());
-    message.encode(out).expect("a vector has room");
+    message.encode(out).expect("encoding into a Vec can't fail");
 }
 
 fn validate_machine_name(name: &str) -> Result<(), ClientError> {
     let invalid_name =
-        || ClientError::invalid_request(format!("no state machine can have the name {name:?}"));
+        || ClientError::invalid_request(format!("{name:?} is not a valid state machine name"));
     is_valid_name(name).then_some(()).ok_or_else(invalid_name)
 }
 

@@ -42,7 +42,7 @@ pub fn query_each_node<T: Send>(
         handles
             .into_iter()
             .map(|(endpoint, handle)| {
-                (endpoint.clone(), handle.join().expect("a client's thread doesn't panic"))
+                (endpoint.clone(), handle.join().expect("a client thread panicked"))
             })
             .collect()
     })

@@ -219,7 +219,7 @@ impl Watch {
     /// reported again.
     #[must_use]
     pub fn next_index(&self) -> Index {
-        self.call.next_index().expect("a node has told where it begins")
+        self.call.next_index().expect("an open watch knows its start index")
     }
 
     /// Performs the next action, until `deadline` at most. Returns whether the action completed.

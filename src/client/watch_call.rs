@@ -213,7 +213,7 @@ impl WatchCall {
                 self.begin(finder, now)
             }
             (WatchState::Ended, event) => {
-                panic!("{event:?} can't happen to a watch that has ended")
+                panic!("unexpected event {event:?} after the watch has ended")
             }
         }
     }
@@ -248,7 +248,7 @@ impl WatchCall {
             CallAction::End(Ok(ReplyBody::Gone { first })) => {
                 WatchError::Gone { next: self.next_index.unwrap_or(first), first }
             }
-            CallAction::End(Ok(other)) => unreachable!("{other:?} is no answer to a watch"),
+            CallAction::End(Ok(other)) => unreachable!("unexpected reply to a watch: {other:?}"),
             CallAction::End(Err(error))
                 if self.cluster.is_some() && is_cluster_replaced(&error) =>
             {

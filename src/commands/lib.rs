@@ -9,7 +9,7 @@
 //!
 //! The crate knows nothing about Raft or sockets. `raft-kv-server` connects it to a node.
 
-#![allow(missing_docs, reason = "this is no stable API")]
+#![allow(missing_docs, reason = "this is not a stable API")]
 
 #[cfg(feature = "etcd")]
 pub mod etcd;

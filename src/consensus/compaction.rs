@@ -107,12 +107,12 @@ impl Raft {
         let durable_applied_index = self.last_applied.min(self.durability.durable_index());
         assert!(
             index <= durable_applied_index,
-            "a snapshot at {index} of what isn't applied and durable"
+            "the snapshot at {index} covers entries that aren't applied and durable"
         );
         let local_term = self.log.term(index);
         assert!(
             local_term.is_none_or(|local_term| local_term == term),
-            "snapshot {snapshot} of another entry"
+            "snapshot {snapshot} conflicts with the log"
         );
         self.snapshots.add(snapshot);
     }
@@ -255,7 +255,7 @@ mod tests {
     fn corrupt_snapshot_is_ignored_and_deleted_after_the_next_save() {
         let mut snapshots = SnapshotRetention::new(vec![snapshot(30), snapshot(20)]);
         assert!(snapshots.mark_corrupt(&snapshot(30)));
-        assert!(!snapshots.mark_corrupt(&snapshot(30)), "once");
+        assert!(!snapshots.mark_corrupt(&snapshot(30)), "it is already marked as corrupt");
         assert_eq!(snapshots.compactable_index(Index(50)), None);
         assert!(!snapshots.prune(Index(0), &[]));
         snapshots.add(snapshot(40));

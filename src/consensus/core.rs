@@ -138,7 +138,7 @@ impl Raft {
     pub fn new(config: Config, initial: InitialState, now: Time, seed: u64) -> Raft {
         let log = LogView::new(initial.base, initial.runs, initial.last);
         let commit_index = initial.base.index.max(initial.applied);
-        assert!(commit_index <= initial.last, "more was applied than the log holds");
+        assert!(commit_index <= initial.last, "the applied index is beyond the end of the log");
         let incoming_snapshot = initial
             .receiving
             .map(|(snapshot, stored_bytes)| IncomingSnapshot::new(snapshot, stored_bytes));
@@ -320,7 +320,7 @@ impl Raft {
     fn propose(&mut self, token: RequestToken, kind: EntryKind, bytes: u64) {
         let is_internal =
             matches!(kind, EntryKind::NOOP | EntryKind::BOOTSTRAP | EntryKind::CONFIGURATION);
-        assert!(!is_internal, "entries of kind {kind:?} aren't proposed");
+        assert!(!is_internal, "entries of kind {kind:?} can't be proposed");
         match self.proposal_error(bytes) {
             Some(reason) => self.outputs.push_back(Output::Rejected { token, reason }),
             None => {
@@ -380,7 +380,10 @@ impl Raft {
     }
 
     pub(super) fn applied_to(&mut self, index: Index) {
-        assert!(index <= self.last_apply_issued, "{index} was applied without being asked for");
+        assert!(
+            index <= self.last_apply_issued,
+            "entry {index} was applied before the core issued it"
+        );
         self.last_applied = self.last_applied.max(index);
         self.configurations.prune(self.last_applied);
     }

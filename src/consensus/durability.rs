@@ -149,7 +149,7 @@ impl DurabilityTracker {
 
     /// Queues the RequestVote response to `candidate`, to be sent once the vote is durable.
     pub(super) fn queue_vote_reply(&mut self, candidate: Member) {
-        assert!(self.current.vote == Some(candidate), "the vote isn't {candidate}'s");
+        assert!(self.current.vote == Some(candidate), "this node didn't vote for {candidate}");
         self.pending_vote_reply = Some(candidate);
     }
 
@@ -167,7 +167,7 @@ impl DurabilityTracker {
     /// the durable entries up to `last_kept`, so they stay durable throughout: the disk has the
     /// entries until the write completes, and the snapshot afterwards.
     pub(super) fn on_log_reset(&mut self, last_kept: Index, base: LogId) {
-        assert!(last_kept < base.index, "{base} is to replace what is held");
+        assert!(last_kept < base.index, "the new base {base} isn't beyond the retained entries");
         self.on_log_truncated(last_kept);
         self.issued_index = base.index;
         self.pending_reset = Some(base);
@@ -188,7 +188,8 @@ impl DurabilityTracker {
         if hard_state.is_none() && self.issued_index == last {
             return None;
         }
-        let last_kept = log.log_id_at(self.issued_index).expect("what was issued is in the log");
+        let last_kept =
+            log.log_id_at(self.issued_index).expect("the last issued entry is in the log");
         let range = (self.issued_index < last)
             .then(|| IndexRange { first: self.issued_index.next(), last });
         self.issued_index = last;
@@ -258,14 +259,23 @@ impl DurabilityTracker {
     pub(super) fn check_invariants(&self, log: &LogView) {
         let (durable, issued) = (self.durable, self.issued);
         assert!(durable.term <= issued.term && issued.term <= self.current.term);
-        assert!(self.durable_index <= self.issued_index, "durable before it was written");
-        assert!(self.issued_index <= log.last_index(), "written what isn't in the log");
+        assert!(
+            self.durable_index <= self.issued_index,
+            "the durable index exceeds the issued index"
+        );
+        assert!(
+            self.issued_index <= log.last_index(),
+            "the issued index is beyond the end of the log"
+        );
         let base = log.base().index;
         assert!(
             base <= self.durable_index || self.is_reset_pending(),
             "no write makes {base} durable"
         );
-        assert!(log.last_log_id().term <= self.current.term, "an entry of a term to come");
+        assert!(
+            log.last_log_id().term <= self.current.term,
+            "the log has an entry from a future term"
+        );
         let next_to_complete = self.inflight_writes.front().map(|write| write.seq);
         assert!(
             next_to_complete

@@ -208,7 +208,7 @@ impl Raft {
         let last_kept = batch.first().index.previous();
         let last_dropped = self.log.last_index();
         if last_kept < last_dropped {
-            assert!(last_kept >= self.commit_index, "a committed entry is never cut off");
+            assert!(last_kept >= self.commit_index, "attempted to truncate a committed entry");
             self.log.truncate(last_kept);
             self.durability.on_log_truncated(last_kept);
             self.emit_event(Event::LogTruncated { last_kept, last_dropped });

@@ -62,14 +62,17 @@ impl Raft {
     /// If an invariant is violated.
     pub fn check_invariants(&self) {
         let (last_index, commit_index) = (self.log.last_index(), self.commit_index);
-        assert!(commit_index <= last_index, "commit {commit_index} of {last_index}");
-        assert!(self.log.base().index <= self.last_applied, "the log lacks what isn't applied");
+        assert!(
+            commit_index <= last_index,
+            "commit index {commit_index} exceeds last index {last_index}"
+        );
+        assert!(self.log.base().index <= self.last_applied, "unapplied entries were compacted");
         assert!(
             self.last_applied <= self.last_apply_issued && self.last_apply_issued <= commit_index
         );
         assert!(
             self.configurations.current_index() <= last_index,
-            "a configuration that isn't in the log"
+            "the current configuration isn't in the log"
         );
         assert!(self.log.first_in_memory() <= last_index.next());
         let mut runs = self.log.runs().iter().zip(self.log.runs().iter().skip(1));
@@ -79,14 +82,17 @@ impl Raft {
         self.follower_reads.check_invariants();
         let has_leader =
             matches!(&self.role, Role::Follower(FollowerState { leader: Some(_), .. }));
-        assert!(has_leader || self.follower_reads.is_empty(), "reads wait for no leader");
+        assert!(
+            has_leader || self.follower_reads.is_empty(),
+            "follower reads are pending without a leader"
+        );
         match &self.role {
             Role::Leader(leader_state) => self.check_leader_state(leader_state),
             Role::Follower(follower_state) => self.check_follower_state(follower_state),
             Role::Candidate(_) => {
                 assert!(
                     self.durability.voted_for() == Some(self.config.local_member),
-                    "a candidate votes for itself"
+                    "the candidate didn't vote for itself"
                 );
             }
             Role::PreCandidate(_) => {}
@@ -101,11 +107,14 @@ impl Raft {
         );
         for snapshot in retained {
             let last = snapshot.last;
-            assert!(last.index <= self.commit_index, "snapshot {snapshot} of what isn't committed");
+            assert!(
+                last.index <= self.commit_index,
+                "snapshot {snapshot} covers uncommitted entries"
+            );
             let local_term = self.log.term(last.index);
             assert!(
                 local_term.is_none_or(|term| term == last.term),
-                "{snapshot} isn't of this log"
+                "snapshot {snapshot} conflicts with the log"
             );
         }
         if let Some(incoming) = &self.incoming_snapshot {
@@ -115,10 +124,10 @@ impl Raft {
 
     fn check_leader_state(&self, leader_state: &LeaderState) {
         let last_index = self.log.last_index();
-        assert!(self.durability.is_vote_durable(), "leads a term that isn't durable");
+        assert!(self.durability.is_vote_durable(), "the leader's term and vote aren't durable");
         assert!(
             self.durability.voted_for() == Some(self.config.local_member),
-            "leads without its own vote"
+            "the leader didn't vote for itself"
         );
         let first_term = self.log.term(leader_state.term_start_index);
         assert!(first_term.is_none_or(|term| term == self.durability.current_term()));
@@ -130,7 +139,7 @@ impl Raft {
             let quorum_index = self.quorum_index(leader_state);
             assert!(
                 self.commit_index <= quorum_index,
-                "committed {} on a quorum of {quorum_index}",
+                "commit index {} exceeds quorum index {quorum_index}",
                 self.commit_index
             );
         }
@@ -140,7 +149,10 @@ impl Raft {
                 peer.match_index < peer.next_index && peer.next_index <= last_index.next(),
                 "{peer:?}"
             );
-            assert!(peer.round <= leader_state.round, "an answer to a round to come");
+            assert!(
+                peer.round <= leader_state.round,
+                "a peer acknowledged a future heartbeat round"
+            );
             let inflight_count = peer.inflights.count();
             assert!(inflight_count <= self.config.max_inflight_messages.max(1), "{peer:?}");
             if let Some(transfer) = peer.outgoing_snapshot() {
@@ -148,7 +160,10 @@ impl Raft {
                     transfer.acked_bytes <= transfer.sent_bytes
                         && transfer.sent_bytes <= transfer.snapshot.bytes
                 );
-                assert!(inflight_count == 0, "entries and a snapshot at the same time: {peer:?}");
+                assert!(
+                    inflight_count == 0,
+                    "entries are in flight during a snapshot transfer: {peer:?}"
+                );
             }
         }
         let read_pairs =
@@ -179,19 +194,29 @@ impl Raft {
                 info.identity().is_some_and(|voter| match_index(voter) >= self.commit_index)
             };
             let (count, voters) = (voter_set().filter(has_commit).count(), voter_set().count());
-            assert!(count * 2 > voters, "{} is on {count} of {voters} disks", self.commit_index);
+            assert!(
+                count * 2 > voters,
+                "committed entry {} is durable on only {count} of {voters} voters",
+                self.commit_index
+            );
         }
     }
 
     fn check_follower_state(&self, follower_state: &FollowerState) {
-        assert!(follower_state.match_index <= self.log.last_index(), "matched more than there is");
+        assert!(
+            follower_state.match_index <= self.log.last_index(),
+            "the match index is beyond the end of the log"
+        );
         assert!(
             follower_state.acked_index <= follower_state.match_index,
-            "acknowledged more than matched"
+            "the acknowledged index exceeds the match index"
         );
         let durable = self.durability.durable_index();
-        assert!(follower_state.acked_index <= durable, "acknowledged what isn't durable");
-        assert!(follower_state.leader != Some(self.config.local_member), "follows itself");
+        assert!(
+            follower_state.acked_index <= durable,
+            "the acknowledged index exceeds the durable index"
+        );
+        assert!(follower_state.leader != Some(self.config.local_member), "the node follows itself");
     }
 
     /// Checks the invariants of the transition from `before` to the current state.
@@ -201,31 +226,34 @@ impl Raft {
     /// If an invariant is violated.
     pub fn check_transition(&self, before: &InvariantBaseline) {
         let (term, voted_for) = (self.durability.current_term(), self.durability.voted_for());
-        assert!(term >= before.hard_state.term, "the term fell");
+        assert!(term >= before.hard_state.term, "the term decreased");
         if term == before.hard_state.term && before.hard_state.vote.is_some() {
             assert!(voted_for == before.hard_state.vote, "a second vote in term {term}");
         }
-        assert!(self.commit_index >= before.last_committed.index, "the commit index fell");
+        assert!(self.commit_index >= before.last_committed.index, "the commit index decreased");
         let commit_before = before.last_committed;
         assert!(
             self.log.contains(commit_before) || commit_before.index < self.log.base().index,
             "a committed entry was replaced"
         );
-        assert!(self.log.base().index >= before.base_index, "removed entries came back");
+        assert!(self.log.base().index >= before.base_index, "the log's base index decreased");
         assert!(
             self.last_apply_issued >= before.last_apply_issued
                 && self.last_applied >= before.last_applied
         );
-        assert!(self.durability.last_seq() >= before.last_seq, "a write was numbered twice");
+        assert!(
+            self.durability.last_seq() >= before.last_seq,
+            "the write sequence number decreased"
+        );
         if self.log.contains(before.last_log_id) {
             assert!(
                 self.durability.durable_index() >= before.durable_index,
-                "the durable index fell"
+                "the durable index decreased"
             );
         }
         let is_leader = matches!(self.role, Role::Leader(_));
         if is_leader && before.is_leader && term == before.hard_state.term {
-            assert!(self.log.contains(before.last_log_id), "a leader cut its own log");
+            assert!(self.log.contains(before.last_log_id), "the leader truncated its own log");
         }
         let snapshot_index = self.snapshots.newest().map(|newest| newest.last.index);
         if is_leader
@@ -233,7 +261,10 @@ impl Raft {
             && snapshot_index != Some(self.commit_index)
         {
             let commit_term = self.log.term(self.commit_index);
-            assert!(commit_term == Some(term), "committed an entry of {commit_term:?} by counting");
+            assert!(
+                commit_term == Some(term),
+                "committed an entry from earlier term {commit_term:?} by counting replicas"
+            );
         }
         if let Role::Leader(leader_state) = &self.role
             && term == before.hard_state.term
@@ -241,7 +272,7 @@ impl Raft {
             let has_decreased = |(member, match_index): &(Member, Index)| {
                 leader_state.peer(*member).is_some_and(|peer| peer.match_index < *match_index)
             };
-            assert!(!before.match_indexes.iter().any(has_decreased), "a match index fell");
+            assert!(!before.match_indexes.iter().any(has_decreased), "a match index decreased");
         }
     }
 }

@@ -132,7 +132,7 @@
 //! assert!(cores.iter().all(|core| core.term_and_leader() == leader.term_and_leader()));
 //! ```
 
-#![allow(missing_docs, reason = "this is no stable API")]
+#![allow(missing_docs, reason = "this is not a stable API")]
 
 mod abstention;
 mod append_sender;

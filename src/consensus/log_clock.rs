@@ -130,7 +130,7 @@ mod tests {
     #[test]
     fn clock_advances_while_leader_has_a_quorum() {
         let mut clock = new_clock();
-        assert_eq!(clock.read_at(70), 1000, "nobody has led yet");
+        assert_eq!(clock.read_at(70), 1000, "there has been no leader yet");
         for now in 70..100 {
             clock.lead_at(now);
             assert_eq!(clock.read_at(now), 1000 + now - 70);
@@ -154,7 +154,7 @@ mod tests {
         clock.lead_at(60);
         assert_eq!(clock.read_at(76), 1010);
         clock.on_leader_active(Term(9), at(69));
-        assert_eq!(clock.read_at(76), 1010, "an entry may just have got this time");
+        assert_eq!(clock.read_at(76), 1010, "an entry may have just been given this time");
         assert_eq!(clock.read_at(78), 1012);
     }
 
@@ -163,7 +163,7 @@ mod tests {
         let mut clock = new_clock();
         clock.observe_at(80, timestamp(1, 2000), 1);
         clock.observe_at(81, timestamp(1, 1500), 1);
-        assert_eq!(clock.announced(), LogTime(2000), "what was overtaken says nothing");
+        assert_eq!(clock.announced(), LogTime(2000), "a stale timestamp is ignored");
         clock.lead_at(84);
         assert_eq!(clock.read_at(84), 2004);
     }

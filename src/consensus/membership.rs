@@ -42,19 +42,19 @@ impl ConfigurationStack {
     }
 
     pub(super) fn current(&self) -> &Configuration {
-        &self.stack.back().expect("there always is a configuration").1
+        &self.stack.back().expect("the stack is never empty").1
     }
 
     /// The log index of the current configuration.
     pub(super) fn current_index(&self) -> Index {
-        self.stack.back().expect("there always is a configuration").0
+        self.stack.back().expect("the stack is never empty").0
     }
 
     /// The log index of the oldest retained configuration, which comes from the bootstrap entry,
     /// the log's base or the last applied configuration entry. It is committed, so it is never
     /// overwritten.
     pub(super) fn oldest_index(&self) -> Index {
-        self.stack.front().expect("there always is a configuration").0
+        self.stack.front().expect("the stack is never empty").0
     }
 
     pub(super) const fn voters(&self) -> &VoterSets {

@@ -35,20 +35,25 @@ pub enum MembershipChangeError {
     },
     /// The leader was elected less than an election timeout ago, and too few of the future voters
     /// have responded so far.
-    #[error("the leader is new, and has heard only {live} of the {voters} future voters yet")]
+    #[error(
+        "the leader is new, and only {live} of the {voters} future voters have responded so far"
+    )]
     LivenessUnknown {
         /// The number of future voters that have responded.
         live: usize,
         voters: usize,
     },
     /// Another membership change is in progress.
-    #[error("another change of members is under way, at entry {index}")]
+    #[error("another membership change is in progress, at entry {index}")]
     InProgress {
         /// The log index of that change's latest configuration.
         index: Index,
     },
     /// The configuration that the caller has seen is not the current one.
-    #[error("the members have changed: entry {found} is in force, not entry {expected}")]
+    #[error(
+        "the members have changed: the current configuration is entry {found}, not entry \
+         {expected}"
+    )]
     StaleConfiguration {
         /// The log index of the configuration that the caller has seen.
         expected: Index,

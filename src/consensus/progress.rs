@@ -324,7 +324,7 @@ mod tests {
         assert_eq!(
             progress.state,
             ProgressState::Probe { last_sent_at: None },
-            "an older answer says too little"
+            "a stale response doesn't end probing"
         );
         acknowledge(&mut progress, 9, 6);
         assert_eq!(
@@ -344,15 +344,15 @@ mod tests {
             progress.update_catch_up_round(Index(last), at(millis));
             progress.has_caught_up(at(millis), timeout)
         };
-        assert!(!is_caught_up_after_ack(7, 20, 50), "it isn't where the log ended at first");
-        assert!(!is_caught_up_after_ack(8, 30, 120), "that took too long");
+        assert!(!is_caught_up_after_ack(7, 20, 50), "the first round isn't finished");
+        assert!(!is_caught_up_after_ack(8, 30, 120), "the first round took too long");
         assert!(!is_caught_up_after_ack(29, 40, 200));
         assert!(is_caught_up_after_ack(30, 50, 210));
-        assert!(is_caught_up_after_ack(45, 60, 300), "a new lap has begun");
-        assert!(!is_caught_up_after_ack(49, 60, 310), "which takes too long");
+        assert!(is_caught_up_after_ack(45, 60, 300), "the current round is within the timeout");
+        assert!(!is_caught_up_after_ack(49, 60, 310), "the current round is taking too long");
         assert!(!is_caught_up_after_ack(70, 70, 395));
         assert!(is_caught_up_after_ack(70, 70, 400));
-        assert!(!progress.has_caught_up(at(600), timeout), "it isn't heard any more");
+        assert!(!progress.has_caught_up(at(600), timeout), "the peer has stopped responding");
     }
 
     #[test]
@@ -448,7 +448,11 @@ mod tests {
         };
         let mut unacked = replicating();
         unacked.probe_if_regressed(Index(5));
-        assert_eq!(unacked.state, ProgressState::Replicate, "the rest may be on its way");
+        assert_eq!(
+            unacked.state,
+            ProgressState::Replicate,
+            "the remaining entries may be in flight"
+        );
         let mut acked = replicating();
         acknowledge(&mut acked, 8, 3);
         acked.probe_if_regressed(Index(8));
@@ -457,7 +461,7 @@ mod tests {
         assert_eq!(
             acked.state,
             ProgressState::Probe { last_sent_at: None },
-            "6 to 8 were lost with a power cut"
+            "entries 6 to 8 were lost in a power loss"
         );
         acked.on_conflict(Index(8), Index(6));
         assert_eq!(acked.next_index, Index(6));
@@ -477,6 +481,6 @@ mod tests {
             (Index(6), ProgressState::Probe { last_sent_at: None })
         );
         progress.on_conflict(Index(8), Index(2));
-        assert_eq!(progress.next_index, Index(4), "what is durable stays");
+        assert_eq!(progress.next_index, Index(4), "next_index stays above match_index");
     }
 }

@@ -190,7 +190,7 @@ mod tests {
             .map(|&(id, is_vacant)| member_info(id, is_vacant, MemberRole::Voter))
             .collect();
         let voters = VoterSets::new(&Configuration::new(members));
-        assert!(!voters.has_quorum(|_| true), "two present of four are no majority");
+        assert!(!voters.has_quorum(|_| true), "two of four voters are not a majority");
     }
 
     #[test]

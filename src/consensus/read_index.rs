@@ -85,7 +85,10 @@ impl FollowerReads {
     }
 
     pub(super) fn check_invariants(&self) {
-        assert!(self.last_acked_seq <= self.last_sent_seq, "an answer to what wasn't asked");
+        assert!(
+            self.last_acked_seq <= self.last_sent_seq,
+            "received a response to an unsent ReadIndex request"
+        );
         let seqs = self.reads.iter().map(|(_, seq)| *seq);
         assert!(seqs.clone().is_sorted() && seqs.max() <= Some(self.last_sent_seq + 1));
     }
@@ -280,7 +283,7 @@ mod tests {
         for seq in 1..=MAX_INFLIGHT_REQUESTS {
             assert_eq!(submit_read(&mut follower_reads, seq), Some(seq));
         }
-        assert_eq!(submit_read(&mut follower_reads, 17), None, "too many are under way");
+        assert_eq!(submit_read(&mut follower_reads, 17), None, "too many requests are in flight");
         assert_eq!(follower_reads.take_all().count(), 17);
         assert_eq!(submit_read(&mut follower_reads, 18), Some(17));
     }

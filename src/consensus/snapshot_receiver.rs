@@ -76,7 +76,7 @@ impl IncomingSnapshot {
             self.stored_bytes <= self.accepted_bytes && self.accepted_bytes <= self.snapshot.bytes,
             "{self:?}"
         );
-        assert!(!self.is_loading || self.is_complete(), "loads what isn't complete: {self:?}");
+        assert!(!self.is_loading || self.is_complete(), "loading an incomplete snapshot: {self:?}");
     }
 }
 
@@ -244,7 +244,7 @@ impl Raft {
             .incoming_snapshot
             .take()
             .filter(|incoming| incoming.is_loading && incoming.snapshot == snapshot);
-        assert!(loading.is_some(), "{snapshot} was never asked to be loaded");
+        assert!(loading.is_some(), "snapshot {snapshot} was loaded without a request");
     }
 
     pub(super) fn on_snapshot_loaded(

@@ -175,7 +175,7 @@ impl Raft {
     /// Sends a chunk that has been read from disk.
     pub(super) fn on_chunk_read(&mut self, peer: Member, ticket: u64, bytes: u64) {
         let Some(mut transfer) = self.finish_chunk_read(peer, ticket) else { return };
-        assert!(bytes > 0, "a chunk of {} without bytes", transfer.snapshot);
+        assert!(bytes > 0, "read an empty chunk of snapshot {}", transfer.snapshot);
         let (snapshot, offset) = (transfer.snapshot, transfer.sent_bytes);
         transfer.on_chunk_sent(bytes, self.now);
         let term = self.durability.current_term();

@@ -34,7 +34,7 @@ pub(super) fn check_request(
         RequestBody::Watch { keys, .. } => {
             requester.check_range(AccessRight::Read, &WatchQuery::decode(keys)?.keys)
         }
-        other => unreachable!("{other:?} isn't for the machine"),
+        other => unreachable!("{other:?} is not a state machine request"),
     }
 }
 
@@ -198,7 +198,7 @@ pub(super) fn check_query(
         Query::Scan(scan) => requester.check_range(AccessRight::Read, &scan.range()),
         Query::Lifetime { key } => requester.check_key(AccessRight::Read, key),
         Query::Session { .. } | Query::Sessions { .. } | Query::Outcome { .. } => {
-            unreachable!("the node answers those, and refuses them as scans")
+            unreachable!("the node handles session queries itself, and rejects them as scans")
         }
     }
 }

@@ -132,12 +132,13 @@ impl Executor for StoreService {
         let environment = self.environment();
         let scripts = Arc::clone(&self.scripts);
         executor_job(move |_| {
-            let mut scripts = scripts.lock().expect("a panic ends the process");
+            let mut scripts =
+                scripts.lock().expect("the lock can't be poisoned: a panic exits the process");
             let frames = execute_read(&state, &read, environment, Some(&mut *scripts));
             scripts.finish_job();
             scripts.stop_if_oversized();
             vec![ExecutionResult::Read(
-                frames.expect("no key has expired, and it has all the time"),
+                frames.expect("a read job sees no expired keys and is never deferred as slow"),
             )]
         })
     }
@@ -152,7 +153,7 @@ impl Executor for StoreService {
     fn heavy_entry_job(&self, entry: raft_model::Batch) -> Job {
         let mut state_machine = Machine::from_state(self.state_machine.view());
         executor_job(move |_| {
-            let entry = entry.iter().next().expect("no batch is empty");
+            let entry = entry.iter().next().expect("batches are never empty");
             let prepared = state_machine.apply_for_adoption(entry);
             Vec::from_iter(prepared.map(|prepared| ExecutionResult::Prepared(Box::new(prepared))))
         })
@@ -179,7 +180,8 @@ impl Executor for StoreService {
         let scripts = Arc::clone(&self.scripts);
         let prepared = self.prepared_stores.clone();
         executor_job(move |_| {
-            let mut scripts = scripts.lock().expect("a panic ends the process");
+            let mut scripts =
+                scripts.lock().expect("the lock can't be poisoned: a panic exits the process");
             let results =
                 execute_writes(state_machine, prepared, &writes, environment, &mut *scripts);
             scripts.finish_job();
@@ -276,7 +278,7 @@ fn execute_read(
     let requester = resolve_requester(request, state);
     let result = if !needs_execution(&request.bytes) {
         let mut page = BytesMut::new();
-        state.query(&request.bytes, &mut page).expect("it was decoded as a scan");
+        state.query(&request.bytes, &mut page).expect("the query was already decoded as a scan");
         Ok(ReadPayload::Complete(page.into()))
     } else if is_etcd_request(&request.bytes) {
         let is_on_event_loop = scripts.is_none();
@@ -454,7 +456,9 @@ fn execute_writes(
     for entry in writes.uncommitted.iter().flat_map(raft_model::Batch::iter) {
         response.clear();
         prepared.stage_for_apply(entry.id(), &mut state_machine);
-        state_machine.apply(entry, &mut response).expect("this leader has made the entry");
+        state_machine
+            .apply(entry, &mut response)
+            .expect("an entry created by this leader is valid");
     }
     let mut state = state_machine.state;
     let mut results = Vec::new();

@@ -235,7 +235,8 @@ impl MachineService for StoreService {
     }
 
     fn install(&mut self, loaded: &mut dyn Any) {
-        let loaded: &mut StoreService = loaded.downcast_mut().expect("it is of the same type");
+        let loaded: &mut StoreService =
+            loaded.downcast_mut().expect("the loaded service is a StoreService");
         // The snapshot skips entries, so no watch is up to date any more.
         self.watches.mark_all_unsynced(self.history.last_index());
         mem::swap(&mut self.state_machine, &mut loaded.state_machine);
@@ -270,7 +271,10 @@ impl MachineService for StoreService {
     }
 
     fn set_prepared(&mut self, id: LogId, prepared: Box<dyn Any + Send>) {
-        self.prepared_stores.insert(id, *prepared.downcast().expect("its own job has made it"));
+        self.prepared_stores.insert(
+            id,
+            *prepared.downcast().expect("the prepared state comes from a job of this service"),
+        );
     }
 
     fn next_key_expiry(&self) -> Option<LogTime> {

@@ -183,7 +183,7 @@ impl ActiveScan {
 }
 
 /// The panic message for a scan query that fails to decode after it was validated.
-const VALIDATED_ON_ARRIVAL: &str = "the query was checked when it came";
+const VALIDATED_ON_ARRIVAL: &str = "the query was validated on arrival";
 
 /// Returns the cursor for the first page. Fails if `query` isn't a valid scan query.
 pub(super) fn initial_cursor(query: &[u8]) -> Result<ScanCursor, RequestError> {
@@ -222,7 +222,7 @@ impl ScanQueue {
             query: read.query.to_vec(),
             cursor: initial_cursor(&read.query).expect(VALIDATED_ON_ARRIVAL),
             state,
-            log_time: read.log_time.expect("the read is being answered"),
+            log_time: read.log_time.expect("a read has a log time by the time it is served"),
             since_leader_contact,
             started_at: host.now,
             copied_bytes_at_start: host.copied_bytes,
@@ -283,7 +283,8 @@ impl ScanQueue {
             if !is_too_old && self.retained_bytes(host.copied_bytes, state_bytes) <= max_bytes {
                 return;
             }
-            let scan = self.active.remove(position).expect("it was just found");
+            let scan =
+                self.active.remove(position).expect("the position was just found in the queue");
             let index = scan.state.applied().index;
             let error = match &scan.cursor {
                 ScanCursor::Keys { next_key: next, .. } => {

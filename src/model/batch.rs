@@ -333,7 +333,7 @@ mod tests {
             builder.push(header(1, index), &payload);
             assert!(
                 is_first || ptr_before == builder.buffer.as_ptr(),
-                "entry {index} moved others"
+                "entry {index} caused a reallocation"
             );
         }
         batches.extend(builder.take());
@@ -343,7 +343,7 @@ mod tests {
         );
         assert!(
             builder.has_capacity_for(&[0; 2 * SHARED_BUFFER_BYTES]),
-            "a long entry is a batch of its own"
+            "an empty builder accepts an entry of any size"
         );
     }
 

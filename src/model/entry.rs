@@ -303,7 +303,7 @@ mod tests {
             assert!(EntryRef::read(&corrupted).is_err(), "bit {bit}");
         }
         for length in 0..bytes.len() {
-            assert!(EntryRef::read(&bytes[..length]).is_err(), "cut at {length}");
+            assert!(EntryRef::read(&bytes[..length]).is_err(), "truncated to {length} bytes");
         }
     }
 

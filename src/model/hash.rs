@@ -182,7 +182,7 @@ mod tests {
             for split in 1..length {
                 let (first, second) = bytes[1..length].split_at(split - 1);
                 let incremental = Hash128::element(bytes[0]).bytes(first).bytes(second).finish();
-                assert_eq!(incremental, expected, "{length} bytes cut at {split}");
+                assert_eq!(incremental, expected, "{length} bytes split at {split}");
             }
         }
     }

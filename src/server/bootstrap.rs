@@ -35,20 +35,20 @@ const FIRST_EPOCH: Epoch = Epoch(1);
 /// Explains why a quorum hasn't bootstrapped the cluster. Displayed next to the lowest voter that
 /// is up, in two cases: this node is that voter and was started without `--form`, or another node
 /// is that voter and this node was started with `--form`.
-const NEEDS_FORM_HINT: &str = "founds the cluster, as the lowest voter that is up; without the \
-                               missing nodes it does so only if it was started with --form, which \
-                               is safe only if they hold no data";
+const NEEDS_FORM_HINT: &str = "bootstraps the cluster, as the lowest voter that is up; without \
+                               the missing nodes it does so only if it was started with --form, \
+                               which is safe only if they hold no data";
 
 /// Displayed when all nodes are up and empty, but this node is the founder and was started with
 /// `--join`.
-const LOCAL_JOIN_HINT: &str = "was started with --join, so it doesn't found the cluster, though \
-                               all nodes of raft.ini are up and in no cluster: for a new cluster, \
-                               start it without --join";
+const LOCAL_JOIN_HINT: &str = "was started with --join, so it doesn't bootstrap the cluster, \
+                               though all nodes of raft.ini are up and in no cluster: for a new \
+                               cluster, start it without --join";
 
 /// Displayed when all nodes are up and empty, and a peer is the founder. The peer's hello doesn't
 /// reveal whether it was started with `--join`.
-const PEER_JOIN_HINT: &str = "founds the cluster, now that all nodes are up; if it doesn't, it was \
-                        started with --join: start it without";
+const PEER_JOIN_HINT: &str = "bootstraps the cluster, now that all nodes are up; if it doesn't, \
+                              it was started with --join: start it without that flag";
 
 /// What a node does if its data directory is empty.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

@@ -139,7 +139,7 @@ pub struct DiskWorkers {
 
 impl fmt::Debug for DiskWorkers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Workers").finish_non_exhaustive()
+        f.debug_struct("DiskWorkers").finish_non_exhaustive()
     }
 }
 

@@ -12,7 +12,7 @@
 //! - Each client and peer uses bounded memory, and a bounded share of each loop iteration.
 //! - The shell reaches the operating system only through [`Io`], so the simulator runs the real code.
 
-#![allow(missing_docs, reason = "this is no stable API")]
+#![allow(missing_docs, reason = "this is not a stable API")]
 
 mod advice;
 mod bootstrap;

@@ -154,7 +154,7 @@ mod tests {
             total_with(cgroups, &[service_max, slice_max, service_high, unrelated]),
             Some(3_000_000)
         );
-        assert_eq!(total_with("", &[slice_max]), Some(8 << 30), "it is in no cgroup");
+        assert_eq!(total_with("", &[slice_max]), Some(8 << 30), "the process isn't in a cgroup");
     }
 
     #[test]
@@ -183,21 +183,22 @@ mod tests {
         assert!(!memory.set(Some(limit)), "a reload with the same limit");
         assert!(
             memory.record_usage(limit),
-            "the others have heard 0, and must hear that it is over"
+            "peers were sent a limit of 0, and must be notified of the recovery"
         );
         memory.set(Some(64 << 20));
         assert!(
             !memory.record_usage(88 << 20) && memory.record_usage(89 << 20),
-            "a small limit leaves some, too"
+            "the minimum tolerance applies"
         );
-        let usage = MemorySampler::default().sample(Time::ZERO).expect("Linux has it");
+        let usage =
+            MemorySampler::default().sample(Time::ZERO).expect("Linux reports memory usage");
         assert!((100 << 10..1 << 40).contains(&usage), "{usage}");
     }
 
     #[test]
     fn nodes_on_a_host_share_memory_unless_limit_is_configured() {
         assert_eq!(effective_limit(Some(5 << 30), 3), Some(5 << 30));
-        let single_node_limit = effective_limit(None, 1).expect("Linux has it");
+        let single_node_limit = effective_limit(None, 1).expect("Linux reports total memory");
         assert!((1 << 20..1 << 50).contains(&single_node_limit), "{single_node_limit}");
         assert_eq!(effective_limit(None, 3), Some(single_node_limit / 3));
     }

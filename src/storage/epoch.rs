@@ -140,7 +140,7 @@ impl<D: Disk> LockedDirectory<D> {
             return if self.was_started_by(plan)? {
                 Ok(EpochStart::Before)
             } else {
-                mismatch(format!("epoch {} was begun here by another plan", plan.to))
+                mismatch(format!("epoch {} was started here by another plan", plan.to))
             };
         }
         if [current, identity.cluster, self.hard_state.record.identity.cluster] != [from; 3] {
@@ -203,7 +203,7 @@ impl<D: Disk> LockedDirectory<D> {
 
     /// Completes the epoch change in a directory whose log is already in the new epoch.
     fn finish(self) -> Result<(), StorageError> {
-        let last = self.log.segments.last().expect("the log is in a cluster");
+        let last = self.log.segments.last().expect("a log in a cluster has a segment");
         let (identity, ordinal, end) = (last.header.identity, last.header.ordinal, last.end);
         let mut hard_state = HardStateFile::open(&self.disk, &self.layout, &self.hard_state)?;
         if hard_state.record().identity != identity {
@@ -255,7 +255,7 @@ fn publish_segment<D: Disk>(
 fn read_file<D: Disk>(disk: &D, path: &Path) -> Result<Vec<u8>, StorageError> {
     let file = disk.open(path, AccessMode::Read).map_err(StorageError::disk("open", path))?;
     let length = file.length().map_err(StorageError::disk("read the length of", path))?;
-    let mut bytes = vec![0; usize::try_from(length).expect("it is a small file")];
+    let mut bytes = vec![0; usize::try_from(length).expect("the file length fits in usize")];
     file.read_at(0, &mut bytes).map_err(StorageError::disk("read", path))?;
     Ok(bytes)
 }

@@ -26,8 +26,8 @@ pub enum StorageError {
     /// There isn't enough free space for another segment or snapshot. Nothing is lost, and the work
     /// can be retried once space is available.
     #[error(
-        "{}: no room for {bytes} bytes ({source}); nothing is lost: free some space on this file \
-         system",
+        "{}: no space for {bytes} bytes ({source}); nothing is lost: free some space on this \
+         file system",
         path.display()
     )]
     NoSpace {
@@ -107,10 +107,10 @@ pub enum StorageError {
     },
     /// Data must be quarantined, but the limit on quarantine directories has been reached.
     #[error(
-        "{}: the node must set data aside again, and has {directories} such folders already; \
-         nothing was changed: move them off this volume, and start the node again. Keep each \
-         `entries-from-*` until you have read it with `raft-ctl log dump`: it may have the only \
-         copy of acknowledged writes",
+        "{}: the node must quarantine data again, but already has {directories} quarantine \
+         directories; nothing was changed: move them off this volume, and start the node again. \
+         Keep each `entries-from-*` until you have read it with `raft-ctl log dump`: it may have \
+         the only copy of acknowledged writes",
         path.display()
     )]
     QuarantineFull { path: PathBuf, directories: usize },
@@ -129,7 +129,7 @@ pub enum StorageError {
     #[error("{0}")]
     SourceFailed(String),
     /// The worker was used after an error.
-    #[error("the log takes no more writes since an earlier error; start the node again")]
+    #[error("the log rejects writes because of an earlier error; restart the node")]
     Poisoned,
 }
 

@@ -172,7 +172,10 @@ impl<D: Disk> FileWorker<D> {
     ) -> Result<FileReport, StorageError> {
         let base = self.shared.log_map().base().index;
         let covered = self.snapshots.compaction_limit(base);
-        assert!(through <= covered, "{through} is to go, and snapshots cover {covered}");
+        assert!(
+            through <= covered,
+            "can't compact through {through}: snapshots only cover {covered}"
+        );
         let obsolete = self.remove_obsolete_segments()?;
         if !self.shared.obsolete_segments().is_empty() {
             return Ok(self.compaction_report(obsolete, true));

@@ -78,7 +78,8 @@ impl SegmentFile {
         owner: Option<&DirectoryIdentity>,
         previous: Option<&SegmentHeader>,
     ) -> Result<SegmentHeader, String> {
-        let header = self.header.map_err(|error| format!("the segment's head is bad: {error}"))?;
+        let header =
+            self.header.map_err(|error| format!("the segment header is invalid: {error}"))?;
         let DirectoryIdentity { node, incarnation, .. } = header.identity;
         if owner.is_some_and(|owner| (owner.node, owner.incarnation) != (node, incarnation)) {
             return Err(format!("the segment belongs to node {node}, or to another incarnation"));

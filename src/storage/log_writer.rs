@@ -121,7 +121,10 @@ impl<D: Disk> LogWriter<D> {
             if self.shared.sync == SyncMode::Always {
                 self.segment.sync(&self.shared)?;
             }
-            assert!(self.shared.log_map().add_block(&block), "the log holds the kept entry");
+            assert!(
+                self.shared.log_map().add_block(&block),
+                "the log contains the preceding entry"
+            );
             self.segment.recycle(block);
         }
         Ok(LogOutcome::Written { seq, bytes, rotation })
@@ -141,7 +144,7 @@ impl<D: Disk> LogWriter<D> {
         let map = self.shared.log_map();
         assert!(
             map.contains(prev),
-            "{prev} is to be kept, but isn't in the log up to {}",
+            "the preceding entry {prev} isn't in the log, which ends at {}",
             map.last()
         );
         let current = self.hard_state.record().hard_state;
@@ -151,7 +154,7 @@ impl<D: Disk> LogWriter<D> {
             && updated.term == current.term
             && current.vote.is_some()
         {
-            assert_eq!(updated.vote, current.vote, "a vote is given once in a term");
+            assert_eq!(updated.vote, current.vote, "the vote can't change within a term");
         }
         let mut tail = prev;
         for batch in batches {
@@ -255,7 +258,10 @@ impl<D: Disk> LogWriter<D> {
             let map = self.shared.log_map();
             let (base, last, terms) = (map.base(), map.last(), map.runs().len() as u64);
             let only_elections = base == LogId::ORIGIN && terms == last.index.0;
-            assert!(only_elections, "a log up to {last} with {terms} terms can't be given up");
+            assert!(
+                only_elections,
+                "a log up to {last} with {terms} terms can't be bootstrapped again"
+            );
         }
         let block_bytes = BLOCK_HEADER_BYTES + bootstrap.batch().bytes_len();
         let (spare, _) = self.spare_for_reset(block_bytes as u64)?;

@@ -46,7 +46,7 @@ impl FileMapping {
 
 impl MappedRegion for FileMapping {
     fn store(&mut self, offset: usize, bytes: &[u8]) -> io::Result<()> {
-        let end = offset.checked_add(bytes.len()).expect("a region is far smaller than memory");
+        let end = offset.checked_add(bytes.len()).expect("the end offset doesn't overflow");
         assert!(end <= self.map.len(), "{offset}..{end} of {}", self.map.len());
         if bytes.len() >= PWRITE_THRESHOLD {
             return self.file.write_all_at(bytes, offset as u64);

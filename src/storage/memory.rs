@@ -41,7 +41,7 @@ pub struct MemoryLock {
 
 impl MemoryDisk {
     fn namespace(&self) -> MutexGuard<'_, Namespace> {
-        self.namespace.lock().expect("nothing panics while it holds the names")
+        self.namespace.lock().expect("the namespace lock isn't poisoned")
     }
 }
 
@@ -126,7 +126,7 @@ impl Drop for MemoryLock {
 
 impl MemoryFile {
     fn bytes(&self) -> MutexGuard<'_, Vec<u8>> {
-        self.bytes.lock().expect("nothing panics while it holds a file's bytes")
+        self.bytes.lock().expect("the file lock isn't poisoned")
     }
 }
 
@@ -199,7 +199,7 @@ impl DiskFile for MemoryFile {
 
 impl MappedRegion for MemoryRegion {
     fn store(&mut self, offset: usize, bytes: &[u8]) -> io::Result<()> {
-        let end = offset.checked_add(bytes.len()).expect("a region is far smaller than memory");
+        let end = offset.checked_add(bytes.len()).expect("the end offset doesn't overflow");
         assert!(end <= self.length, "{offset}..{end} of {}", self.length);
         self.file.bytes()[offset..end].copy_from_slice(bytes);
         Ok(())

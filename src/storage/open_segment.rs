@@ -162,12 +162,12 @@ impl<D: Disk> OpenSegment<D> {
         let header = BlockHeader {
             offset: self.header.align_up(self.end),
             prev,
-            entry_count: u32::try_from(count).expect("a write has less than 4 GiB"),
-            entry_bytes: u32::try_from(length).expect("a write has less than 4 GiB"),
+            entry_count: u32::try_from(count).expect("a write is smaller than 4 GiB"),
+            entry_bytes: u32::try_from(length).expect("a write is smaller than 4 GiB"),
             // Lets recovery distinguish corruption before this offset from a torn write.
             watermark: self.synced_end,
         };
-        assert!(self.has_space_for(length as u64), "a block is written where it fits");
+        assert!(self.has_space_for(length as u64), "the block must fit in the segment");
         self.store(shared, header.offset, &header.encode(self.header.salt))?;
         let mut offset = header.entries_offset();
         for batch in batches {

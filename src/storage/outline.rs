@@ -202,7 +202,7 @@ fn decode(bytes: &[u8], segment: &SegmentHeader) -> Result<Option<ScannedBlock>,
             ordinal: segment.ordinal,
             offset: reader.u64("offset")?,
             end: reader.u64("end")?,
-            starts_block: reader.bool("at a head")?,
+            starts_block: reader.bool("starts a block")?,
             ends_block: reader.bool("ends a block")?,
             is_truncated: false,
         });

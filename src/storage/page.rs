@@ -22,7 +22,7 @@ pub(super) enum PageError {
     ChecksumMismatch { found: u32, computed: u32 },
     #[error("its format {found} is newer than {supported}")]
     UnsupportedFormat { found: u16, supported: u16 },
-    #[error("it is the head of the segment with the number {ordinal:016x}")]
+    #[error("it belongs to segment {ordinal:016x}")]
     WrongSegment { ordinal: u64 },
     #[error(transparent)]
     Malformed(#[from] DecodeError),
@@ -66,7 +66,7 @@ impl PageKind {
     /// Reads a page, or several that share one checksum. Returns the flags and the body.
     pub(super) fn decode(self, page: &[u8]) -> Result<(u16, &[u8]), PageError> {
         let is_page_multiple = !page.is_empty() && page.len().is_multiple_of(PAGE_BYTES);
-        assert!(is_page_multiple, "pages are read whole, not {} bytes", page.len());
+        assert!(is_page_multiple, "expected whole pages, got {} bytes", page.len());
         if page.iter().all(|&byte| byte == 0) {
             return Err(PageError::Empty);
         }

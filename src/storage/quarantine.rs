@@ -274,7 +274,7 @@ fn move_file<D: Disk>(disk: &D, from: &Path, to: &Path) -> Result<(), StorageErr
         // The log may have a volume of its own.
         Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {
             copy_file(disk, from, to)?;
-            sync_if_exists(disk, to.parent().expect("it is in a folder"))?;
+            sync_if_exists(disk, to.parent().expect("the destination has a parent directory"))?;
             disk.remove(from).map_err(StorageError::disk("remove", from))
         }
         result => result.map_err(StorageError::disk("rename", from)),

@@ -70,7 +70,7 @@ impl<D: Disk> EntryReader<D> {
                 disk.open(path, AccessMode::Read).map_err(StorageError::disk("open", path))?;
             self.files.insert(header.ordinal, (header.salt, file));
         }
-        let (_, file) = self.files.get(&header.ordinal).expect("it was just put in");
+        let (_, file) = self.files.get(&header.ordinal).expect("the file was just inserted");
         Ok(file)
     }
 }
@@ -116,7 +116,7 @@ fn read_entries(
         if offset == block_end {
             let block_offset = header.align_up(offset);
             let block = BlockHeader::decode(bytes_at(block_offset), header.salt, block_offset)
-                .ok_or_else(|| make_error("the head of a block is bad".to_owned(), None))?;
+                .ok_or_else(|| make_error("a block header is invalid".to_owned(), None))?;
             offset = block_offset + BLOCK_HEADER_BYTES as u64;
             block_end = block.end();
             continue;
@@ -127,7 +127,7 @@ fn read_entries(
         })?;
         if entry.id().index != index {
             return Err(make_error(
-                format!("entry {} is in the place of {index}", entry.id()),
+                format!("found entry {} where {index} was expected", entry.id()),
                 None,
             ));
         }

@@ -369,7 +369,7 @@ impl<'a, D: Disk> LogReader<'a, D> {
 pub(super) fn describe_missing(ordinals: &Range<u64>) -> String {
     let (first, last) = (ordinals.start, ordinals.end.saturating_sub(1));
     if last <= first {
-        return format!("the segment with the number {first:016x} is missing");
+        return format!("segment {first:016x} is missing");
     }
-    format!("the segments with the numbers {first:016x} to {last:016x} are missing")
+    format!("segments {first:016x} to {last:016x} are missing")
 }

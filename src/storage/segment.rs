@@ -84,7 +84,10 @@ impl SegmentHeader {
     /// trim earlier ones.
     pub(super) fn check_length(&self, actual_bytes: u64) -> Result<(), String> {
         if actual_bytes < self.file_bytes {
-            return Err(format!("the file was {} bytes long and has been cut", self.file_bytes));
+            return Err(format!(
+                "the file was {} bytes long and has been truncated",
+                self.file_bytes
+            ));
         }
         Ok(())
     }

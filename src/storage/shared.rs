@@ -88,7 +88,7 @@ impl<D: Disk> SharedStorage<D> {
     }
 
     pub(super) fn log_map(&self) -> MutexGuard<'_, LogMap> {
-        self.log_map.lock().expect("nothing panics while it holds the map")
+        self.log_map.lock().expect("the log map lock isn't poisoned")
     }
 
     pub(super) fn cluster(&self) -> Option<(ClusterId, Epoch)> {
@@ -96,12 +96,12 @@ impl<D: Disk> SharedStorage<D> {
     }
 
     fn spares(&self) -> MutexGuard<'_, Vec<SpareSegment<D>>> {
-        self.spares.lock().expect("nothing panics while it holds the shelf")
+        self.spares.lock().expect("the spare pool lock isn't poisoned")
     }
 
     /// The segment files that a log reset has made obsolete and that await removal, in order.
     pub(super) fn obsolete_segments(&self) -> MutexGuard<'_, Vec<PathBuf>> {
-        self.obsolete_segments.lock().expect("nothing panics while it holds the list")
+        self.obsolete_segments.lock().expect("the obsolete segments lock isn't poisoned")
     }
 
     pub(super) fn spares_needed(&self) -> usize {

@@ -214,7 +214,9 @@ fn format_directory<D: Disk>(
             // After an I/O error, the file may still be intact.
             Err(error) if error.class() == ErrorClass::Disk => return Err(error),
             _ => {
-                return Err(missing_identity("the hard state belongs to a node that has run").into());
+                return Err(
+                    missing_identity("the hard state belongs to a node that has run").into()
+                );
             }
         }
     }
@@ -387,14 +389,14 @@ fn finish_recovery<D: Disk>(
     let loaded = selection.loaded.as_ref().map(|loaded| loaded.id.last);
     let reset = loaded.filter(|last| !shared.log_map().contains(*last));
     if let Some(base) = reset {
-        report.notes.push(format!("the log begins anew after the snapshot up to {base}"));
+        report.notes.push(format!("the log was reset after the snapshot up to {base}"));
     }
     // Free disk space before anything tries to allocate it.
     remove_obsolete_segments(&shared, obsolete)?;
     let open_segment = match start_segment(&shared, &last_segment, reset, boot) {
         // Voting needs no disk space, so the node starts without a new segment.
         Err(error) if error.class() == ErrorClass::NoSpace && reset.is_none() => {
-            report.notes.push(format!("the log takes no entries until there is room: {error}"));
+            report.notes.push(format!("the log accepts no entries until space is freed: {error}"));
             OpenSegment::reopen_as_full(&shared, &last_segment)?
         }
         result => result?,
@@ -468,7 +470,7 @@ fn collect_configurations(
 fn find_bootstrap_entry(log: &ScannedLog, selection: &SnapshotSelection) -> BootstrapEntry {
     let from_snapshot = || selection.loaded.as_ref().map(|loaded| loaded.head.founding.clone());
     let entry = log.bootstrap.clone().or_else(from_snapshot);
-    entry.expect("a log begins with it or after a snapshot, as was checked")
+    entry.expect("a verified log starts with the bootstrap entry or after a snapshot")
 }
 
 fn build_report(

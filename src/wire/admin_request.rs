@@ -158,7 +158,7 @@ impl AdminRequest {
     /// Decodes the output of [`AdminRequest::encode`]. Trailing bytes are an error.
     pub fn decode(bytes: &[u8]) -> Result<AdminRequest, DecodeError> {
         let mut reader = ByteReader::new(bytes);
-        let request = match reader.u8("question")? {
+        let request = match reader.u8("request kind")? {
             EVENTS => AdminRequest::Events { from: reader.u64("first event")? },
             LOG_LEVELS => {
                 let is_set = reader.bool("whether to set levels")?;
@@ -178,10 +178,10 @@ impl AdminRequest {
             CHECK_PERMISSION => AdminRequest::CheckPermission(IntendedAction::decode(&mut reader)?),
             AUDIT_REPORT => {
                 let records =
-                    (0..reader.u8("incidents")?).map(|_| AuditRecord::decode(&mut reader));
+                    (0..reader.u8("audit records")?).map(|_| AuditRecord::decode(&mut reader));
                 AdminRequest::AuditReport(records.collect::<Result<_, _>>()?)
             }
-            other => return Err(reader.invalid("question", 1, u64::from(other))),
+            other => return Err(reader.invalid("request kind", 1, u64::from(other))),
         };
         reader.finish()?;
         Ok(request)

@@ -73,9 +73,9 @@ impl ArchiverStatus {
             archiver: reader.u32("archiver")?,
             last: Index(reader.u64("last archived entry")?),
             age: read_age(reader)?,
-            audit_age: Duration::from_nanos(reader.u64("age of the audit")?),
+            audit_age: Duration::from_nanos(reader.u64("audit age")?),
             is_broken: reader.bool("broken")?,
-            is_base_overdue: reader.bool("base overdue")?,
+            is_base_overdue: reader.bool("full backup overdue")?,
         })
     }
 }
@@ -106,7 +106,7 @@ fn put_duration(duration: Duration, out: &mut impl PutBytes) {
 }
 
 pub(super) fn read_age(reader: &mut ByteReader<'_>) -> Result<Option<Duration>, DecodeError> {
-    let is_known = reader.bool("age at all")?;
+    let is_known = reader.bool("has age")?;
     let age = Duration::from_nanos(reader.u64("age")?);
     Ok(is_known.then_some(age))
 }

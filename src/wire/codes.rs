@@ -49,14 +49,14 @@ rejection_codes! {
     NotLeader 2 "not_leader" true
         "Another node is the leader; the reply names it."
     Busy 3 "busy" true
-        "The node has as much unfinished work as it can take."
+        "The node has reached its limit of pending work."
     DiskFull 4 "disk_full" true
         "The leader's disk is too full to accept more data, or the nodes lack memory for it: then \
          the text begins with `no memory is left for more data: `."
     TooLarge 5 "too_large" false
         "A key, a value or the whole request is longer than allowed."
     BadRequest 6 "bad_request" false
-        "The request is malformed; the text names the wrong field."
+        "The request is malformed; the text names the invalid field."
     Transferring 7 "transferring" true
         "A leadership transfer is under way; the leader accepts no new requests."
     LeadershipLost 8 "leadership_lost" true
@@ -65,7 +65,7 @@ rejection_codes! {
         "The request timed out before it was started, before a read was confirmed, or before an \
          expired key was deleted."
     NotFormed 10 "not_formed" true
-        "The cluster hasn't formed yet; the text names the missing nodes."
+        "The cluster isn't bootstrapped yet; the text names the missing nodes."
     Stopping 11 "stopping" true
         "The node is shutting down."
     NoTarget 12 "no_target" true
@@ -73,14 +73,15 @@ rejection_codes! {
     TransferFailed 13 "transfer_failed" true
         "The other node didn't take over leadership in time; this node still leads."
     NotYet 14 "not_yet" true
-        "A change of members or permissions, the leader's first entry or a disputed state isn't settled yet."
+        "A membership or permission change, the leader's first entry or a disputed state is \
+         still pending."
     Unsupported 15 "unsupported" false
         "The cluster's feature level is too low for the request, or the client lacks a \
          permission: then the text begins with `permission denied: `."
     SnapshotGone 16 "snapshot_gone" false
         "The node doesn't have this snapshot, or no longer has it."
     ChangeUnderWay 17 "change_under_way" true
-        "Another change of members is under way."
+        "Another membership change is in progress."
     MembersChanged 18 "members_changed" false
         "The members have changed since the client last read them."
     NoLiveQuorum 19 "no_live_quorum" true
@@ -88,7 +89,7 @@ rejection_codes! {
     UsedBefore 20 "used_before" false
         "A node was a member with this incarnation before."
     BadMembers 21 "bad_members" false
-        "A cluster can't have these members; the text says why."
+        "The requested membership is invalid; the text says why."
     ScanExpired 22 "scan_expired" true
         "The scan took too long and its state was released; the text names the next key."
 }
@@ -213,7 +214,7 @@ macro_rules! hello_rejections {
             pub const fn meaning(self) -> &'static str {
                 match self.0 {
                     $($number => $meaning,)*
-                    _ => "A reason of a newer version; the text says more.",
+                    _ => "A code added by a newer version; see the text for details.",
                 }
             }
         }
@@ -230,17 +231,17 @@ hello_rejections! {
     AUTHENTICATION 4 "authentication" false
         "The authentication method is unknown, or the proof is wrong or missing."
     WRONG_CLUSTER 5 "wrong_cluster" false
-        "The sender has another cluster id."
+        "The sender has a different cluster id."
     WRONG_EPOCH 6 "wrong_epoch" false
-        "The sender has another cluster epoch."
+        "The sender has a different cluster epoch."
     WRONG_NAME 7 "wrong_name" false
-        "The sender has another cluster name."
+        "The sender has a different cluster name."
     WRONG_NODES 8 "wrong_nodes" false
-        "The cluster hasn't formed, and the sender's raft.ini lists other nodes."
+        "The cluster isn't bootstrapped, and the sender's raft.ini lists different nodes."
     WRONG_NODE 9 "wrong_node" false
-        "The node at this address has another number than the one addressed."
+        "The node at this address has a different id than the sender expects."
     WRONG_INCARNATION 10 "wrong_incarnation" false
-        "The node at this address has another incarnation than the one addressed."
+        "The node at this address has a different incarnation than the sender expects."
     SAME_NODE 11 "same_node" false
         "The sender claims to be the node that it is connecting to."
     TOO_MANY 13 "too_many" false
@@ -252,17 +253,17 @@ hello_rejections! {
     REGRESSED 16 "regressed" true
         "The sender's durable state is older than it was before: its disk was restored from a copy."
     CLONE 17 "clone" true
-        "Two starts have the same boot number: the sender's directory is a copy that runs twice."
+        "Two processes have the same boot count: the sender's data directory was cloned."
     REMOVED 18 "removed" true
         "The sender was removed from the cluster by the entry at the given index."
     OUTDATED 19 "outdated" false
         "The hello is older than what is known of the sender's log; it must be sent again."
     WRONG_SNAPSHOT 20 "wrong_snapshot" false
-        "The cluster hasn't formed, and the two sides don't restore the same snapshot."
+        "The cluster isn't bootstrapped, and the two sides don't restore the same snapshot."
     WRONG_MACHINE 21 "wrong_machine" false
         "The two nodes run different state machines."
     CONTESTED 22 "contested" false
-        "Another process is connected as the sender, and was asked whether it still runs; try again."
+        "Another process is connected as the sender, and is being probed for liveness; try again."
     WITHDRAWN 23 "withdrawn" false
         "The node takes no part in its cluster, because its directory lacks or contradicts what is committed."
     FORKED 24 "forked" false

@@ -251,10 +251,8 @@ impl fmt::Display for ForeignProtocol {
             ForeignProtocol::Ssh(first_bytes) => ("speaks SSH", first_bytes),
             ForeignProtocol::Redis(first_bytes) => ("speaks the Redis protocol", first_bytes),
             ForeignProtocol::Text(first_bytes) => ("sends text", first_bytes),
-            ForeignProtocol::Magic(first_bytes) => {
-                ("begins almost like raft, but not quite", first_bytes)
-            }
-            ForeignProtocol::Binary(first_bytes) => ("sends bytes that aren't raft's", first_bytes),
+            ForeignProtocol::Magic(first_bytes) => ("sends corrupted magic bytes", first_bytes),
+            ForeignProtocol::Binary(first_bytes) => ("sends unrecognised bytes", first_bytes),
         };
         write!(f, "{description} (its first bytes are {first_bytes:?})")
     }

@@ -70,35 +70,35 @@ macro_rules! frame_kinds {
 
 frame_kinds! {
     PreVote 0x01 "pre_vote" 32, 32, "Asks whether the receiver would vote for the sender."
-    PreVoteReply 0x02 "pre_vote_reply" 17, 17, "The answer to pre_vote."
-    Vote 0x03 "vote" 25, 25, "Asks for a vote, since the sender stands for election."
-    VoteReply 0x04 "vote_reply" 9, 9, "The answer to vote."
+    PreVoteReply 0x02 "pre_vote_reply" 17, 17, "The reply to pre_vote."
+    Vote 0x03 "vote" 25, 25, "RequestVote: a candidate requests the receiver's vote."
+    VoteReply 0x04 "vote_reply" 9, 9, "The reply to vote."
     Append 0x05 "append" APPEND_HEADER_BYTES, APPEND_HEADER_BYTES + MAX_ENTRY_BYTES,
-        "Entries of the leader's log, or a probe without entries."
+        "AppendEntries: entries of the leader's log, or a probe without entries."
     AppendReply 0x06 "append_reply" 25, 33,
-        "The answer to append; also sent when more of the log is durable."
+        "The reply to append; also sent when more of the log is durable."
     Heartbeat 0x07 "heartbeat" 36, 36 + 64 * message::PEER_MATCH_BYTES,
         "Tells the followers that the leader is alive."
-    HeartbeatReply 0x08 "heartbeat_reply" 40, 40, "The answer to heartbeat."
-    TimeoutNow 0x09 "timeout_now" 8, 8, "Tells the receiver to stand for election at once."
+    HeartbeatReply 0x08 "heartbeat_reply" 40, 40, "The reply to heartbeat."
+    TimeoutNow 0x09 "timeout_now" 8, 8, "Makes the receiver campaign immediately."
     PointReport 0x0a "point_report" 24, 24 + MAX_PEER_STATE_BYTES,
-        "The hash of the sender's state at a point, or the state of its log."
+        "The sender's state hash at a checkpoint, or the state of its log."
     Piece 0x0b "piece" CHUNK_HEADER_BYTES, CHUNK_HEADER_BYTES + MAX_CHUNK_BYTES,
-        "Bytes of a snapshot, or a question how much of it the receiver has."
+        "InstallSnapshot: a snapshot chunk, or a probe for the receiver's progress."
     PieceReply 0x0c "piece_reply" 49, 57,
-        "The answer to piece; also sent when more of the snapshot is stored."
+        "The reply to piece; also sent when more of the snapshot is stored."
     Follows 0x0d "follows" 19, 19 + MAX_ADDRESS_BYTES as usize,
         "The leader that the sender follows, and its address."
     ReadIndex 0x0e "read_index" 24, 24,
-        "A follower asks for the index at which it may answer reads."
-    ReadIndexReply 0x0f "read_index_reply" 41, 41, "The answer to read_index."
+        "A follower requests the index at which it may serve reads."
+    ReadIndexReply 0x0f "read_index_reply" 41, 41, "The reply to read_index."
     Founding 0x10 "founding" 36, bootstrap::MAX_BOOTSTRAP_BYTES,
-        "The first entry of the cluster, to be stored."
+        "The cluster's bootstrap entry, for the receiver to store."
     FoundingReply 0x11 "founding_reply" 1, 1 + bootstrap::MAX_BOOTSTRAP_BYTES,
-        "The answer to founding."
+        "The reply to founding."
     Request 0x20 "request" 13, CLIENT_FIELDS_BYTES + super::MAX_REDIS_BATCH_BYTES,
-        "A request of a client."
-    Reply 0x21 "reply" 9, CLIENT_FIELDS_BYTES + MAX_ENTRY_BYTES, "The answer to request."
+        "A client request."
+    Reply 0x21 "reply" 9, CLIENT_FIELDS_BYTES + MAX_ENTRY_BYTES, "The reply to a client request."
     Goodbye 0x30 "goodbye" 2, 2 + super::MAX_TEXT_BYTES,
         "The last frame of a connection: why the sender closes it."
 }
@@ -197,7 +197,7 @@ impl FrameBuilder {
         let (min_len, max_len) = self.kind.bounds();
         assert!(
             (min_len..=max_len).contains(&length),
-            "a {} of {length} bytes was made",
+            "invalid length for a {} frame: {length} bytes",
             self.kind
         );
         frame[..4].copy_from_slice(&(length as u32).to_le_bytes());

@@ -54,8 +54,8 @@ impl GateEndpoint {
     }
 
     fn decode(reader: &mut ByteReader<'_>) -> Result<GateEndpoint, DecodeError> {
-        let host = reader.short_text("host of a gate", u8::MAX)?.to_owned();
-        Ok(GateEndpoint { host, port: reader.u16("port of a gate")? })
+        let host = reader.short_text("gate host", u8::MAX)?.to_owned();
+        Ok(GateEndpoint { host, port: reader.u16("gate port")? })
     }
 }
 
@@ -68,7 +68,7 @@ impl GateInfo {
 
     fn decode(reader: &mut ByteReader<'_>) -> Result<GateInfo, DecodeError> {
         Ok(GateInfo {
-            id: reader.u64("id of a gate")?,
+            id: reader.u64("gate id")?,
             data: GateEndpoint::decode(reader)?,
             sentinel: GateEndpoint::decode(reader)?,
         })
@@ -111,7 +111,7 @@ impl GateRoster {
     /// Decodes a roster, ignoring trailing fields that a later version may add.
     pub fn decode(bytes: &[u8]) -> Result<GateRoster, DecodeError> {
         let mut reader = ByteReader::new(bytes);
-        let is_complete = reader.bool("whether complete")?;
+        let is_complete = reader.bool("is complete")?;
         let gates = (0..reader.u8("gates")?).map(|_| GateInfo::decode(&mut reader));
         Ok(GateRoster { is_complete, gates: gates.collect::<Result<_, _>>()? })
     }

@@ -60,14 +60,14 @@ impl HandshakeKind {
     pub(super) const fn name(self) -> &'static str {
         match self {
             HandshakeKind::Hello => "hello",
-            HandshakeKind::Reply => "answer to the hello",
+            HandshakeKind::Reply => "hello reply",
         }
     }
 
     const fn name_with_article(self) -> &'static str {
         match self {
             HandshakeKind::Hello => "a hello",
-            HandshakeKind::Reply => "an answer to the hello",
+            HandshakeKind::Reply => "a hello reply",
         }
     }
 

@@ -207,7 +207,8 @@ impl ClientClaim<'_> {
         let token = self.token.unwrap_or_default();
         match self.on_behalf_of {
             Some(user) => {
-                let length = u8::try_from(user.len()).expect("the caller has checked it");
+                let length = u8::try_from(user.len())
+                    .expect("the caller checks the length of the user name");
                 let proof = [&[length], user.as_bytes(), token].concat();
                 Authentication { method: AUTH_ON_BEHALF, proof }
             }
@@ -323,7 +324,11 @@ impl Hello {
         let start = start_message(HELLO_MAGIC, out);
         put_peer_info(&self.party, self.to, self.purpose, out);
         let proof = &self.authentication.proof;
-        assert!(proof.len() <= MAX_PROOF_BYTES, "a proof of {} bytes", proof.len());
+        assert!(
+            proof.len() <= MAX_PROOF_BYTES,
+            "authentication proof is too long: {} bytes",
+            proof.len()
+        );
         out.put_u8(self.authentication.method);
         out.put_u16_le(proof.len() as u16);
         out.put_slice(proof);
@@ -514,7 +519,7 @@ fn read_tagged_fields(
             }
             TAG_LEADER => {
                 let leader = fields::read_optional_node_id(&mut value, "leader")?;
-                let address = fields::read_short_text(&mut value, "address of the leader")?;
+                let address = fields::read_short_text(&mut value, "leader address")?;
                 tags.leader = leader.zip(Some(address));
             }
             TAG_OBSERVED_ADDRESSES => {
@@ -562,7 +567,7 @@ fn read_peer_info(
         KIND_CLIENT => ConnectionKind::Client,
         other => ConnectionKind::Unknown(other),
     };
-    let nodes_hash = reader.u64("hash of the nodes")?;
+    let nodes_hash = reader.u64("node list hash")?;
     let cluster_name = fields::read_short_text(reader, "cluster name")?;
     let address = fields::read_short_text(reader, "address")?;
     let peer_info = PeerInfo {

@@ -144,7 +144,7 @@ impl IdentityTags {
             TAG_LINEAGE => self.lineage = Some(Lineage::decode(&mut reader)?),
             TAG_KNOWN_PROGRESS => self.known_progress = Some(read_known_progress(&mut reader)?),
             TAG_MEMBER_STATE => {
-                let code = reader.u8("seat")?;
+                let code = reader.u8("member state")?;
                 let mut member_states =
                     [MemberState::InUse, MemberState::Reserved, MemberState::Replaceable]
                         .into_iter();
@@ -153,7 +153,7 @@ impl IdentityTags {
             TAG_REGRESSED => self.is_regressed = true,
             TAG_ADDRESS_HASHES => {
                 while reader.remaining() > 0 {
-                    self.address_hashes.push(reader.u64("hash of an address")?);
+                    self.address_hashes.push(reader.u64("address hash")?);
                 }
             }
             TAG_PEER_STATE => {
@@ -179,7 +179,7 @@ fn put_field(tag: u16, out: &mut BytesMut, put_value: impl FnOnce(&mut BytesMut)
 
 fn read_history_id(reader: &mut ByteReader<'_>) -> Result<HistoryId, DecodeError> {
     let hash = reader.u128("history")?;
-    let created_at = LogTime(reader.u64("time of the founding")?);
+    let created_at = LogTime(reader.u64("bootstrap time")?);
     let restored = (reader.remaining() > 0).then(|| SnapshotId::decode(reader)).transpose()?;
     Ok(HistoryId { hash, created_at, restored })
 }

@@ -50,12 +50,12 @@ pub(super) fn put_request(request: &LogRequest, out: &mut BytesMut) {
 }
 
 pub(super) fn read_request(reader: &mut ByteReader<'_>) -> Result<LogRequest, DecodeError> {
-    let count = reader.count("places", MAX_LOG_ANCHORS as u32, 16)?;
+    let count = reader.count("anchors", MAX_LOG_ANCHORS as u32, 16)?;
     let mut anchors = Vec::with_capacity(count);
     for _ in 0..count {
-        anchors.push(fields::read_log_id(reader, ["place term", "place index"])?);
+        anchors.push(fields::read_log_id(reader, ["anchor term", "anchor index"])?);
     }
-    let until = read_optional_log_id(reader, ["until at all", "until term", "until index"])?;
+    let until = read_optional_log_id(reader, ["has until", "until term", "until index"])?;
     Ok(LogRequest { behind: anchors, until })
 }
 
@@ -74,10 +74,10 @@ pub(super) fn read_page(
 ) -> Result<LogPage, DecodeError> {
     Ok(LogPage {
         term: fields::read_term(reader, "term")?,
-        leads: reader.bool("leads")?,
+        leads: reader.bool("is leader")?,
         base: fields::read_log_id(reader, ["base term", "base index"])?,
         last: fields::read_log_id(reader, ["last term", "last index"])?,
-        behind: read_optional_log_id(reader, ["behind at all", "behind term", "behind index"])?,
+        behind: read_optional_log_id(reader, ["has anchor", "anchor term", "anchor index"])?,
         entries: frame.take_remaining(reader),
     })
 }

@@ -185,7 +185,7 @@ fn read_body(
             question: decode_read_index_id(reader)?,
             confirmed: read_confirmed_index(reader)?,
         },
-        other => unreachable!("{other} is no message of a member"),
+        other => unreachable!("{other} is not a Raft message"),
     })
 }
 
@@ -244,13 +244,13 @@ fn read_progress(reader: &mut ByteReader<'_>) -> Result<(Index, Index), DecodeEr
 }
 
 fn read_peer_matches(reader: &mut ByteReader<'_>) -> Result<Vec<PeerMatch>, DecodeError> {
-    let count = reader.count("levels", MAX_MEMBERS, PEER_MATCH_BYTES)?;
+    let count = reader.count("peer matches", MAX_MEMBERS, PEER_MATCH_BYTES)?;
     let mut matches = Vec::with_capacity(count);
     for _ in 0..count {
         matches.push(PeerMatch {
-            member: fields::read_member(reader, ["level node", "level incarnation"])?,
-            matched: fields::read_index(reader, "level match")?,
-            boot: Boot(fields::read_counter(reader, "level boot")?),
+            member: fields::read_member(reader, ["peer node", "peer incarnation"])?,
+            matched: fields::read_index(reader, "peer match")?,
+            boot: Boot(fields::read_counter(reader, "peer boot")?),
         });
     }
     Ok(matches)

@@ -44,10 +44,10 @@ impl ObservedAddress {
         let mut observations = Vec::new();
         while reader.remaining() > 0 {
             observations.push(ObservedAddress {
-                member: fields::read_member(reader, ["sighted node", "sighted incarnation"])?,
-                boot: Boot(fields::read_counter(reader, "sighted boot")?),
-                address: fields::read_short_text(reader, "sighted address")?,
-                ip: Ipv6Addr::from_bits(reader.u128("sighted IP address")?).to_canonical(),
+                member: fields::read_member(reader, ["observed node", "observed incarnation"])?,
+                boot: Boot(fields::read_counter(reader, "observed boot")?),
+                address: fields::read_short_text(reader, "advertised address")?,
+                ip: Ipv6Addr::from_bits(reader.u128("observed IP address")?).to_canonical(),
             });
         }
         Ok(observations)

@@ -150,7 +150,7 @@ impl FrameReader {
             match source.read(&mut spare[..max_len]) {
                 Ok(0) => return Ok(FillResult { bytes: total_read, end: FillStopReason::Closed }),
                 Ok(count) => {
-                    assert!(count <= max_len, "a source has read more than it had room for");
+                    assert!(count <= max_len, "read returned more bytes than the buffer holds");
                     total_read += count;
                     self.filled += count;
                     if self.filled == self.buffer.len() {
@@ -254,7 +254,7 @@ impl FrameReader {
     /// If the handshake message hasn't been consumed yet.
     #[inline(always)]
     pub fn next_frame(&mut self) -> Result<Option<Frame>, WireError> {
-        assert!(self.pending_handshake.is_none(), "frames follow the handshake");
+        assert!(self.pending_handshake.is_none(), "the handshake must be read before any frame");
         let offset = self.stream_offset;
         // Validate the header without waiting for the body, so that an invalid length fails
         // immediately.
@@ -301,7 +301,7 @@ impl FrameReader {
         assert_eq!(
             self.pending_handshake,
             Some(expected),
-            "another message of the handshake comes next"
+            "the reader doesn't expect this handshake message"
         );
         let Some(length) = expected.verified_len(&self.buffer[..self.filled])? else {
             return Ok(None);

@@ -410,7 +410,10 @@ pub(super) fn decode(frame: &Frame) -> Result<Reply, DecodeError> {
         READ_RESULT => ReplyBody::Answer {
             read_index: fields::read_index(&mut reader, "read index")?,
             log_time: fields::read_log_time(&mut reader, "log time")?,
-            heard_ago: fields::read_optional_duration(&mut reader, ["heard at all", "heard ago"])?,
+            heard_ago: fields::read_optional_duration(
+                &mut reader,
+                ["has leader contact", "time since leader contact"],
+            )?,
             answer: frame.take_remaining(&mut reader),
         },
         REJECTED => read_rejection(&mut reader)?,
@@ -430,7 +433,10 @@ pub(super) fn decode(frame: &Frame) -> Result<Reply, DecodeError> {
         READ_PART => ReplyBody::Part {
             read_index: fields::read_index(&mut reader, "read index")?,
             log_time: fields::read_log_time(&mut reader, "log time")?,
-            heard_ago: fields::read_optional_duration(&mut reader, ["heard at all", "heard ago"])?,
+            heard_ago: fields::read_optional_duration(
+                &mut reader,
+                ["has leader contact", "time since leader contact"],
+            )?,
             answer: frame.take_remaining(&mut reader),
         },
         EVENTS => ReplyBody::Events {
@@ -456,9 +462,9 @@ fn read_snapshots(reader: &mut ByteReader<'_>) -> Result<Vec<RetainedSnapshot>, 
 }
 
 fn read_rejection(reader: &mut ByteReader<'_>) -> Result<ReplyBody, DecodeError> {
-    let raw_code = reader.u16("refusal code")?;
+    let raw_code = reader.u16("rejection code")?;
     let code = RejectionCode::from_number(raw_code)
-        .ok_or_else(|| reader.invalid("refusal code", 2, u64::from(raw_code)))?;
+        .ok_or_else(|| reader.invalid("rejection code", 2, u64::from(raw_code)))?;
     let leader = fields::read_optional_node_id(reader, "leader")?;
     let term = fields::read_term(reader, "leader term")?;
     if leader.is_none() && term != Term::ZERO {

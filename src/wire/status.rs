@@ -306,7 +306,10 @@ pub(super) fn decode(reader: &mut ByteReader<'_>) -> Result<StatusReply, DecodeE
         role_for: fields::read_duration(reader, "time in role")?,
         term: fields::read_term(reader, "term")?,
         leader: fields::read_optional_node_id(reader, "leader")?,
-        heard_ago: fields::read_optional_duration(reader, ["heard at all", "heard ago"])?,
+        heard_ago: fields::read_optional_duration(
+            reader,
+            ["has leader contact", "time since leader contact"],
+        )?,
         voter: reader.bool("voter")?,
         first: fields::read_index(reader, "first index")?,
         last: fields::read_index(reader, "last index")?,
@@ -322,7 +325,7 @@ pub(super) fn decode(reader: &mut ByteReader<'_>) -> Result<StatusReply, DecodeE
         writes: reader.u64("writes")?,
         storage: read_storage_kind(reader)?,
         disk_ok: reader.bool("disk ok")?,
-        sync_p99: fields::read_optional_duration(reader, ["synced at all", "sync p99"])?,
+        sync_p99: fields::read_optional_duration(reader, ["has sync p99", "sync p99"])?,
         feature_level: reader.u32("feature level")?,
         state_hash: reader.u128("state hash")?,
         state_hash_index: fields::read_index(reader, "state hash index")?,
@@ -332,7 +335,7 @@ pub(super) fn decode(reader: &mut ByteReader<'_>) -> Result<StatusReply, DecodeE
         configuration_index: fields::read_index(reader, "configuration index")?,
         configuration: Configuration::decode(reader)?,
         peers: read_list(reader, "peers", MAX_MEMBERS, PEER_REPORT_BYTES, read_peer_report)?,
-        waits_for: read_list(reader, "awaited nodes", MAX_MEMBERS, 2 + 1 + 2, read_missing_node)?,
+        waits_for: read_list(reader, "missing nodes", MAX_MEMBERS, 2 + 1 + 2, read_missing_node)?,
         reasons: read_list(reader, "reasons", MAX_HEALTH_REASONS, 1 + 2 + 2, read_health_reason)?,
     };
     fields::read_tagged_fields(reader, |_, _| Ok(()))?;
@@ -384,17 +387,20 @@ fn read_peer_report(reader: &mut ByteReader<'_>) -> Result<PeerReport, DecodeErr
         inflight_bytes: reader.u64("peer bytes in flight")?,
         round_trip: fields::read_optional_duration(
             reader,
-            ["peer timed at all", "peer round trip"],
+            ["has peer round trip", "peer round trip"],
         )?,
-        heard_ago: fields::read_optional_duration(reader, ["peer heard at all", "peer heard ago"])?,
+        heard_ago: fields::read_optional_duration(
+            reader,
+            ["has peer contact", "time since peer contact"],
+        )?,
     })
 }
 
 fn read_missing_node(reader: &mut ByteReader<'_>) -> Result<MissingNode, DecodeError> {
     Ok(MissingNode {
-        id: fields::read_node_id(reader, "awaited node")?,
-        address: fields::read_short_text(reader, "awaited address")?,
-        why: fields::read_text(reader, "awaited reason")?,
+        id: fields::read_node_id(reader, "missing node")?,
+        address: fields::read_short_text(reader, "missing node address")?,
+        why: fields::read_text(reader, "missing node reason")?,
     })
 }
 

@@ -28,16 +28,18 @@ struct RawClient {
 
 impl RawClient {
     fn connect(address: SocketAddr) -> (RawClient, HelloReply) {
-        let stream = TcpStream::connect(address).expect("it works");
-        stream.set_read_timeout(Some(MAX_WAIT)).expect("it works");
-        stream.set_write_timeout(Some(MAX_WAIT)).expect("it works");
+        let stream = TcpStream::connect(address).expect("failed to connect");
+        stream.set_read_timeout(Some(MAX_WAIT)).expect("failed to set the timeout");
+        stream.set_write_timeout(Some(MAX_WAIT)).expect("failed to set the timeout");
         let reader = FrameReader::outbound(ConnectionKind::Client);
         let mut client = RawClient { stream, reader, last_request_id: 0 };
         let mut bytes = BytesMut::new();
         hello().encode(&mut bytes);
-        client.stream.write_all(&bytes).expect("it works");
+        client.stream.write_all(&bytes).expect("failed to send the hello");
         let hello_reply = loop {
-            if let Some(hello_reply) = client.reader.read_hello_reply().expect("a good answer") {
+            if let Some(hello_reply) =
+                client.reader.read_hello_reply().expect("invalid hello reply")
+            {
                 break hello_reply;
             }
             client.fill_reader();
@@ -47,24 +49,24 @@ impl RawClient {
 
     /// Blocks until bytes arrive, and feeds them to the frame reader.
     fn fill_reader(&mut self) {
-        let available = self.stream.peek(&mut [0; 64 << 10]).expect("the node answers");
+        let available = self.stream.peek(&mut [0; 64 << 10]).expect("the node didn't respond");
         assert!(available > 0, "the node has closed the connection");
-        self.reader.fill(&mut self.stream, available).expect("they have arrived");
+        self.reader.fill(&mut self.stream, available).expect("failed to read the available bytes");
     }
 
     fn send(&mut self, body: RequestBody) -> u64 {
         self.last_request_id += 1;
         let mut bytes = BytesMut::new();
         Request { id: self.last_request_id, timeout_ms: 0, body }.encode(&mut bytes);
-        self.stream.write_all(&bytes).expect("it works");
+        self.stream.write_all(&bytes).expect("failed to send the request");
         self.last_request_id
     }
 
     fn receive(&mut self) -> Reply {
         loop {
-            if let Some(frame) = self.reader.next_frame().expect("good frames") {
-                let DecodedFrame::Reply(reply) = frame.decode().expect("good frames") else {
-                    panic!("a reply")
+            if let Some(frame) = self.reader.next_frame().expect("invalid frame") {
+                let DecodedFrame::Reply(reply) = frame.decode().expect("invalid frame body") else {
+                    panic!("expected a reply")
                 };
                 return reply;
             }
@@ -117,7 +119,7 @@ fn put_until_acked(client: &mut RawClient, key: &str, value: &[u8]) {
         match client.receive().body {
             ReplyBody::Done { .. } => return,
             ReplyBody::Refused { code, .. } if code.retry_safe() => {
-                assert!(started_at.elapsed() < MAX_WAIT, "still refused: {}", code.name());
+                assert!(started_at.elapsed() < MAX_WAIT, "still rejected: {}", code.name());
                 thread::sleep(Duration::from_millis(5)); // polls
             }
             other => panic!("{other:?}"),
@@ -147,18 +149,18 @@ fn node_serves_clients_limits_connections_and_shuts_down_cleanly() {
     let request_ids: Vec<u64> = (0..300).map(|_| client.send(get("k"))).collect();
     for _ in &request_ids {
         let ReplyBody::Answer { answer: response, .. } = client.receive().body else {
-            panic!("an answer")
+            panic!("expected a read response")
         };
         assert!(response.len() > value.len());
     }
 
     // A silent connection is closed after a timeout, and one that speaks another protocol
     // immediately.
-    let mut silent = TcpStream::connect(address).expect("it works");
-    silent.set_read_timeout(Some(MAX_WAIT)).expect("it works");
-    let mut http_client = TcpStream::connect(address).expect("it works");
-    http_client.set_read_timeout(Some(MAX_WAIT)).expect("it works");
-    http_client.write_all(b"GET / HTTP/1.1\r\n\r\n").expect("it works");
+    let mut silent = TcpStream::connect(address).expect("failed to connect");
+    silent.set_read_timeout(Some(MAX_WAIT)).expect("failed to set the timeout");
+    let mut http_client = TcpStream::connect(address).expect("failed to connect");
+    http_client.set_read_timeout(Some(MAX_WAIT)).expect("failed to set the timeout");
+    http_client.write_all(b"GET / HTTP/1.1\r\n\r\n").expect("failed to send the request");
     wait_until_closed(&mut http_client);
     wait_until_closed(&mut silent);
 
@@ -167,7 +169,7 @@ fn node_serves_clients_limits_connections_and_shuts_down_cleanly() {
     for _ in 0..20 {
         let (mut short_lived, _) = RawClient::connect(address);
         short_lived.send(RequestBody::Ping);
-        short_lived.stream.shutdown(Shutdown::Write).expect("it works");
+        short_lived.stream.shutdown(Shutdown::Write).expect("failed to shut down the socket");
         wait_until_closed(&mut short_lived.stream);
     }
 
@@ -185,7 +187,7 @@ fn node_serves_clients_limits_connections_and_shuts_down_cleanly() {
     }
     let (mut excess_client, _) = RawClient::connect(address);
     for (mut other, _) in other_clients {
-        other.stream.shutdown(Shutdown::Write).expect("it works");
+        other.stream.shutdown(Shutdown::Write).expect("failed to shut down the socket");
         wait_until_closed(&mut other.stream);
     }
     excess_client.send(get("k"));
@@ -197,12 +199,12 @@ fn node_serves_clients_limits_connections_and_shuts_down_cleanly() {
     let rejected = connections.iter().filter(|(_, response)| {
         matches!(&response.verdict, HelloResult::Refused { code, .. } if *code == HelloRejection::TOO_MANY)
     });
-    assert_eq!(rejected.count(), 3, "1 client and 16 guests are let in");
+    assert_eq!(rejected.count(), 3, "1 regular client and 16 excess clients are admitted");
 
     client.send(RequestBody::Ping);
     assert_eq!(client.receive().body, ReplyBody::Pong);
-    kill_process(getpid(), Signal::TERM).expect("it works");
-    let exit = node.join().expect("it works");
+    kill_process(getpid(), Signal::TERM).expect("failed to send SIGTERM");
+    let exit = node.join().expect("the node panicked");
     assert!(matches!(exit, ExitReason::Clean), "{exit}");
     wait_until_closed(&mut client.stream);
 }

@@ -16,8 +16,13 @@ fn decode_example(name: &str, traffic: TrafficKind) -> DecodedFrame {
         .map(|digits| u8::from_str_radix(digits, 16).expect("two hexadecimal digits"))
         .collect();
     let mut reader = FrameReader::behind_greeting(traffic);
-    reader.fill(&mut &bytes[..], usize::MAX).expect("a slice has no errors");
-    reader.next_frame().expect("a sound frame").expect("a whole frame").decode().expect("a message")
+    reader.fill(&mut &bytes[..], usize::MAX).expect("reading from a slice can't fail");
+    reader
+        .next_frame()
+        .expect("invalid frame")
+        .expect("incomplete frame")
+        .decode()
+        .expect("invalid frame body")
 }
 
 #[test]
@@ -37,6 +42,6 @@ fn example_reply_contains_key_version() {
     let DecodedFrame::Reply(reply) = decode_example("reply done", TrafficKind::Replies) else {
         panic!("not a reply");
     };
-    let ReplyBody::Done { answer, .. } = reply.body else { panic!("not done") };
+    let ReplyBody::Done { answer, .. } = reply.body else { panic!("not a write acknowledgement") };
     assert_eq!(Response::decode(&answer), Ok(Response::Put { version: 3 }));
 }

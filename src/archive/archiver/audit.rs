@@ -87,7 +87,7 @@ fn list_with_retry(
 ) -> Result<AuditListing, ArchiveError> {
     if archiver.archive.list_timelines()?.iter().any(|other| other.timeline() > target.timeline()) {
         archiver.lock().needs_tail_refresh = true;
-        return Err(ArchiveError::Transient("another archiver has begun a new timeline"));
+        return Err(ArchiveError::Transient("another archiver has started a new timeline"));
     }
     let listing = list_once(archiver, target, last_file)?;
     // A listing may miss files that are being merged, or that expire after another archiver's full

@@ -143,7 +143,9 @@ pub(super) fn store(
 fn confirm_listed(archiver: &Archiver, backup: SnapshotId) -> Result<(), ArchiveError> {
     match archiver.state().usable_backup() {
         Some(listed) if listed.last.index >= backup.last.index => Ok(()),
-        _ => Err(ArchiveError::Transient("the target lacks the new base, or entries after it")),
+        _ => Err(ArchiveError::Transient(
+            "the target is missing the new full backup, or entries after it",
+        )),
     }
 }
 
@@ -156,7 +158,9 @@ pub(super) fn wait_until(
     while !is_done(&archiver.state()) {
         // Give up eventually: the unfinished backup may occupy the space that the entries need.
         if archiver.io.now() > deadline {
-            return Err(ArchiveError::Transient("the entries before a new base aren't archived"));
+            return Err(ArchiveError::Transient(
+                "the entries before a new full backup aren't archived yet",
+            ));
         }
         archiver.io.sleep(CHECK_INTERVAL.min(archiver.config.interval))?;
     }

@@ -147,7 +147,7 @@ impl Archiver {
     }
 
     fn lock(&self) -> MutexGuard<'_, ArchiverState> {
-        self.state.lock().expect("nobody panics while holding it")
+        self.state.lock().expect("the state mutex isn't poisoned")
     }
 
     fn state(&self) -> ArchiverState {

@@ -51,7 +51,8 @@ impl ArchiveTail {
     /// Moves the archiver to the newest timeline, and lists its end. `None` if it is empty.
     pub(super) fn list(archiver: &Archiver) -> Result<Option<ArchiveTail>, ArchiveError> {
         archiver.lock().needs_tail_refresh = false;
-        let newest = archiver.archive.list_timelines()?.pop().expect("there is a first one");
+        let newest =
+            archiver.archive.list_timelines()?.pop().expect("the first timeline always exists");
         if newest.timeline() > archiver.state().timeline {
             *archiver.lock() = ArchiverState::for_timeline(newest.timeline());
         }

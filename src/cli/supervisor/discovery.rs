@@ -40,7 +40,7 @@ impl LocalNodes {
     /// Checks that the nodes can be started. If not, logs the reason and returns the exit code.
     pub(super) fn check_can_start(&self, config: &Config, output: &LineQueue) -> Result<(), u8> {
         if self.nodes.is_empty() {
-            let reason = "no node of the file is of this host";
+            let reason = "no configured node is on this host";
             error!(target: log_target::CLI, reason, hint = "start a node with -n"; "not_started");
             return Err(exit::CONFIGURATION);
         }

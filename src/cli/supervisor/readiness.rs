@@ -44,7 +44,7 @@ impl ReadinessProbe {
     pub(super) fn new(loaded: &LoadedConfig, output: &LineQueue) -> ReadinessProbe {
         let auth = ClientAuthFiles::default().load(Some(loaded.tls())).unwrap_or_else(|error| {
             // This is only a warning, since the nodes don't need client credentials.
-            let warning = format!("warning: {error}; nobody will say when the cluster serves\n");
+            let warning = format!("warning: {error}; the cluster's readiness won't be reported\n");
             output.print_with_level(Level::Warn, &warning);
             ClientAuth::new()
         });

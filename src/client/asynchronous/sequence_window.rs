@@ -65,7 +65,7 @@ impl SequenceWindow {
     }
 
     pub(super) fn reopen_state(&self) -> MutexGuard<'_, ReopenState> {
-        self.reopen_state.lock().expect("nothing panics with the lock")
+        self.reopen_state.lock().expect("the lock is never poisoned")
     }
 
     pub(super) fn next_seq(&self) -> u64 {
@@ -87,7 +87,7 @@ impl SequenceWindow {
     }
 
     fn lock_state(&self) -> MutexGuard<'_, WindowState> {
-        self.state.lock().expect("nothing panics with the lock")
+        self.state.lock().expect("the lock is never poisoned")
     }
 }
 

@@ -31,7 +31,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
             request.partial_response.extend_from_slice(answer);
             *answer = take(&mut request.partial_response).into();
         }
-        let connection = self.connection.take().expect("the part has arrived on it");
+        let connection = self.connection.take().expect("the part arrived on this connection");
         self.detached = Some(Box::new(DetachedConnection { connection, request_id }));
         self.finish_attempt(index, AttemptDecision::Complete(Ok(part)));
         // The other requests may have waited behind several large responses, each of which forced a
@@ -40,7 +40,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
             request.tracker.extend_for_reconnect();
         }
         self.fail_in_flight(&ConnectionLostError::Goodbye(
-            "a long answer has taken the connection".to_owned(),
+            "a large response has taken over the connection".to_owned(),
         ));
         // The node hasn't failed, so the other requests are resent to it.
         self.retry_target = None;

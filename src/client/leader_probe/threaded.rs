@@ -146,7 +146,7 @@ impl ThreadedLeaderProbe {
     fn spawn_poller(self: &Arc<Self>, index: usize) -> bool {
         let probe = Arc::clone(self);
         thread::Builder::new()
-            .name("lookout".to_owned())
+            .name("leader-probe".to_owned())
             .spawn(move || probe.poll_node(index))
             .is_ok()
     }

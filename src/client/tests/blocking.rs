@@ -57,7 +57,7 @@ fn write_with_truncated_reply_is_unknown_and_not_retried() {
     let error = client.put(b"k", b"v").unwrap_err();
     assert_eq!(unknown_outcome_reason(error), UnknownOutcomeReason::Cut(node.endpoint()));
     assert_eq!(node.request_count(), 1);
-    assert!(started_at.elapsed() < MAX_ELAPSED, "nothing is waited for");
+    assert!(started_at.elapsed() < MAX_ELAPSED, "the call must not wait for its timeout");
 }
 
 #[test]
@@ -87,7 +87,7 @@ fn rejection_followed_by_disconnect_is_a_rejection() {
     );
     assert!(
         (2..60).contains(&node.request_count()),
-        "it is asked again, after pauses: {}",
+        "expected retries with backoff, got {} requests",
         node.request_count()
     );
 }
@@ -149,7 +149,7 @@ fn foreign_protocol_is_reported() {
     let options = Options { timeout: SHORT_TIMEOUT, ..Options::new(vec![endpoint]) };
     let error = Client::new(options).put(b"k", b"v").unwrap_err();
     let RejectionReason::Door { code, text } = rejection_reason(error) else {
-        panic!("the connection wasn't refused")
+        panic!("expected a handshake rejection")
     };
     assert_eq!(code, HelloRejection::PROTOCOL);
     assert!(text.contains("HTTP"), "{text}");
@@ -201,7 +201,7 @@ fn failed_session_close_can_be_retried() {
     client.close_session().unwrap();
     assert_eq!(node.request_count(), count + 1);
     client.close_session().unwrap();
-    assert_eq!(node.request_count(), count + 1, "there is none any more");
+    assert_eq!(node.request_count(), count + 1, "no session remains to be closed");
 }
 
 #[test]
@@ -248,7 +248,7 @@ fn every_response_kind_is_decoded() {
                 reply_to_read(1, &Response::Page { items: vec![], cursor: Some(b"next") })
             }
             Query::Session { .. } => reply_to_read(1, &Response::Session(None)),
-            other => panic!("nobody asks {other:?} here"),
+            other => panic!("unexpected query {other:?}"),
         },
         RequestBody::Write(command) => match Command::decode(command).unwrap().name() {
             "del" => reply_to_write(2, &Response::Deleted { existed: true }),
@@ -388,7 +388,7 @@ fn watch_reconnects_despite_short_poll_timeouts() {
     let started_at = Instant::now();
     while watch.next_index() == Index(6) {
         let _ = watch.next(Duration::from_millis(1));
-        assert!(started_at.elapsed() < MAX_ELAPSED, "it never finds it");
+        assert!(started_at.elapsed() < MAX_ELAPSED, "the watch never reconnected");
     }
 }
 
@@ -399,7 +399,7 @@ fn rarely_polled_watch_makes_progress() {
         let _ = watch.next(Duration::ZERO);
         idle_for(SHORT_TIMEOUT * 5 / 4);
     }
-    assert!(watch.next_index() > Index(6), "it takes the node for silent each time");
+    assert!(watch.next_index() > Index(6), "the watch keeps treating the node as unresponsive");
 }
 
 #[test]

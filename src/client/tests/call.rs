@@ -38,7 +38,7 @@ fn decode_sent_request(call: &Call) -> Request {
     reader.read_hello().unwrap().unwrap();
     match reader.next_frame().unwrap().unwrap().decode().unwrap() {
         DecodedFrame::Request(request) => request,
-        other => panic!("no request: {other:?}"),
+        other => panic!("expected a request, got {other:?}"),
     }
 }
 
@@ -77,7 +77,7 @@ fn hint_is_followed_once_per_term() {
     order.push(write.connect_and_send());
     assert_eq!(order, [1, 3, 2, 3, 8]);
     write.reject(RejectionCode::NotLeader);
-    assert!(matches!(write.action, CallAction::Pause { .. }), "all have had their turn");
+    assert!(matches!(write.action, CallAction::Pause { .. }), "all nodes have been tried");
 }
 
 #[test]
@@ -100,8 +100,8 @@ fn redirect_loop_backs_off_and_fails_with_no_leader() {
         }
     }
     assert!(write.now <= write.deadline);
-    assert!(attempts <= (backoffs + 1) * 4, "{attempts} requests, {backoffs} pauses");
-    assert!((12..40).contains(&backoffs), "{backoffs} pauses");
+    assert!(attempts <= (backoffs + 1) * 4, "{attempts} requests, {backoffs} backoffs");
+    assert!((12..40).contains(&backoffs), "{backoffs} backoffs");
     let error = write.into_error();
     assert_eq!((error.attempts().len(), rejection_reason(error)), (3, RejectionReason::NoLeader));
 }
@@ -186,9 +186,17 @@ fn single_attempt_gets_the_full_timeout() {
         options.patient = false;
         options.endpoints.truncate(1);
     });
-    assert_eq!(status.action_deadline(), Some(status.deadline), "it may be slow to greet");
+    assert_eq!(
+        status.action_deadline(),
+        Some(status.deadline),
+        "the handshake gets the full timeout"
+    );
     status.connect_and_send();
-    assert_eq!(status.action_deadline(), Some(status.deadline), "and to answer");
+    assert_eq!(
+        status.action_deadline(),
+        Some(status.deadline),
+        "the response gets the full timeout"
+    );
 }
 
 #[test]
@@ -322,7 +330,7 @@ fn read_fails_over_and_is_rejected_on_timeout() {
     read.advance_time();
     assert_eq!(read.now, read.deadline);
     let error = read.into_error();
-    assert_eq!(error.attempts().len(), 3, "one line for each node");
+    assert_eq!(error.attempts().len(), 3, "one attempt is listed per node");
     assert_eq!(rejection_reason(error), RejectionReason::TimedOut(TIMEOUT));
 }
 

@@ -69,7 +69,7 @@ impl CallHarness {
     pub(super) fn expect_connect(&self) -> u16 {
         match &self.action {
             CallAction::Connect { endpoint, .. } => endpoint.address.port,
-            other => panic!("no connection, but {other:?}"),
+            other => panic!("expected Connect, got {other:?}"),
         }
     }
 
@@ -110,7 +110,7 @@ impl CallHarness {
     /// Advances the clock to the current action's deadline. Returns the elapsed time.
     #[track_caller]
     pub(super) fn advance_time(&mut self) -> Duration {
-        let until = self.action_deadline().expect("it goes on");
+        let until = self.action_deadline().expect("the call is still running");
         let elapsed = until.since(self.now);
         self.now = until;
         self.inject(CallEvent::TimePassed);
@@ -131,7 +131,7 @@ impl CallHarness {
     #[track_caller]
     pub(super) fn into_error(self) -> ClientError {
         let CallAction::End(Err(error)) = self.action else {
-            panic!("no failure: {:?}", self.action)
+            panic!("expected an error, got {:?}", self.action)
         };
         error
     }

@@ -126,14 +126,14 @@ fn check_call(
     let (request, is_repeatable, has_effect) = request;
     let mut truth = GroundTruth::default();
     for (step_count, step) in steps.iter().cycle().enumerate() {
-        assert!(step_count < 20_000, "it goes round in circles");
+        assert!(step_count < 20_000, "the call doesn't terminate");
         let Some(until) = harness.action_deadline() else { break };
         assert!(harness.now <= until && until <= harness.deadline);
         let event = match harness.action {
             CallAction::Connect { .. } => connect_event(*step),
             CallAction::Send { .. } => {
                 truth.attempts += 1;
-                assert!(*is_repeatable || truth.possibly_applied == 0, "sent again: {truth:?}");
+                assert!(*is_repeatable || truth.possibly_applied == 0, "unsafe retry: {truth:?}");
                 truth.reply_event(request, *step)
             }
             _ => CallEvent::TimePassed,
@@ -154,7 +154,7 @@ fn check_call(
             assert!(is_uncertain, "{} though {truth:?}", unknown.doubt);
         }
         CallAction::End(Ok(_)) => assert!(truth.attempts > 0),
-        other => panic!("it hasn't ended: {other:?}"),
+        other => panic!("the call hasn't finished: {other:?}"),
     }
 }
 

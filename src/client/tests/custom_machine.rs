@@ -24,11 +24,11 @@ impl SerdeMachine for EchoMachine {
     type Answer = String;
 
     fn apply(&mut self, _: &Context<'_>, _: Option<u32>) -> u32 {
-        unreachable!("only the fake node answers")
+        unreachable!("the fake node responds instead")
     }
 
     fn query(&self, _: &Context<'_>, _: String) -> String {
-        unreachable!("only the fake node answers")
+        unreachable!("the fake node responds instead")
     }
 }
 

@@ -52,7 +52,7 @@ fn dial_cut_short_by_deadline_does_not_hide_connection_refused() {
         let (_node, mut dispatcher) = dispatcher_with_two_requests(Time::ZERO);
         dispatcher.send(Time::ZERO).unwrap();
         dispatcher.on_dialed(Err(ErrorKind::ConnectionRefused.into()));
-        assert!(dispatcher.send(Time::ZERO).is_none(), "it pauses");
+        assert!(dispatcher.send(Time::ZERO).is_none(), "expected a backoff");
         dispatcher.handle_timeout(at_ms(dialed_at));
         dispatcher.send(at_ms(dialed_at)).unwrap();
         dispatcher.on_dialed(Err(ErrorKind::TimedOut.into()));
@@ -174,7 +174,7 @@ fn error_after_disconnects(
 #[test]
 fn only_long_running_request_is_not_retried_after_disconnect() {
     let read = || ClientRequest::execute_read(b"", Consistency::Lease).unwrap();
-    assert!(error_after_disconnects(read(), 2).is_none(), "another request was the suspect");
+    assert!(error_after_disconnects(read(), 2).is_none(), "a different request was long-running");
     let error = error_after_disconnects(read(), 1).unwrap();
     assert!(error.may_have_crashed_node() && matches!(error, ClientError::Refused(_)), "{error}");
 }

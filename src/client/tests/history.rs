@@ -54,7 +54,7 @@ fn collect_history(target_index: Option<u64>, replies: &[ReplyBody]) -> ReadResp
     for reply in earlier {
         assert!(
             collector.handle_reply(reply.clone()).unwrap().is_none(),
-            "it is complete too early"
+            "the history completed too early"
         );
     }
     collector.handle_reply(last.clone()).unwrap().expect("the history is complete")

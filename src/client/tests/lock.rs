@@ -75,7 +75,10 @@ fn waiter_is_renewed_before_its_predecessor_is_checked() {
     }
     let count = node.request_count();
     assert!(lock.acquire(Duration::ZERO).unwrap());
-    assert!(matches!(node.requests()[count].body, RequestBody::Write(_)), "it is lost meanwhile");
+    assert!(
+        matches!(node.requests()[count].body, RequestBody::Write(_)),
+        "the renewal must come first"
+    );
 }
 
 #[test]

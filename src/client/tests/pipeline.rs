@@ -39,7 +39,7 @@ fn submit_and_drain(pipeline: &mut Pipeline, count: u64) -> Vec<&'static str> {
         };
         let outcome = match result {
             Ok(_) => "done",
-            Err(ClientError::Refused(_)) => "refused",
+            Err(ClientError::Refused(_)) => "rejected",
             Err(ClientError::Unknown(_)) => "unknown",
         };
         assert!(outcomes.insert(ticket, outcome).is_none(), "{ticket:?} twice");
@@ -129,7 +129,7 @@ fn permanent_rejections_do_not_affect_other_writes() {
     let mut pipeline = open_pipeline(&node, LONG_TIMEOUT, 5);
     // This write exceeds the maximum frame size.
     pipeline.submit(&Operation::Put { key: b"k", value: &vec![0; 9 << 20] }).unwrap();
-    let expected = ["done", "done", "refused", "refused", "done", "refused", "done"];
+    let expected = ["done", "done", "rejected", "rejected", "done", "rejected", "done"];
     assert_eq!(submit_and_drain(&mut pipeline, 1), expected);
 }
 
@@ -159,7 +159,7 @@ fn response_that_arrived_while_idle_is_received() {
     pipeline.flush();
     idle_for(SHORT_TIMEOUT * 5 / 4);
     assert_eq!(submit_and_drain(&mut pipeline, 0), ["done"]);
-    assert_eq!(node.request_count(), 3, "it was sent once");
+    assert_eq!(node.request_count(), 3, "the write must be sent only once");
 }
 
 #[test]
@@ -202,7 +202,7 @@ fn rejection_after_unknown_attempt_is_unknown() {
     let mut pipeline = open_pipeline(&node, LONG_TIMEOUT, 0);
     assert_eq!(
         [(); 3].map(|()| submit_and_drain(&mut pipeline, 1)),
-        [["refused"], ["unknown"], ["unknown"]]
+        [["rejected"], ["unknown"], ["unknown"]]
     );
 }
 
@@ -213,7 +213,7 @@ fn writes_rejected_by_follower_and_leader_are_reported_as_rejected() {
     let follower = start_session_node(move |_| redirect_to(port));
     assert_eq!(
         submit_and_drain(&mut open_pipeline(&follower, LONG_TIMEOUT, 100), 0),
-        ["refused"; 100]
+        ["rejected"; 100]
     );
 }
 

@@ -34,16 +34,12 @@ fn open_session_args(node: &FakeNode) -> Option<(LogTime, Option<Duration>)> {
     node.requests().iter().find_map(|request| match &request.body {
         RequestBody::Scan { query, .. } => {
             let inspection = Inspection::decode(query);
-            assert_eq!(
-                inspection,
-                Ok(Inspection::default()),
-                "that needs no permission to read keys"
-            );
+            assert_eq!(inspection, Ok(Inspection::default()), "the inspection must not read keys");
             None
         }
         RequestBody::Write(command) => match Command::decode(command) {
             Ok(Command::OpenSession { id, timeout }) => Some((id.opened_at, timeout)),
-            other => panic!("nobody sends {other:?} here"),
+            other => panic!("unexpected command {other:?}"),
         },
         _ => None,
     })

@@ -170,7 +170,7 @@ fn node_specific_request_stays_on_slow_node_after_election() {
 
 #[test]
 fn node_is_pinged_during_a_long_read() {
-    let Reaction::Reply(response) = reply_key_not_found() else { panic!("a reply") };
+    let Reaction::Reply(response) = reply_key_not_found() else { panic!("expected a reply") };
     let node = FakeNode::start(move |request| match request.body {
         RequestBody::Ping => Reaction::Reply(ReplyBody::Pong),
         _ => Reaction::ReplyLater(response.clone()),

@@ -62,7 +62,9 @@ pub(super) fn endpoint(port: u16) -> Endpoint {
 
 #[track_caller]
 pub(super) fn rejection_reason(error: ClientError) -> RejectionReason {
-    let ClientError::Refused(rejected) = error else { panic!("not known: {error}") };
+    let ClientError::Refused(rejected) = error else {
+        panic!("expected a rejection, got: {error}")
+    };
     rejected.reason
 }
 
@@ -71,13 +73,15 @@ pub(super) fn rejection_reason(error: ClientError) -> RejectionReason {
 pub(super) fn rejection_code(error: ClientError) -> RejectionCode {
     match rejection_reason(error) {
         RejectionReason::Node { code, .. } => code,
-        other => panic!("not refused by a node: {other:?}"),
+        other => panic!("expected a rejection by a node, got: {other:?}"),
     }
 }
 
 #[track_caller]
 pub(super) fn unknown_outcome_reason(error: ClientError) -> UnknownOutcomeReason {
-    let ClientError::Unknown(unknown) = error else { panic!("refused: {error}") };
+    let ClientError::Unknown(unknown) = error else {
+        panic!("expected an unknown outcome, got: {error}")
+    };
     unknown.doubt
 }
 

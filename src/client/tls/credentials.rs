@@ -91,7 +91,9 @@ impl Credentials {
         let identity = LocalIdentity::load(files, &cas, &verifier)?;
         let validity = match &identity {
             Some(identity) => identity.validity(),
-            None => Validity::from_cas(&cas).expect("they were read above").with_file(&files.ca),
+            None => Validity::from_cas(&cas)
+                .expect("the CA certificates were parsed above")
+                .with_file(&files.ca),
         };
         let certificate = identity.as_ref().map(|identity| identity.certificate.clone());
         let server_config = identity.as_ref().map(|identity| {
@@ -204,7 +206,7 @@ impl Credentials {
     /// If there is no local certificate.
     #[must_use]
     pub fn accept(&self) -> TlsSession {
-        let config = self.server_config.clone().expect("only a side with a certificate accepts");
+        let config = self.server_config.clone().expect("accepting TLS requires a certificate");
         TlsSession::accept(config, self.names.clone())
     }
 
@@ -397,7 +399,7 @@ const fn is_validity_period_error(error: &Error) -> bool {
 impl Credentials {
     /// Returns a copy that sends `count` session tickets to each client.
     pub(super) fn with_tickets(&self, count: usize) -> Credentials {
-        let mut config = (**self.server_config.as_ref().expect("it accepts")).clone();
+        let mut config = (**self.server_config.as_ref().expect("a server config")).clone();
         config.send_tls13_tickets = count;
         Credentials { server_config: Some(Arc::new(config)), ..self.clone() }
     }

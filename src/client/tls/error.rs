@@ -128,7 +128,7 @@ fn describe_fatal_alert(alert: AlertDescription) -> String {
         AlertDescription::DecryptError => {
             "it can't verify this side's signature or certificate: compare the CA files (ca.pem) of both"
         }
-        AlertDescription::BadRecordMac => "a message was changed on its way",
+        AlertDescription::BadRecordMac => "a message was modified in transit",
         _ => "its log may say why",
     };
     format!("the other side has ended the TLS connection with alert {}: {reason}", u8::from(alert))

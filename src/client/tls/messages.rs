@@ -73,7 +73,7 @@ pub(super) fn describe_chain_error(reason: &webpki::Error) -> &'static str {
             "isn't of X.509 version 3, so it has no subject alternative name: issue one with \
              extensions (`openssl x509 -extfile`)"
         }
-        Reason::InvalidCertValidity => "ends before it begins: issue another one",
+        Reason::InvalidCertValidity => "expires before it becomes valid: issue another one",
         Reason::UnsupportedCriticalExtension => UNSUPPORTED_EXTENSION,
         Reason::EmptyEkuExtension => WRONG_PURPOSE,
         Reason::MaximumNameConstraintComparisonsExceeded
@@ -149,7 +149,7 @@ pub(super) const fn describe_protocol_error(error: &Error) -> &'static str {
             "the other side has no TLS version, cipher, key exchange or signature algorithm in \
              common with this one; nodes need TLS 1.3, and a gate's clients 1.2 or 1.3"
         }
-        Error::DecryptError => "a message can't be decrypted: it was changed on its way",
+        Error::DecryptError => "a message can't be decrypted: it was modified in transit",
         Error::InvalidMessage(_) | Error::PeerSentOversizedRecord => {
             "the other side has sent something that isn't a TLS message"
         }
@@ -157,7 +157,7 @@ pub(super) const fn describe_protocol_error(error: &Error) -> &'static str {
         | Error::InappropriateHandshakeMessage { .. }
         | Error::PeerMisbehaved(_) => "the other side doesn't follow the TLS protocol",
         Error::FailedToGetCurrentTime => "this host's clock can't be read",
-        Error::FailedToGetRandomBytes => "this host gives no random numbers",
+        Error::FailedToGetRandomBytes => "this host's random number generator failed",
         _ => "the TLS library has failed",
     }
 }

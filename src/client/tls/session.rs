@@ -359,7 +359,7 @@ impl<S: Read> Read for DecryptingReader<'_, S> {
 
 impl fmt::Debug for TlsSession {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Session")
+        f.debug_struct("TlsSession")
             .field("is_established", &self.is_established)
             .field("peer", &self.peer)
             .finish_non_exhaustive()

@@ -53,7 +53,7 @@ impl ExpectedPeer {
             Some(cluster) => format!("{node}.{cluster}{NAMED_CLUSTER_SUFFIX}"),
             None => format!("{node}{ANY_CLUSTER_SUFFIX}"),
         };
-        ServerName::try_from(name).expect("it consists of labels that were checked")
+        ServerName::try_from(name).expect("the labels were validated")
     }
 
     fn from_server_name(name: &ServerName<'_>) -> Option<ExpectedPeer> {
@@ -94,8 +94,8 @@ impl NameMismatchError {
             None => String::new(),
         };
         NameMismatchError(format!(
-            "this side called {node}{cluster}, but the certificate there names \
-             {certificate}: compare the addresses, the certificate on that host, and NodeNames in [Tls]"
+            "dialed {node}{cluster}, but the certificate there names {certificate}: compare the \
+             addresses, the certificate on that host, and NodeNames in [Tls]"
         ))
     }
 }

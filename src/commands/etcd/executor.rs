@@ -226,6 +226,6 @@ fn encode_response(response: Result<EtcdResponse, EtcdError>, common: &CommonSta
     };
     let mut out = Vec::with_capacity(1 + response.encoded_len());
     out.push(EXECUTED_RESPONSE);
-    response.encode(&mut out).expect("a vector has room");
+    response.encode(&mut out).expect("encoding into a Vec can't fail");
     out
 }

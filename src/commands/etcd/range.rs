@@ -106,8 +106,8 @@ impl Budget {
                 if self.is_chunked { MAX_CHUNKED_RESPONSE_BYTES } else { MAX_RESPONSE_BYTES };
             let mebibytes = max_bytes.div_ceil(1 << 20);
             let message = format!(
-                "the request would look at more than {steps} keys, or its answer would have more \
-                 than {mebibytes} MiB: use limit, keys_only or count_only"
+                "the request would scan more than {steps} keys, or its response would exceed \
+                 {mebibytes} MiB: use limit, keys_only or count_only"
             );
             return Err(EtcdError::new(Code::ResourceExhausted, message));
         }

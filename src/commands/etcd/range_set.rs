@@ -52,7 +52,7 @@ impl KeyRangeSet {
         while let Some((next, _)) = self.0.range::<Vec<u8>, _>(&start..).next()
             && end.is_after(next)
         {
-            let overlapped = self.0.remove(&next.clone()).expect("it was just found");
+            let overlapped = self.0.remove(&next.clone()).expect("the range was just found");
             end = end.max(overlapped);
         }
         self.0.insert(start, end);

@@ -83,7 +83,7 @@ impl TxnPlan<'_> {
     fn check(&self, check: &impl Fn(&RequestOp) -> Result<(), EtcdError>) -> Result<(), EtcdError> {
         let mut nested = self.nested.iter();
         self.operations.iter().try_for_each(|operation| match operation.request_txn {
-            Some(_) => nested.next().expect("each has its plan").check(check),
+            Some(_) => nested.next().expect("every nested transaction has a plan").check(check),
             None => check(operation),
         })
     }
@@ -203,7 +203,7 @@ impl TxnExecutor<'_> {
             } else if let Some(delete) = &operation.request_delete_range {
                 response.response_delete_range = Some(self.delete(delete)?);
             } else {
-                let nested_plan = nested.next().expect("every other one is a transaction");
+                let nested_plan = nested.next().expect("every nested transaction has a plan");
                 let txn_response = self.execute_plan(nested_plan)?;
                 // As in etcd, a nested transaction has an empty header.
                 let header = Some(ResponseHeader::default());
@@ -217,7 +217,7 @@ impl TxnExecutor<'_> {
     /// Writes a key. All checks come before the first effect, so a put that fails has changed nothing.
     fn put(&mut self, put: &PutRequest) -> Result<PutResponse, EtcdError> {
         let StoreAccess::Write(store, _, limits) = &self.access else {
-            unreachable!("a read has no put");
+            unreachable!("a read-only request contains no put");
         };
         let is_hidden = self.is_hidden(&put.key);
         let previous = store.key_version(&put.key).filter(|_| !is_hidden);
@@ -331,7 +331,7 @@ impl TxnExecutor<'_> {
     /// Logs an effect for the entry, and applies it to the store, so that later operations see it.
     fn apply_effect(&mut self, key: &[u8], effect: Effect<'_>) {
         let StoreAccess::Write(store, log, _) = &mut self.access else {
-            unreachable!("a read changes nothing");
+            unreachable!("a read-only request has no effects");
         };
         log.push(key, effect);
         store.apply_effect(key, effect, self.common.applied().index);

@@ -61,8 +61,8 @@ fn check_operations(txn: &TxnRequest, max_operations: usize) -> Result<(), EtcdE
             // etcd returns this error for an empty operation.
             (None, None, None, None) => return Err(KEY_NOT_FOUND),
             _ => {
-                let message = "an operation has only one of request_range, request_put, \
-                            request_delete_range and request_txn";
+                let message = "an operation must have only one of request_range, request_put, \
+                     request_delete_range and request_txn";
                 return Err(EtcdError::new(Code::InvalidArgument, message));
             }
         }

@@ -54,18 +54,18 @@ pub(super) const MAX_JSON_DEPTH: usize = 1000;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub(super) enum LimitError {
     /// Lua has computed for longer than this.
-    #[error("the script was ended after {0:?} (MaxScriptTime)")]
+    #[error("the script was aborted after {0:?} (MaxScriptTime)")]
     ScriptTime(Duration),
     /// The node has waited for the interpreter for longer than this; see [`max_wait`].
-    #[error("the script was ended after {0:?} in all")]
+    #[error("the script was aborted after {0:?} in total")]
     WaitTime(Duration),
     /// The node has aborted the script during a command. The client gets the node's reason, not this text.
-    #[error("a command has ended the script")]
+    #[error("the script was aborted during a command")]
     AbortedByNode,
     #[error("not enough memory")]
     LuaMemory,
     /// A command or the reply of the script needs more memory than the node can spare.
-    #[error("the node has not enough memory")]
+    #[error("the node doesn't have enough memory")]
     NodeMemory,
     #[error("a script can have at most {MAX_SCRIPT_BYTES} bytes")]
     ScriptSize,

@@ -35,7 +35,7 @@ pub(super) fn create_table(lua: &Lua, state: &Rc<ScriptState>) -> Result<Table> 
         lua.set_app_data(UsesCoroutines);
         Ok(())
     };
-    native.set("note_coroutines", lua.create_function(record_coroutine_use)?)?;
+    native.set("record_coroutine_use", lua.create_function(record_coroutine_use)?)?;
     native.set("random", state.create_function(lua, random)?)?;
     let seed = |_: &Lua, state: &ScriptState, seed: f64| {
         // Going through `i64` wraps a seed outside of `u32`, where a direct cast would saturate.
@@ -71,7 +71,7 @@ fn add_error_handlers(native: &Table, lua: &Lua, state: &Rc<ScriptState>) -> Res
     // The prelude checks this before it calls a script's own error handler.
     let is_aborted =
         state.create_function(lua, |_, state, ()| Ok(state.aborted_by.get().is_some()))?;
-    native.set("has_ended", is_aborted)
+    native.set("is_aborted", is_aborted)
 }
 
 /// Adds the limits that the prelude checks itself. `max_NAME` is the number of bytes, and
@@ -84,7 +84,7 @@ fn add_limits(native: &Table, lua: &Lua) -> Result<()> {
     for (name, bytes, limit) in limits {
         native.set(format!("max_{name}"), bytes)?;
         let fail = lua.create_function(move |_, ()| Err::<(), _>(limit.into()))?;
-        native.set(format!("refuse_{name}"), fail)?;
+        native.set(format!("reject_{name}"), fail)?;
     }
     Ok(())
 }

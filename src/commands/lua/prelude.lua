@@ -1,21 +1,21 @@
--- What scripts see of Lua.
+-- Builds the sandboxed environment that scripts see.
 --
--- The functions of Lua that aren't offered reach the system or could corrupt memory. Every run has tables of
--- its own, so that no script leaves anything to the next one.
+-- Lua functions that access the system or could corrupt memory are not exposed. Every run gets fresh
+-- tables, so that no state leaks from one script to the next.
 
 local native = ...
 local byte, find, rep, sub = string.byte, string.find, string.rep, string.sub
 local concat, modf = table.concat, math.modf
 local fatal, setfenv, setmetatable, xpcall = native.fatal, setfenv, setmetatable, xpcall
 
--- The most results of a function in C (`LUAI_MAXCSTACK`).
+-- The maximum number of results of a C function (`LUAI_MAXCSTACK`).
 local max_results = 8000
 
--- The globals of the script that runs.
+-- The globals of the running script.
 local environment
 
 -- Converts an argument to the 32-bit int that a C function would see; nil if it isn't a number. Callers
--- pass on this result, not the original: C's conversion of a huge number depends on the processor.
+-- pass on this result, not the original: C's conversion of a huge number depends on the CPU.
 local function int(value, default)
   if value == nil then
     return default
@@ -37,14 +37,14 @@ function string.rep(text, count)
   if text == '' and count then
     return ''
   elseif #tostring(text) * (count or 0) > native.max_text then
-    native.refuse_text()
+    native.reject_text()
   end
   return rep(text, count)
 end
 
 local create, resume = coroutine.create, coroutine.resume
-local function resumed(is_done, ...)
-  if is_done then
+local function resumed(ok, ...)
+  if ok then
     return true, ...
   end
   return false, native.caught((...))
@@ -54,14 +54,14 @@ function coroutine.resume(...)
   return resumed(resume(...))
 end
 
-local function unwrap(is_done, ...)
-  if is_done then
+local function unwrap(ok, ...)
+  if ok then
     return ...
   end
   error(native.caught((...)), 3)
 end
 
--- Lua's own `wrap` prefixes an error with its line, which would hide that it is a lack of memory.
+-- Lua's own `wrap` prefixes an error with its line, which would hide that it is an out-of-memory error.
 function coroutine.wrap(body)
   local thread = create(body)
   return function(...)
@@ -95,7 +95,7 @@ redis.REPL_NONE, redis.REPL_AOF, redis.REPL_ALL = 0, 1, 3
 redis.REPL_SLAVE, redis.REPL_REPLICA = 2, 2
 function redis.set_repl() end
 
-local function refuse()
+local function reject()
   error('Attempt to modify a readonly table', 2)
 end
 
@@ -104,7 +104,7 @@ local libraries = {}
 
 -- Redis' libraries are read-only: a script gets an empty table whose metatable finds the functions.
 for _, name in ipairs({ 'bit', 'cjson', 'cmsgpack', 'redis', 'struct' }) do
-  local guard = { __index = native[name], __newindex = refuse, __metatable = false }
+  local guard = { __index = native[name], __newindex = reject, __metatable = false }
   libraries[name] = function()
     return setmetatable({}, guard)
   end
@@ -152,8 +152,8 @@ function globals.unpack(list, first, last)
   return unpack(list, from or first, to or last)
 end
 
--- Lua's `pcall` has too little room on its stack for more than some 20 results, which a debug build
--- checks. So they come in a table.
+-- Lua's `pcall` has too little stack space for more than about 20 results, which a debug build
+-- checks. So the results are passed in a table.
 local function pack(...)
   return { count = select('#', ...), ... }
 end
@@ -163,8 +163,8 @@ local function collect(called, ...)
 end
 
 function globals.pcall(...)
-  local is_done, result = pcall(collect, ...)
-  if is_done then
+  local ok, result = pcall(collect, ...)
+  if ok then
     return true, unpack(result, 1, result.count)
   end
   -- `pcall` returns the error of a command as a string, while a handler of `xpcall` gets a table.
@@ -176,49 +176,49 @@ function globals.pcall(...)
 end
 
 function globals.xpcall(called, handle)
-  local is_done, result = xpcall(function()
+  local ok, result = xpcall(function()
     return collect(called)
-  end, function(problem)
+  end, function(err)
     -- Skip the script's handler after an abort: if the time check has raised the error, none would run in it.
-    if not native.has_ended() then
-      return (handle(native.caught(problem)))
+    if not native.is_aborted() then
+      return (handle(native.caught(err)))
     end
   end)
-  if is_done then
+  if ok then
     return true, unpack(result, 1, result.count)
   end
-  -- No handler is called for a lack of memory.
+  -- No handler is called for an out-of-memory error.
   return false, native.caught(result)
 end
 
 -- Compiling can take time that grows with the square of the text's length. So the compiler gets the
--- text in short pieces, between which the time is checked.
+-- text in short chunks, between which the time is checked.
 local function compile(text, name)
-  local piece_bytes, from = 256, nil
+  local chunk_bytes, from = 256, nil
   local function read()
     if not from then
-      -- No bytecode begins with a space. And the next piece isn't asked for until the compiler has
+      -- No bytecode begins with a space. And the next chunk isn't requested until the compiler has
       -- put `name` out of the garbage collector's reach (CVE-2025-49844).
       from = 1
       return ' '
     end
-    from = from + piece_bytes
-    return sub(text, from - piece_bytes, from - 1)
+    from = from + chunk_bytes
+    return sub(text, from - chunk_bytes, from - 1)
   end
-  local is_done, chunk, problem = pcall(load, read, name)
-  if is_done and chunk then
+  local ok, chunk, err = pcall(load, read, name)
+  if ok and chunk then
     return chunk
   end
-  return nil, native.caught(problem or chunk)
+  return nil, native.caught(err or chunk)
 end
 
 function globals.loadstring(text, name)
   text = tostring(text)
   if #text > native.max_script then
-    native.refuse_script()
+    native.reject_script()
   end
-  local chunk, problem = compile(text, sub(name or text, 1, 100))
-  return chunk and setfenv(chunk, environment), problem
+  local chunk, err = compile(text, sub(name or text, 1, 100))
+  return chunk and setfenv(chunk, environment), err
 end
 
 function globals.load(read, name)
@@ -246,7 +246,7 @@ local function find_library(_, name)
   if not libraries[name] then
     error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
   elseif name == 'coroutine' then
-    native.note_coroutines()
+    native.record_coroutine_use()
   end
   local library = libraries[name]()
   used[#used + 1] = name
@@ -255,7 +255,7 @@ local function find_library(_, name)
 end
 
 setmetatable(globals, { __index = find_library })
-local guard = { __index = globals, __newindex = refuse, __metatable = false }
+local guard = { __index = globals, __newindex = reject, __metatable = false }
 
 local script
 local function start()

@@ -224,7 +224,7 @@ impl ScriptState {
 fn install_abort_hook(lua: &Lua) -> Error {
     let triggers = HookTriggers::new().every_nth_instruction(1);
     match lua.set_global_hook(triggers, |lua, _| Err(install_abort_hook(lua))) {
-        Ok(()) => Error::runtime("the script was ended"),
+        Ok(()) => Error::runtime("the script was aborted"),
         Err(error) => error,
     }
 }

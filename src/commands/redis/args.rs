@@ -36,7 +36,7 @@ pub enum ArgError {
     InvalidHelloOption(String),
     #[error("invalid expire time in '{0}' command")]
     InvalidExpireTime(&'static str),
-    #[error("a key has 1 to {MAX_KEY_BYTES} bytes, with those that its database adds")]
+    #[error("a key has 1 to {MAX_KEY_BYTES} bytes, including its database prefix")]
     InvalidKeyLength,
     #[error("a key can't begin with the byte 0xff: it marks the keys of other databases")]
     ReservedKeyPrefix,
@@ -190,7 +190,7 @@ impl<'a> Args<'a> {
         self.remaining
     }
 
-    #[expect(clippy::should_implement_trait, reason = "a missing word is a mistake, not an end")]
+    #[expect(clippy::should_implement_trait, reason = "a missing argument is an error")]
     pub fn next(&mut self) -> Result<Bytes, ArgError> {
         let (first, rest) = self.remaining.split_first().ok_or(ArgError::Syntax)?;
         self.remaining = rest;

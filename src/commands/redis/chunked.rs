@@ -77,7 +77,8 @@ impl ChunkedReply {
                 0
             }
             ItemSource::Map(value, listing) => {
-                let map = value.as_ref().as_map().expect("it was measured as a map");
+                let map =
+                    value.as_ref().as_map().expect("the value was a map when it was measured");
                 write_chunk(listing.take_items(map), ReplyItem::write, out)
             }
             ItemSource::Strings(strings) => write_chunk(strings, write_string, out),

@@ -88,7 +88,7 @@ pub fn validate(kind: MapKind, element: &[Bytes]) -> Result<(), &'static str> {
 
 fn validate_stream_element(element: &[Bytes]) -> Result<(), &'static str> {
     const INVALID_ELEMENT: &str =
-        "expected a group, pending, consumer, entry or end with all its words";
+        "expected a group, pending, consumer, entry or end with all its fields";
     let Some((label, args)) = element.split_first() else { return Err(INVALID_ELEMENT) };
     match (&label[..], args) {
         (b"group", [_name, _last_id, _entries_read]) => Ok(()),
@@ -183,7 +183,9 @@ impl BatchBuilder<'_> {
     fn add_command(&mut self, name: &'static str, args: &[&[u8]]) {
         let head = name.split(' ').map(Bytes::from).chain([self.target.name.clone()]);
         let command = head.chain(args.iter().map(|arg| Bytes::copy_from_slice(arg))).collect();
-        self.batches.last_mut().expect("one was begun").calls[0].commands.push(command);
+        self.batches.last_mut().expect("set_clock has started a batch").calls[0]
+            .commands
+            .push(command);
     }
 
     /// Adds an entry to the still empty stream, runs `claim`, and empties the stream again. `XCLAIM` needs an

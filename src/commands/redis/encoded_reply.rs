@@ -15,7 +15,7 @@ use super::{Reply, RespVersion};
 /// decimal.
 const RESP_EXTRA_BYTES: usize = 8;
 
-const ALREADY_VALIDATED: &str = "the reply was checked when it was read";
+const ALREADY_VALIDATED: &str = "the reply was validated when it was read";
 
 /// A validated collection in the node's internal encoding.
 #[derive(Clone, PartialEq, Debug)]

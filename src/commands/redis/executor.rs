@@ -153,7 +153,8 @@ pub fn execute(
             keyspace.feature_level = context.common.feature_level();
             keyspace.notifications = NotificationFlags::from_store(&original_store);
             let mode = ExecutionMode::Write { original_store: &original_store, session_capacity };
-            let (outcomes, _) = keyspace.run_batch(mode).expect("only reads are left unanswered");
+            let (outcomes, _) =
+                keyspace.run_batch(mode).expect("only a read-only batch can be deferred");
             // After an expensive batch, the executor thread also finishes its job so that other writes
             // can run.
             let should_yield = keyspace.should_yield(FULL_BUDGET, outcomes.len());

@@ -197,7 +197,7 @@ impl Keyspace<'_> {
         let budget = self.budget.get();
         let remaining = budget.reply_bytes.checked_sub(len);
         let reply_bytes =
-            remaining.ok_or(AbortError::BudgetExhausted("reads or answers too many bytes"))?;
+            remaining.ok_or(AbortError::BudgetExhausted("reads or returns too many bytes"))?;
         self.budget.set(Budget { reply_bytes, ..budget });
         Ok(())
     }

@@ -61,8 +61,8 @@ impl LocalExecutor {
         let mut entry = BytesMut::new();
         let mut response = BytesMut::new();
         EntryHeader { kind, id, time: self.log_time }.encode(payload, &mut entry);
-        let entry = EntryRef::read(&entry).expect("it was just encoded");
-        self.machine.apply(entry, &mut response).expect("it is of this version");
+        let entry = EntryRef::read(&entry).expect("the entry was just encoded");
+        self.machine.apply(entry, &mut response).expect("this version supports the entry");
         (id, response.freeze())
     }
 
@@ -75,7 +75,11 @@ impl LocalExecutor {
         let execution =
             super::execute(&mut state, id_and_time, &request, &self.env, Some(&mut *self.scripts));
         let (id, response) = self.apply(EntryKind::COMMAND, &execution.command);
-        assert_eq!(self.machine.state_hash(), state.state_hash(), "the effects aren't all");
+        assert_eq!(
+            self.machine.state_hash(),
+            state.state_hash(),
+            "the effects don't reproduce the executed state"
+        );
         self.published.clear();
         for (channel, effect) in
             ExecutedCommand::decode(&execution.command).iter().flat_map(ExecutedCommand::effects)
@@ -117,7 +121,7 @@ impl LocalExecutor {
             ..Batch::default()
         };
         let response = if is_write { self.execute(None, &batch).1 } else { self.read(&batch) };
-        CallOutcome::decode_all(&response).expect("it was just encoded").remove(0)
+        CallOutcome::decode_all(&response).expect("the response was just encoded").remove(0)
     }
 
     /// Like [`LocalExecutor::run_command`], but a command that would block gets its timeout reply.

@@ -14,7 +14,7 @@ pub fn format_double(number: f64) -> String {
         return scientific.to_ascii_lowercase();
     };
     let digit_count = mantissa.bytes().filter(u8::is_ascii_digit).count() as i32;
-    let exponent: i32 = exponent.parse().expect("it was written as a number");
+    let exponent: i32 = exponent.parse().expect("the exponent was formatted as an integer");
     // The power of ten of the last digit.
     let last_digit_power = exponent - digit_count + 1;
     // The bounds are those of `fpconv_dtoa`, which Redis uses.

@@ -115,7 +115,7 @@ impl Reply {
 
     /// The reply to use if a node's response doesn't match the request.
     pub const UNREADABLE: Reply = Reply::Error(Cow::Borrowed(
-        "UNKNOWN the cluster's answer can't be read; the command may have been done",
+        "UNKNOWN the cluster's response can't be decoded; the command may have been executed",
     ));
 
     /// Creates an error with the generic code `ERR`.

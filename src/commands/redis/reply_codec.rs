@@ -196,7 +196,10 @@ fn read_nested(
         b'(' => Reply::BigNumber(text(reader)?),
         b'=' => {
             let text = read_bytes(reader, source)?;
-            Reply::Verbatim(reader.take("format", 3)?.try_into().expect("they are three"), text)
+            Reply::Verbatim(
+                reader.take("format", 3)?.try_into().expect("three bytes were read"),
+                text,
+            )
         }
         b':' => Reply::Integer(reader.u64("integer")?.cast_signed()),
         b',' => Reply::Double(f64::from_bits(reader.u64("double")?)),

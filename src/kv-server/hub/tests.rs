@@ -89,10 +89,10 @@ impl TestLeader {
         let id = LogId::new(Term(1), self.history.last_index().next());
         let mut batch = BatchBuilder::default();
         batch.push(EntryHeader { kind, id, time: self.log_time }, payload);
-        let batch = batch.take().expect("it has an entry");
+        let batch = batch.take().expect("an entry was pushed");
         self.history
-            .apply(&mut self.state_machine, batch.iter().next().expect("it has one"))
-            .expect("it is valid");
+            .apply(&mut self.state_machine, batch.iter().next().expect("the batch has an entry"))
+            .expect("the entry is valid");
         self.history.append_and_evict(&batch, self.max_history_bytes);
         self.run_until_idle(NotificationHub::on_applied);
         id.index
@@ -117,7 +117,7 @@ impl TestLeader {
     }
 
     fn send_update(&mut self, client: ClientId, update: LinkUpdate) {
-        let update = LinkUpdate::decode(&update.encode()).expect("it was just encoded");
+        let update = LinkUpdate::decode(&update.encode()).expect("an encoded update decodes");
         self.run_until_idle(|hub, context| hub.handle_update(context, (client, 1), update, None));
     }
 
@@ -141,16 +141,16 @@ impl TestLeader {
             let mut reader = FrameReader::after_handshake(TrafficKind::Replies);
             let mut remaining = &bytes[..];
             while !remaining.is_empty() || reader.pending_bytes() > 0 {
-                reader.fill(&mut remaining, usize::MAX).expect("it reads memory");
-                let Some(frame) = reader.next_frame().expect("the frames are whole") else {
+                reader.fill(&mut remaining, usize::MAX).expect("reading from a slice can't fail");
+                let Some(frame) = reader.next_frame().expect("the frame is valid") else {
                     continue;
                 };
-                match frame.decode().expect("it is a reply") {
+                match frame.decode().expect("the frame decodes") {
                     DecodedFrame::Reply(Reply {
                         body: ReplyBody::Events { events, .. }, ..
                     }) => {
                         let notices =
-                            LinkNotification::decode_all(&events).expect("they are notices");
+                            LinkNotification::decode_all(&events).expect("the notices decode");
                         received.extend(notices.into_iter().map(Some));
                     }
                     _ => received.push(UPDATE_ACK),
@@ -363,7 +363,10 @@ fn messages_for_a_slow_gate_wait_in_the_history() {
     for payload in &payloads {
         leader.publish("c", payload);
     }
-    assert!(leader.clients.can_accept_requests(GATE_A), "less than a MiB waits for it");
+    assert!(
+        leader.clients.can_accept_requests(GATE_A),
+        "less than 1 MiB should be buffered for the gate"
+    );
     assert!(
         leader
             .read_notices(GATE_A)

@@ -69,8 +69,7 @@ pub(super) const GATE_KEYS: &[KeySpec<GateConfig>] = &[
             store: |gate, text| parse_listener(text).map(|address| gate.redis = address),
             format: |gate| Some(format_listener(gate.redis)),
         },
-        doc: "Where the gate listens for Redis clients. Port 0 picks a free port, which the log \
-              names.",
+        doc: "Where the gate listens for Redis clients. Port 0 picks a free port, which is logged.",
     },
     KeySpec {
         name: "RedisSocket",
@@ -122,7 +121,8 @@ pub(super) const GATE_KEYS: &[KeySpec<GateConfig>] = &[
             },
             format: |gate| gate.sentinel_announce.as_ref().map(Address::to_string),
         },
-        doc: "Where they reach its `Sentinel` port. The other gates list this address.",
+        doc: "Where Sentinel clients reach this gate's `Sentinel` port. The other gates list \
+             this address.",
     },
     KeySpec {
         name: "SentinelPasswordFile",
@@ -134,7 +134,7 @@ pub(super) const GATE_KEYS: &[KeySpec<GateConfig>] = &[
         name: "SentinelOnRedisPort",
         default: KeyDefault::Text("True"),
         kind: ValueKind::Bool(|gate| &mut gate.sentinel_on_redis_port),
-        doc: "Answer `SENTINEL` [on the `Redis` port](gates.md#sentinel-on-the-redis-port) too.",
+        doc: "Accept `SENTINEL` [on the `Redis` port](gates.md#sentinel-on-the-redis-port) too.",
     },
     KeySpec {
         name: "Etcd",
@@ -169,8 +169,8 @@ pub(super) const GATE_KEYS: &[KeySpec<GateConfig>] = &[
         name: "Key",
         default: KeyDefault::Absent("Certificate with the extension `.key`"),
         kind: ValueKind::File(|gate| &mut gate.key),
-        doc: "Its private key, which only the owner may read. If root owns it, mode 640 is allowed \
-              too.",
+        doc: "The certificate's private key, which only the owner may read. If root owns it, mode \
+              640 is allowed too.",
     },
     KeySpec {
         name: "ClientCa",
@@ -189,7 +189,7 @@ pub(super) const GATE_KEYS: &[KeySpec<GateConfig>] = &[
             format: |gate| gate.client_names.format_user_rules(),
         },
         doc: "Maps names in those certificates to users, like [`UserNames`](security.md#names), \
-              and refuses all others. Set it if the CA also signs for other purposes.",
+              and rejects all others. Set it if the CA also signs for other purposes.",
     },
     KeySpec {
         name: "Timeout",
@@ -202,14 +202,14 @@ pub(super) const GATE_KEYS: &[KeySpec<GateConfig>] = &[
         name: "MaxClients",
         default: KeyDefault::Text("10000"),
         kind: ValueKind::Count(|gate| &mut gate.max_clients, 1..=1_000_000),
-        doc: "The limit of connected clients. Each takes a file descriptor.",
+        doc: "The maximum number of connected clients. Each takes a file descriptor.",
     },
     KeySpec {
         name: "MaxTxnOps",
         default: KeyDefault::Text("128"),
         kind: ValueKind::Count(|gate| &mut gate.max_txn_ops, 128..=16_384),
-        doc: "The limit of comparisons, and of operations per branch, in an etcd transaction. \
-              Other writes wait while one runs.",
+        doc: "The maximum number of comparisons, and of operations per branch, in an etcd \
+              transaction. Other writes wait while one runs.",
     },
     KeySpec {
         name: "AllowFlush",
@@ -240,7 +240,7 @@ impl GateConfig {
     pub fn set(&mut self, key: &str, value: &str) -> Result<(), String> {
         let spec =
             GATE_KEYS.iter().find(|candidate| normalize_key(candidate.name) == normalize_key(key));
-        spec.expect("the program names a key of [Gate]").store(self, value.trim())
+        spec.expect("the key exists in [Gate]").store(self, value.trim())
     }
 
     /// Returns the paths of the server certificate and its private key, if a certificate is set.
@@ -293,7 +293,7 @@ fn parse_listener(text: &str) -> Result<Option<SocketAddr>, String> {
 fn parse_master_names(text: &str) -> Result<Vec<String>, String> {
     let names: Vec<String> = text.split(',').map(|name| name.trim().to_owned()).collect();
     if names.iter().any(|name| name.is_empty() || name.contains(char::is_whitespace)) {
-        return Err("must be names with commas between them, such as mymaster,jobs".to_owned());
+        return Err("must be comma-separated names, such as mymaster,jobs".to_owned());
     }
     Ok(names)
 }
@@ -316,8 +316,7 @@ fn parse_urls(text: &str) -> Result<Vec<String>, String> {
     if urls.iter().all(is_url) {
         Ok(urls.into_iter().map(str::to_owned).collect())
     } else {
-        Err("must be URLs with commas between them, such as \
-                      http://10.0.0.1:2379,http://10.0.0.2:2379"
+        Err("must be comma-separated URLs, such as http://10.0.0.1:2379,http://10.0.0.2:2379"
             .to_owned())
     }
 }

@@ -167,7 +167,7 @@ pub fn parse<K: AsRef<OsStr>, V: AsRef<OsStr>>(
 ) -> Result<LoadedConfig, Diagnostics> {
     if bytes.len() as u64 > MAX_FILE_BYTES {
         let size = values::format_size(MAX_FILE_BYTES);
-        let message = format!("is longer than {size}; no raft.ini is");
+        let message = format!("is longer than {size}, the limit for a raft.ini");
         return Err(Diagnostics::unreadable(file, message, None));
     }
     if bytes.starts_with(b"\xff\xfe") || bytes.starts_with(b"\xfe\xff") {

@@ -45,7 +45,7 @@ fn write_section<T>(page: &mut String, name: &str, description: &str, keys: &[Ke
             KeyDefault::Required => "required".to_owned(),
         };
         writeln!(text, "- **`{name}`** ({}; {default}). {doc}", describe_allowed_values(kind))
-            .expect("a string takes any text");
+            .expect("writing to a String can't fail");
     }
     page.push_str(&text);
 }

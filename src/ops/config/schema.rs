@@ -71,12 +71,12 @@ pub(super) const STORAGE_KEYS: &[KeySpec<StorageSection>] = &[
         name: "MinFreeSpace",
         default: Given("256MiB"),
         kind: ValueKind::Size(|storage| &mut storage.log.min_free_space, 0..=TIB),
-        doc: "The log and the snapshots leave this much space free. Writes that would need it are \
-              refused.",
+        doc: "The log and the snapshots leave this much space free. Writes that would need it \
+             are rejected.",
     },
     KeySpec {
         name: "MaxMemory",
-        default: Absent("80 % of the machine's or cgroup's memory"),
+        default: Absent("80 % of the host's or cgroup's memory"),
         kind: ValueKind::Text {
             allowed: "64MiB..64TiB",
             store: |storage, text| {
@@ -117,7 +117,7 @@ pub(super) const SNAPSHOT_KEYS: &[KeySpec<SnapshotConfig>] = &[
         default: Given("0"),
         kind: ValueKind::Count(|snapshot| &mut snapshot.keep_entries, 0..=1_000_000_000),
         doc: "How many entries stay in the log although both snapshots cover them, if the volume \
-              has room. Entries can be large, so prefer MaxLagSize.",
+             has enough free space. Entries can be large, so prefer MaxLagSize.",
     },
     KeySpec {
         name: "MaxLagSize",
@@ -154,13 +154,13 @@ pub(super) const CLIENT_KEYS: &[KeySpec<ClientSection>] = &[
         name: "MaxConnections",
         default: Given("1000"),
         kind: ValueKind::Count(|client| &mut client.limits.max_connections, 1..=1_000_000),
-        doc: "The limit of connected clients. Each takes a file descriptor.",
+        doc: "The maximum number of connected clients. Each takes a file descriptor.",
     },
     KeySpec {
         name: "MaxValueSize",
         default: Given("1MiB"),
         kind: ValueKind::Size(|client| &mut client.limits.max_value_size, KIB..=MAX_VALUE_BYTES),
-        doc: "The size of the largest value.",
+        doc: "The maximum size of a value.",
     },
     KeySpec {
         name: "RequestTimeout",
@@ -172,7 +172,7 @@ pub(super) const CLIENT_KEYS: &[KeySpec<ClientSection>] = &[
         name: "MaxScriptTime",
         default: Given("2s"),
         kind: ValueKind::Duration(|client| &mut client.max_script_time, millis(10)..=MINUTE),
-        doc: "The processor time for the [scripts](redis.md#scripts) of one command or \
+        doc: "The CPU time limit for the [scripts](redis.md#scripts) of one command or \
               transaction, excluding the commands that they call. A script that exceeds it has no \
               effect. Other writes wait meanwhile, up to the gate's `Timeout`.",
     },
@@ -252,7 +252,7 @@ pub(super) const NODE_KEYS: &[KeySpec<NodeSection>] = &[
             store: |node, text| values::parse_node_id(text).map(|id| node.id = Some(id)),
             format: |node| node.id.map(|id| id.to_string()),
         },
-        doc: "Repeats the node's number.",
+        doc: "Repeats the node's id.",
     },
     KeySpec {
         name: "Host",
@@ -282,7 +282,7 @@ pub(super) const NODE_KEYS: &[KeySpec<NodeSection>] = &[
             store: |node, index| node.role = [Role::Voter, Role::Learner][index],
             format: |node| usize::from(node.role == Role::Learner),
         },
-        doc: "Applies only when the cluster forms, or when AutoJoin adds the node. A learner \
+        doc: "Applies only at bootstrap, or when AutoJoin adds the node. A learner \
               doesn't vote.",
     },
     KeySpec {
@@ -375,7 +375,7 @@ pub fn default_max_script_time() -> Duration {
 pub(super) fn with_defaults<T: Clone>(mut target: T, keys: &[KeySpec<T>]) -> T {
     for key in keys {
         if let Given(text) = key.default {
-            key.store(&mut target, text).expect("each default of the table lies in its range");
+            key.store(&mut target, text).expect("every default is valid for its key");
         }
     }
     target

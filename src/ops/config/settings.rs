@@ -289,7 +289,8 @@ impl FnvHasher {
     }
 
     fn write_len(&mut self, length: usize) {
-        let length = u32::try_from(length).expect("texts and node lists are bounded when read");
+        let length =
+            u32::try_from(length).expect("loading bounds the length of strings and node lists");
         self.write_bytes(&length.to_le_bytes());
     }
 

@@ -131,7 +131,8 @@ impl SuspiciousValue {
         let (severity, message) = match (is_in_use, *key) {
             (false, _) => (Severity::Error, format!("{setting}: {fix}")),
             (true, "Name") => {
-                let advice = "leave it as it is, since nodes of another name are refused";
+                let advice =
+                    "leave it as it is, since nodes with another cluster name are rejected";
                 (
                     Severity::Warning,
                     format!("{setting}: all of this is the cluster's name; {advice}"),

@@ -91,8 +91,8 @@ pub(super) const TLS_KEYS: &[KeySpec<TlsConfig>] = &[
         name: "Key",
         default: Absent("`node-N.key`"),
         kind: ValueKind::File(|tls| &mut tls.key),
-        doc: "Its private key, which only the owner may read. If root owns it, mode 640 is allowed \
-              too.",
+        doc: "The certificate's private key, which only the owner may read. If root owns it, mode \
+              640 is allowed too.",
     },
     KeySpec {
         name: "Revoked",

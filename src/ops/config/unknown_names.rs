@@ -90,7 +90,7 @@ pub(super) fn unknown_key_message(key: &str, section: &str, names: &[&'static st
     let hint = match (other_section, closest_match(key, names.iter().copied())) {
         (Some(section), _) => format!("; it belongs in [{section}]"),
         (None, Some(name)) => format!("; did you mean \"{name}\"?"),
-        (None, None) => format!("; known are {}", names.join(", ")),
+        (None, None) => format!("; valid keys are {}", names.join(", ")),
     };
     format!("unknown key \"{}\" in [{}]{hint}", sanitize(key), sanitize(section))
 }
@@ -100,7 +100,7 @@ fn unknown_section_message(name: &str, labels: &[&str]) -> String {
     let known = SECTIONS.iter().copied().chain(["Nodes"]).chain(nodes.iter().map(String::as_str));
     let hint = match closest_match(name, known) {
         Some(known) => format!("; did you mean [{known}]?"),
-        None => format!("; known are [{}], [Nodes] and [Node.X]", SECTIONS.join("], [")),
+        None => format!("; valid sections are [{}], [Nodes] and [Node.X]", SECTIONS.join("], [")),
     };
     format!("unknown section [{}]{hint}", sanitize(name))
 }

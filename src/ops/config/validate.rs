@@ -76,8 +76,9 @@ impl Validator<'_, '_> {
             );
             self.report.error(&origin, message);
         } else if election < heartbeat * MIN_RECOMMENDED_HEARTBEATS {
-            let message =
-                format!("{setting}: two late heartbeats start an election; 10 heartbeats are good");
+            let message = format!(
+                "{setting}: two late heartbeats start an election; 10 heartbeats are recommended"
+            );
             self.report.warning(&origin, message);
         }
         let origin = self.origin("Cluster", "ElectionTimeout");
@@ -100,7 +101,7 @@ impl Validator<'_, '_> {
         if cluster.lease_reads && !cluster.check_quorum && !invalid {
             let origin = self.origin("Cluster", "LeaseReads");
             let message = "LeaseReads = True: needs CheckQuorum = True; without it, a leader \
-                           that is cut off keeps its lease for ever";
+                           that is cut off keeps its lease forever";
             self.report.error(&origin, message.to_owned());
         }
     }
@@ -113,7 +114,7 @@ impl Validator<'_, '_> {
         }
         if segment < batch + SEGMENT_RESERVE && !self.any_invalid("Storage", &["SegmentSize"]) {
             let message = format!(
-                "SegmentSize = {} with MaxBatchBytes = {}: must be at least {}, a batch and {}",
+                "SegmentSize = {} with MaxBatchBytes = {}: must be at least {}, one batch plus {}",
                 format_size(segment),
                 format_size(batch),
                 format_size(batch + SEGMENT_RESERVE),
@@ -193,14 +194,16 @@ impl Validator<'_, '_> {
             let origin = self.origin(&section, "Host");
             if ["0.0.0.0", "::"].contains(&node.host.as_str()) {
                 let message = format!(
-                    "Host = {}: nobody can connect to this address; give the host's own one \
-                     here, and this one in Listen",
+                    "Host = {}: nobody can connect to this address; set Host to a reachable \
+                     address, and put this one in Listen",
                     node.host
                 );
                 self.report.warning(&origin, message);
             } else if is_loopback(&node.host) && local_count < self.config.nodes.len() {
-                let message =
-                    format!("Host = {}: the nodes on other hosts can't reach that", node.host);
+                let message = format!(
+                    "Host = {}: the nodes on other hosts can't reach that address",
+                    node.host
+                );
                 self.report.warning(&origin, message);
             }
         }

@@ -24,7 +24,7 @@ pub fn from_signal(signal: i32) -> u8 {
 pub fn format_help(descriptions: &[(u8, &str)]) -> String {
     let mut text = "Exit codes:".to_owned();
     for (code, description) in descriptions {
-        write!(text, "\n  {code:>3}  {description}").expect("a string takes any text");
+        write!(text, "\n  {code:>3}  {description}").expect("writing to a String can't fail");
     }
     text
 }

@@ -103,7 +103,7 @@ mod tests {
 
     #[test]
     fn filter_parses_default_and_per_module_levels() {
-        let filter: LogFilter = "info, wire=debug".parse().expect("a filter");
+        let filter: LogFilter = "info, wire=debug".parse().expect("the filter is valid");
         assert_eq!(filter.default_level, Some(LevelFilter::Info));
         assert_eq!(filter.module_levels, [("wire", LevelFilter::Debug)]);
         assert_eq!(filter.text(), "info, wire=debug");
@@ -112,8 +112,10 @@ mod tests {
 
     #[test]
     fn error_names_unknown_level_or_module() {
-        assert!("loud".parse::<LogFilter>().expect_err("no level").contains("\"loud\""));
-        assert!("wires=info".parse::<LogFilter>().expect_err("no module").contains("\"wires\""));
+        assert!("loud".parse::<LogFilter>().expect_err("unknown level").contains("\"loud\""));
+        assert!(
+            "wires=info".parse::<LogFilter>().expect_err("unknown module").contains("\"wires\"")
+        );
         assert!("".parse::<LogFilter>().is_err());
     }
 }

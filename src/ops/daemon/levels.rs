@@ -56,7 +56,7 @@ pub(super) fn install(output: Logger, recorder: Option<Logger>, initial_filter: 
         initial_filter,
         current_filter,
     });
-    log::set_logger(logger).expect("a process has one log");
+    log::set_logger(logger).expect("no other logger is installed");
     logger.update_max_level(max_level);
 }
 

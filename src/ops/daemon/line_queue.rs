@@ -175,8 +175,8 @@ mod tests {
     #[test]
     fn lines_are_written_in_order() {
         let (mut queue, reader) = start_queue();
-        queue.write_all(b"first\n").expect("room");
-        queue.write_all(b"second\n").expect("room");
+        queue.write_all(b"first\n").expect("writing never fails");
+        queue.write_all(b"second\n").expect("writing never fails");
         let received = BufReader::new(reader).lines().take(2);
         let received: Vec<String> = received.map(|line| line.expect("a line")).collect();
         assert_eq!(received, ["first", "second"]);
@@ -200,13 +200,13 @@ mod tests {
                 break;
             }
         }
-        assert!(dropped > 0, "64 lines of 64 KiB had room");
+        assert!(dropped > 0, "64 lines of 64 KiB should overflow the queue");
     }
 
     #[test]
     fn nonblocking_pipe_loses_no_lines() {
         let (reader, writer) = pipe().expect("a pipe");
-        fcntl_setfl(&writer, OFlags::NONBLOCK).expect("a pipe can be that");
+        fcntl_setfl(&writer, OFlags::NONBLOCK).expect("a pipe can be made non-blocking");
         let drop_notice = |count| format!("{count} dropped\n");
         let mut queue = LineQueue::start(writer, drop_notice).expect("a thread");
         let line = [&[b'x'; (1 << 16) - 1][..], b"\n"].concat();

@@ -296,8 +296,12 @@ mod tests {
     fn assert_text(event: &str, fields: &[(&str, Value<'_>)], expected: &str) {
         with_record(event, fields, |record, source| {
             let mut line = Vec::new();
-            write_event(&mut line, &TIME, Style::new(), source, record).expect("room");
-            assert_eq!(String::from_utf8(line).expect("text"), format!("{TIME} {expected}\n"));
+            write_event(&mut line, &TIME, Style::new(), source, record)
+                .expect("writing to a Vec can't fail");
+            assert_eq!(
+                String::from_utf8(line).expect("valid UTF-8"),
+                format!("{TIME} {expected}\n")
+            );
         });
     }
 
@@ -305,11 +309,11 @@ mod tests {
     fn assert_json(event: &str, fields: &[(&str, Value<'_>)], expected: &str) {
         with_record(event, fields, |record, source| {
             let mut line = Vec::new();
-            write_json(&mut line, &TIME, source, record).expect("room");
+            write_json(&mut line, &TIME, source, record).expect("writing to a Vec can't fail");
             let expected = format!(
                 "{{\"v\":1,\"time\":\"{TIME}\",\"level\":\"info\",\"node\":3,\"label\":\"C\",{expected}}}\n"
             );
-            assert_eq!(String::from_utf8(line).expect("text"), expected);
+            assert_eq!(String::from_utf8(line).expect("valid UTF-8"), expected);
         });
     }
 
@@ -335,7 +339,8 @@ mod tests {
     fn node_field_is_not_prefixed_for_non_node_source() {
         with_record("started", &[("node", Value::from(2))], |record, _| {
             let mut line = Vec::new();
-            write_json(&mut line, &TIME, &EventSource::Process, record).expect("room");
+            write_json(&mut line, &TIME, &EventSource::Process, record)
+                .expect("writing to a Vec can't fail");
             assert!(line.ends_with(b"\"event\":\"started\",\"node\":2}\n"));
         });
     }

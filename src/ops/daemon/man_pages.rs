@@ -41,7 +41,7 @@ fn write_files(mut command: Command, directory: &Path) -> io::Result<()> {
 pub fn render_man_page(command: &Command) -> Vec<u8> {
     let mut page = Vec::new();
     let result = Man::new(command.clone()).render(&mut page);
-    result.expect("memory can be written");
+    result.expect("writing to a Vec can't fail");
     preserve_tables(&String::from_utf8_lossy(&page)).into_bytes()
 }
 

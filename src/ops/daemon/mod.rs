@@ -1,7 +1,7 @@
 //! Infrastructure shared by the daemons `raft` and `raft-gate`: logging, exit codes, systemd
 //! integration, the open file limit, and the protection of secrets in memory.
 
-#![allow(missing_docs, reason = "this is no stable API")]
+#![allow(missing_docs, reason = "not part of the stable API")]
 
 mod audit;
 pub mod exit;
@@ -66,7 +66,7 @@ pub fn run(format: LogFormat, program: impl FnOnce(&LineQueue) -> u8) -> ExitCod
     }) {
         Ok(queue) => queue,
         Err(error) => {
-            let message = format!("error: the log's thread can't be started: {error}");
+            let message = format!("error: can't start the logging thread: {error}");
             // If nobody can read this, the exit code still shows the failure.
             let _ = writeln!(io::stderr(), "{message}; nothing was started");
             return ExitCode::from(exit::UNAVAILABLE);

@@ -26,7 +26,7 @@ pub(super) fn current_message() -> Option<String> {
 pub fn apply_panic_message(entry: LogId) -> String {
     format!(
         "the state machine panicked while it applied entry {entry}. The entry is committed, so \
-         every node meets it, also at its next start: mend the machine, then start the nodes \
-         again. Nothing was lost; `raft-ctl log` shows the entry"
+         every node will apply it, even after a restart: fix the state machine, then start the \
+         nodes again. Nothing was lost; `raft-ctl log` shows the entry"
     )
 }

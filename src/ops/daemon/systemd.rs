@@ -163,7 +163,7 @@ impl ServiceManager {
     fn send_datagram(&mut self) {
         let mut text = String::new();
         for (name, value) in &self.pending {
-            writeln!(text, "{name}={value}").expect("a string takes any text");
+            writeln!(text, "{name}={value}").expect("writing to a String can't fail");
         }
         let is_sent = match &self.socket {
             Some((socket, Some(address))) => socket.send_to_addr(text.as_bytes(), address).is_ok(),

@@ -85,7 +85,7 @@ impl Histogram {
     }
 }
 
-const INFALLIBLE_WRITE: &str = "a string takes any text";
+const INFALLIBLE_WRITE: &str = "writing to a String can't fail";
 
 #[cfg(test)]
 mod tests {

@@ -1,7 +1,7 @@
 //! Metrics in the Prometheus text format. The metrics derived from a node's status are defined
 //! here, because both the node's `/metrics` endpoint and `raft-ctl metrics` export them.
 
-#![allow(missing_docs, reason = "this is no stable API")]
+#![allow(missing_docs, reason = "not part of the stable API")]
 
 mod histogram;
 mod quorum;
@@ -44,18 +44,18 @@ impl fmt::Display for Metric {
     }
 }
 
-pub const UP: Metric = Metric::new("raft_up", "Whether the node answers.");
+pub const UP: Metric = Metric::new("raft_up", "Whether the node responds.");
 
 /// The expiry time of a node's certificate or one of its CAs.
 pub const CERTIFICATE_EXPIRY: Metric = Metric::new(
     "raft_certificate_end_timestamp_seconds",
-    "When the node's certificate, or one of its CAs, ends, in seconds since 1970.",
+    "When the node's certificate, or one of its CAs, expires, in seconds since 1970.",
 );
 
 /// The expiry time of `raft-ctl`'s client certificate or one of its CAs.
 pub const CLIENT_CERTIFICATE_EXPIRY: Metric = Metric::new(
     "raft_client_certificate_end_timestamp_seconds",
-    "When the certificate of raft-ctl, or one of its CAs, ends, in seconds since 1970.",
+    "When the certificate of raft-ctl, or one of its CAs, expires, in seconds since 1970.",
 );
 
 /// The age of the continuous backup: the window of writes that losing the whole cluster would lose.
@@ -115,7 +115,7 @@ const fn status_metric(
 
 /// The metrics exported for each responding node.
 pub const NODE_METRICS: &[StatusMetric] = &[
-    status_metric("raft_is_leader", "Whether the node leads.", |node| {
+    status_metric("raft_is_leader", "Whether the node is the leader.", |node| {
         integer(node.status.role == StatusRole::Leader)
     }),
     status_metric("raft_is_voter", "Whether the node votes.", |node| integer(node.status.voter)),
@@ -166,7 +166,7 @@ pub const NODE_METRICS: &[StatusMetric] = &[
     }),
     status_metric(
         "raft_sync_p99_seconds",
-        "The time that 1 of 100 syncs of the log takes or exceeds.",
+        "The 99th percentile of the log's sync latency.",
         |node| node.status.sync_p99.map(MetricValue::Duration),
     ),
     status_metric("raft_log_bytes", "The size of the log on the disk.", |node| {

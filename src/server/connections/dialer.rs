@@ -355,7 +355,7 @@ mod tests {
             assert_eq!(
                 dialer.ready_target(now + Duration::from_secs(60)),
                 None,
-                "one call at a time"
+                "one dial at a time"
             );
             dialer.on_closed(ConnectionId(attempt), now);
             let delay = dialer.deadline().unwrap().since(now);

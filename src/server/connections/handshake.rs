@@ -210,7 +210,10 @@ impl Handshaker {
         local: &LocalState<'_>,
     ) -> Result<(Member, PeerRelation), HandshakeError> {
         let Some(member) = reply.party.member else {
-            return Err(reject(HelloRejection::ROLE, "it doesn't say which node it is".to_owned()));
+            return Err(reject(
+                HelloRejection::ROLE,
+                "the hello reply doesn't identify the node".to_owned(),
+            ));
         };
         if let Some(id) = id.filter(|id| member.id != *id) {
             let message = format!("node {} answered instead of node {id}", member.id);
@@ -351,7 +354,7 @@ impl Handshaker {
             return Err(reject(HelloRejection::CLONE, message));
         }
         if member.id == local_member.id {
-            let message = format!("both sides say that they are node {}", local_member.id);
+            let message = format!("both sides claim to be node {}", local_member.id);
             return Err(reject(HelloRejection::SAME_NODE, message));
         }
         Ok(())

@@ -43,7 +43,7 @@ impl SendQueue {
     /// Queues one bulk frame: a header, and a body whose bytes may be shared with other
     /// connections.
     pub(crate) fn push_bulk(&mut self, header: Bytes, body: impl IntoIterator<Item = Bytes>) {
-        debug_assert!(!header.is_empty(), "a frame has a head");
+        debug_assert!(!header.is_empty(), "a frame must have a header");
         self.bulk_bytes += header.len();
         self.bulk.push_back(FramePart { bytes: header, ends_frame: false });
         for bytes in body {

@@ -193,27 +193,28 @@ mod tests {
     fn listens_on_all_local_addresses() {
         // The second address is from a block that is reserved for documentation.
         let addresses = ["127.0.0.1:0", "192.0.2.1:0", "127.0.0.2:0"];
-        let addresses = addresses.map(|address| address.parse().expect("an address"));
-        let (sockets, in_use) = bind(&addresses).expect("two can be bound");
+        let addresses = addresses.map(|address| address.parse().expect("the address is valid"));
+        let (sockets, in_use) = bind(&addresses).expect("two addresses are local");
         assert!(in_use.is_empty(), "{in_use:?}");
-        let listeners = listen(sockets).expect("they are free");
+        let listeners = listen(sockets).expect("the ports are free");
         assert_eq!(listeners.len(), 2);
         for (_, address) in &listeners {
-            TcpStream::connect(address).expect("it listens");
+            TcpStream::connect(address).expect("the socket is listening");
         }
     }
 
     #[test]
     fn address_in_use_is_fatal_only_if_it_is_first() {
         let in_use = TcpListener::bind("127.0.0.1:0").expect("a port is free");
-        let in_use = in_use.local_addr().map(|address| (in_use, address)).expect("it is bound");
-        let free = "127.0.0.2:0".parse().expect("an address");
-        let bind_error = bind(&[in_use.1, free]).expect_err("the first is taken");
+        let in_use =
+            in_use.local_addr().map(|address| (in_use, address)).expect("the listener is bound");
+        let free = "127.0.0.2:0".parse().expect("the address is valid");
+        let bind_error = bind(&[in_use.1, free]).expect_err("the first address is in use");
         assert_eq!(
             (bind_error.address, bind_error.error.kind()),
             (in_use.1, io::ErrorKind::AddrInUse)
         );
-        let (sockets, errors) = bind(&[free, in_use.1]).expect("the first is free");
+        let (sockets, errors) = bind(&[free, in_use.1]).expect("the first address is free");
         assert_eq!((sockets.len(), errors[0].address), (1, in_use.1));
     }
 
@@ -223,7 +224,7 @@ mod tests {
         let error_count = std::cell::Cell::new(0);
         let on_first_error = |_: &io::Error| error_count.set(error_count.get() + 1);
         let addresses = resolve_with_retry(&address, || error_count.get() > 0, on_first_error)
-            .expect("it was told to stop");
+            .expect("a stop request is not an error");
         assert_eq!((addresses, error_count.get()), (None, 1));
     }
 
@@ -249,7 +250,7 @@ mod tests {
             let (lost_probes, idle_time) = simulate_keepalive_timeout(&SockRef::from(&stream));
             assert!(
                 lost_probes >= 2,
-                "{lost_probes} lost probes end it with a timeout of {seconds} s"
+                "dropped after {lost_probes} lost probes with a timeout of {seconds} s"
             );
             assert!(
                 idle_time <= ack_timeout * 3 / 2,

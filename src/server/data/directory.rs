@@ -363,9 +363,8 @@ pub(crate) fn open_options(config: &Config, node: &NodeConfig, random: (u128, u6
 }
 
 /// Reported when a node is started with `--restore` after the cluster has been restored.
-const ALREADY_RESTORED_NOTE: &str = "this cluster was already restored from the file of \
-                                     --restore: the flag has no effect any more and can be \
-                                     removed";
+const ALREADY_RESTORED_NOTE: &str = "this cluster was already restored from the --restore file: \
+                                     the flag has no effect any more and can be removed";
 
 fn blank_directory<D: Disk>(
     empty_dir: Box<EmptyDirectory<D>>,

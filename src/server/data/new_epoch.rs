@@ -58,7 +58,10 @@ pub(crate) fn skip_lost_indexes(
         epoch,
         last,
         time: state.common().log_time(),
-        configuration: initial_state.configurations.pop().expect("the epoch begins with one"),
+        configuration: initial_state
+            .configurations
+            .pop()
+            .expect("an epoch starts with a configuration"),
         founding: bootstrap,
     };
     write_snapshot(header, Box::new(state.snapshot_image(hash)), &mut workers)?;
@@ -100,7 +103,7 @@ fn write_snapshot(
             FileReport::SnapshotPending { .. } => FileWork::ContinueSnapshot { budget: STEP_BYTES },
             FileReport::SnapshotSaved { .. } => return Ok(()),
             FileReport::NoSpaceForSnapshot(error) => return Err(storage_error_to_exit(error)),
-            other => unreachable!("{other:?} isn't about a snapshot that is written"),
+            other => unreachable!("unexpected report while writing a snapshot: {other:?}"),
         };
     }
 }
@@ -134,7 +137,7 @@ mod tests {
 
         let mut follower = state_after_recovery();
         follower.hard_state.term = Term(5);
-        assert!(!is_at_epoch_start(&follower), "a leader has sent it the entry");
+        assert!(!is_at_epoch_start(&follower), "the entry was replicated by a leader");
 
         let mut elected = state_after_recovery();
         elected.configurations[0].0 = Index(7);
@@ -143,6 +146,6 @@ mod tests {
         let mut compacted = state_after_recovery();
         compacted.base = LogId::new(Term(4), Index(8));
         compacted.runs.remove(0);
-        assert!(!is_at_epoch_start(&compacted), "the term has begun before the snapshot");
+        assert!(!is_at_epoch_start(&compacted), "the term started before the snapshot");
     }
 }

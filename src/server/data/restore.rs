@@ -116,8 +116,8 @@ pub(super) fn initial_snapshot(
         let index = continuation_index(machine.0.common().applied().index, bootstrap.time());
         machine = machine.advance_to(index);
     } else {
-        let detail = "a node of a version before 0.9 takes part in the restore, so revisions and \
-                      fencing tokens of the lost cluster will be used again";
+        let detail = "a node older than version 0.9 takes part in the restore, so revisions and \
+                      fencing tokens of the lost cluster will be reused";
         log::warn!(target: log_target::NODE, detail; "indexes_reused");
     }
     let last = machine.0.common().applied();

@@ -35,7 +35,7 @@ impl Driver {
                         self.append_consensus_entry(waiter, header, configuration.as_deref());
                     }
                     None => self.append_consensus_entry(None, header, configuration.as_deref()),
-                    Some(other) => unreachable!("{other:?} becomes no entry"),
+                    Some(other) => unreachable!("{other:?} can't produce a log entry"),
                 }
             }
             Output::ExtendLog { last_kept, batch } => {

@@ -25,7 +25,9 @@ impl Driver {
         }
         let body = RequestBody::Write(command);
         access.authorize_request(consensus, clients, replica, waiter.client, &body)?;
-        let RequestBody::Write(command) = body else { unreachable!("it was just made") };
+        let RequestBody::Write(command) = body else {
+            unreachable!("`body` was constructed as a write above")
+        };
         let kind = self.admit_write(&command)?;
         if self.replica.needs_execution(&command) {
             return self.execution.queue_write(&self.consensus, waiter, command);

@@ -40,8 +40,8 @@ pub(crate) fn other_changing_member(configuration: &Configuration, node: NodeId)
 #[must_use]
 pub fn unfinished_change_advice(node: NodeId) -> String {
     format!(
-        "the change for node {node} isn't complete: start that node, or give it up with `raft-ctl \
-         members rm {node}`"
+        "the change for node {node} isn't complete: start that node, or cancel the change with \
+         `raft-ctl members rm {node}`"
     )
 }
 
@@ -49,14 +49,14 @@ pub fn unfinished_change_advice(node: NodeId) -> String {
 pub(crate) fn describe_quarantine(quarantine: &Quarantine) -> String {
     match quarantine {
         Quarantine::Directory(path) => format!(
-            "the cluster has gone on without this node's directory, which is kept as {}. The node \
-             joins again as an empty one",
+            "the cluster has continued without this node's directory, which is kept as {}. The \
+             node rejoins with an empty directory",
             path.display()
         ),
         Quarantine::Entries(path) => format!(
-            "the cluster may have lost acknowledged writes, because a node on an older copy of its \
-             directory has helped to elect a leader. `raft-ctl log dump {}` shows them. Repeat \
-             those that you need, then move that folder away or delete it",
+            "the cluster may have lost acknowledged writes, because a node on an older copy of \
+             its directory helped to elect a leader. `raft-ctl log dump {}` shows them. Repeat \
+             the writes that you need, then move or delete that directory",
             path.display()
         ),
     }

@@ -55,8 +55,8 @@ impl IdConflicts {
             IdConflictKind::OtherCluster => {
                 let message = format!(
                     "node {node} of another cluster with this name runs {location}. Delete \
-                     nothing: check on all hosts that the volumes are mounted, and where the \
-                     names lead"
+                     nothing: check on all hosts that the volumes are mounted and that the host \
+                     names resolve correctly"
                 );
                 ("other_cluster", message, OTHER_CLUSTER_TTL)
             }

@@ -41,7 +41,7 @@ pub(crate) fn describe_data_loss(node: NodeId, detail: &str) -> String {
 /// original also has a lower count than its clone.
 pub(crate) fn describe_lower_boot(node: NodeId, known_boot: Boot, boot: Boot) -> String {
     format!(
-        "node {node} was started {known_boot} times, and this directory knows of {boot}: it is an \
-         older copy, or a clone of it has run"
+        "node {node} was started {known_boot} times, but this directory records {boot} starts: \
+         it is an older copy, or a clone of it has run"
     )
 }

@@ -33,7 +33,7 @@ impl RollbackProtection {
         let advice = self.missing_voters_advice(raft);
         Some((
             code,
-            format!("{cause}, so it has no vote until the other voters have answered. {advice}"),
+            format!("{cause}, so it has no vote until the other voters have responded. {advice}"),
         ))
     }
 
@@ -76,7 +76,8 @@ impl RollbackProtection {
                  If that is impossible, run `raft-ctl recover` with the directories of one side"
             }
             _ => {
-                "The side without a majority sets its log aside once it reaches the other's leader"
+                "The side without a majority quarantines its log once it reaches the other \
+                 side's leader"
             }
         };
         Some((

@@ -158,10 +158,12 @@ impl EventLogger {
             }
             NodeEvent::VolumeFull(text) => self.error("volume_full", text),
             NodeEvent::VolumeSpaceAvailable => {
-                self.info("volume_has_room", "the node takes more data")
+                self.info("volume_has_room", "the node accepts new data again")
             }
             NodeEvent::MemoryFull(text) => self.error("memory_full", text),
-            NodeEvent::MemoryAvailable => self.info("memory_has_room", "the node takes more data"),
+            NodeEvent::MemoryAvailable => {
+                self.info("memory_has_room", "the node accepts new data again")
+            }
             NodeEvent::NoSpaceForSpare(text) => {
                 let Some(suppressed) = self.limiter.allow(now, "no_spare", "") else { return };
                 event!(self, STORAGE, Warn, reason = text, repeated = suppressed; "no_spare");
@@ -174,7 +176,7 @@ impl EventLogger {
             }
             NodeEvent::Downloaded(actor, download) => self.log_download(now, actor, *download),
             NodeEvent::SettingsChanged => {
-                self.info("settings_changed", "an entry has changed them")
+                self.info("settings_changed", "a log entry changed the cluster settings")
             }
             NodeEvent::FeatureLevelRaised(level) => {
                 event!(self, NODE, Info, level = level; "feature_level")

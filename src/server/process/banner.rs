@@ -19,7 +19,7 @@ pub fn durability_warnings(config: &Config) -> Vec<&'static str> {
         warnings.push("StorageClass = InMemoryStorage: all data is lost at a restart");
     }
     if config.storage.sync == SyncPolicy::None {
-        warnings.push("Sync = none: a power cut may lose acknowledged writes");
+        warnings.push("Sync = none: a power failure may lose acknowledged writes");
     }
     warnings
 }
@@ -92,7 +92,7 @@ impl StartupBanner {
     fn to_text(&self) -> String {
         let mut text = format!("raft {}  node {}\n", env!("CARGO_PKG_VERSION"), self.node);
         let mut write_line = |name: &str, value: &str| {
-            writeln!(text, "  {name:<14} {value}").expect("a string takes any text");
+            writeln!(text, "  {name:<14} {value}").expect("writing to a String cannot fail");
         };
         write_line("configuration", &self.configuration);
         let id = self.cluster_id.map_or("not formed yet".to_owned(), |id| id.to_string());
@@ -163,7 +163,7 @@ mod tests {
             boot: Boot(4),
             directory: Some(PathBuf::from("/var/lib/raft/1")),
             disk_requirement: Some("up to 5 times the data + 512 MiB".to_owned()),
-            listen_address: "10.0.0.1:3111".parse().expect("an address"),
+            listen_address: "10.0.0.1:3111".parse().expect("the address is valid"),
             tls: TlsMode::Off,
             recovery_notes: vec![
                 "8412 entries in 3 segments".to_owned(),
@@ -215,12 +215,12 @@ mod tests {
             let file = format!("[Cluster]\nName = example\n{settings}\n{node}\n");
             let loaded =
                 config::parse("raft.ini", file.as_bytes(), &Overrides::default(), [("", ""); 0]);
-            durability_warnings(&loaded.expect("a right configuration").config)
+            durability_warnings(&loaded.expect("the configuration is valid").config)
         };
         let warnings = warnings_for("StorageClass = InMemoryStorage");
         assert_eq!(warnings, ["StorageClass = InMemoryStorage: all data is lost at a restart"]);
         let warnings = warnings_for("[Storage]\nSync = none");
-        assert_eq!(warnings, ["Sync = none: a power cut may lose acknowledged writes"]);
+        assert_eq!(warnings, ["Sync = none: a power failure may lose acknowledged writes"]);
     }
 
     #[test]

@@ -178,7 +178,7 @@ mod tests {
         );
         assert!(!watcher.poll_changed());
         fs::write(directory.path().join("node-1.pem"), "new").unwrap();
-        assert!(!watcher.poll_changed(), "the key may follow");
+        assert!(!watcher.poll_changed(), "the key file may not have been replaced yet");
         fs::write(directory.path().join("node-1.key"), "new").unwrap();
         assert!(!watcher.poll_changed());
         assert!(watcher.poll_changed());

@@ -374,7 +374,9 @@ impl EventLoop {
             match load_result {
                 None => {}
                 Some(Ok(credentials)) => {
-                    self.server.logger.info("certificates_loaded", "new connections use them");
+                    self.server
+                        .logger
+                        .info("certificates_loaded", "new connections use the new certificates");
                     self.server.set_tls(certificate_watcher.settings.mode, credentials);
                 }
                 Some(Err(error)) => {
@@ -442,7 +444,7 @@ impl Io for SystemIo {
             }
             AdminRequest::LogLevels { set } => log_levels(set.as_deref()).map(String::into_bytes),
             AdminRequest::Clients => Ok(process_lines().into_bytes()),
-            _ => unreachable!("the shell or the driver answers"),
+            _ => unreachable!("the shell or the driver handles all other requests"),
         }
     }
 

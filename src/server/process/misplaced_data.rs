@@ -100,9 +100,9 @@ impl MisplacedDataSearch {
             );
         }
         format!(
-            "{directory} holds the data of node {owner}, and no process uses it. If this host was \
-             node {owner}, raft.ini now gives it another number (Node{local_id} = {label}): correct \
-             [Nodes], and the node continues with its data"
+            "{directory} holds the data of node {owner}, and no process uses it. If this host \
+             was node {owner}, raft.ini now gives it another id (Node{local_id} = {label}): \
+             correct [Nodes], and the node continues with its data"
         )
     }
 }

@@ -403,8 +403,8 @@ fn listen_for_http(
     {
         Ok((listeners, _)) => Ok(listeners),
         Err(ExitReason::Listen { error, .. } | ExitReason::UnresolvedHost { error, .. }) => {
-            let detail = "the node runs, but answers no HTTP. Free the port, or correct Http in \
-                          raft.ini; then restart the node";
+            let detail = "the node is running without its HTTP server. Free the port, or correct \
+                          Http in raft.ini; then restart the node";
             log::warn!(target: log_target::NODE, address:% = configured_address, reason:% = error, detail; "http_off");
             Ok(Vec::new())
         }

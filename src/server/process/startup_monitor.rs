@@ -47,7 +47,7 @@ struct WakeOnDrop<'a>(&'a Waker);
 
 impl Drop for WakeOnDrop<'_> {
     fn drop(&mut self) {
-        self.0.wake().expect("an open eventfd takes its first write");
+        self.0.wake().expect("the first write to an open eventfd cannot fail");
     }
 }
 
@@ -125,11 +125,11 @@ impl StartupMonitor<'_> {
 /// Describes the activity as a phrase that follows "the node".
 fn describe_activity(activity: &StartupActivity, read_bytes: Option<u64>) -> String {
     if activity.is_repairing() {
-        return "repairs its data with the help of the other nodes".to_owned();
+        return "is repairing its data with the help of the other nodes".to_owned();
     }
     match read_bytes {
-        Some(bytes) => format!("reads its data: {} MiB so far", bytes >> 20),
-        None => "reads its data".to_owned(),
+        Some(bytes) => format!("is reading its data: {} MiB so far", bytes >> 20),
+        None => "is reading its data".to_owned(),
     }
 }
 
@@ -167,10 +167,10 @@ mod tests {
         };
         let (([live, ready, metrics], repairing), _) = run_monitored(vec![listener], work).unwrap();
         for (response, status, text) in [
-            (live, 200, "the node works, and reads its data"),
-            (ready, 503, "not ready: the node reads its data"),
-            (metrics, 503, "not ready: the node reads its data"),
-            (repairing, 200, "the node works, and repairs its data"),
+            (live, 200, "the node works, and is reading its data"),
+            (ready, 503, "not ready: the node is reading its data"),
+            (metrics, 503, "not ready: the node is reading its data"),
+            (repairing, 200, "the node works, and is repairing its data"),
         ] {
             let has_status = response.starts_with(&format!("HTTP/1.1 {status} "));
             assert!(has_status && response.contains(text), "{response}");

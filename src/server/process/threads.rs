@@ -167,11 +167,11 @@ mod tests {
     fn panic_on_disk_thread_aborts_process() {
         raft_test_support::deadline::start();
         if env::var_os(CHILD_ENV_VAR).is_some() {
-            spawn_critical_thread("raft-log", || panic!("a broken rule")).unwrap();
+            spawn_critical_thread("raft-log", || panic!("invariant violated")).unwrap();
             thread::sleep(Duration::from_secs(60));
             return;
         }
-        let name = "process::threads::tests::a_panic_on_a_disk_thread_ends_the_process";
+        let name = "process::threads::tests::panic_on_disk_thread_aborts_process";
         let mut child = Command::new(env::current_exe().unwrap());
         let output = child.args(["--exact", name]).env(CHILD_ENV_VAR, "1").output().unwrap();
         assert_eq!(output.status.signal(), Some(6), "{:?}", output.status);

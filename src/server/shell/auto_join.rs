@@ -104,14 +104,14 @@ impl<O: Io> Server<O> {
         // If there is a certificate, the handshake has verified that it belongs to the applicant.
         if self.tls.lacks_certificate(self.connections.get(id)) {
             return Err(
-                "it must show its certificate: set [Tls] Mode = prefer or require".to_owned()
+                "it must present its certificate: set [Tls] Mode = prefer or require".to_owned()
             );
         }
         if applicant.address.parse::<Address>().is_err() {
             return Err("its address is malformed".to_owned());
         }
         let NodePhase::Serving(serving) = &mut self.phase else {
-            unreachable!("only a member refuses a node for not being one")
+            unreachable!("only a member rejects a node as a non-member")
         };
         if join_request
             .cluster

@@ -68,7 +68,7 @@ impl<O: Io> Server<O> {
         let NodePhase::Bootstrapping(state) =
             mem::replace(&mut self.phase, NodePhase::Transitioning)
         else {
-            unreachable!("only a node without a log stores a bootstrap")
+            unreachable!("only a node without a log stores a bootstrap entry")
         };
         let level = state.bootstrapper.common_feature_level(&offer.bootstrap().configuration);
         let store = state.store.bootstrap(offer, epoch).map_err(storage_error_to_exit)?;
@@ -119,7 +119,7 @@ impl<O: Io> Server<O> {
                 Ok(())
             }
             DecodedFrame::FoundingReply(BootstrapReply::Refused { text }) => {
-                let reason = format!("the other node doesn't store the bootstrap entry: {text}");
+                let reason = format!("the other node rejected the bootstrap entry: {text}");
                 let remote = self.connections.get(id).map(|connection| connection.remote_addr);
                 self.logger.log_connection_dropped(
                     Level::Warn,
@@ -141,7 +141,7 @@ impl<O: Io> Server<O> {
     ) -> Result<BootstrapReply, ExitReason> {
         let stage = self.connections.get(id).map(|connection| connection.stage);
         let Some(ConnectionStage::Peer { member, epoch, last_log_id, .. }) = stage else {
-            unreachable!("only a node with a complete handshake offers a bootstrap")
+            unreachable!("bootstrap offers arrive only after a completed handshake")
         };
         let cluster = offer.bootstrap().cluster;
         match &mut self.phase {
@@ -174,7 +174,8 @@ impl<O: Io> Server<O> {
                 match (serving.should_yield_to(&competing), switch_check) {
                     (true, Ok(())) => {
                         serving.pending_rebootstrap = Some(competing);
-                        let text = "this node gives up its own founding for another one; try again";
+                        let text = "this node is abandoning its bootstrap entry for another one; \
+                                    try again";
                         Ok(BootstrapReply::Refused { text: text.to_owned() })
                     }
                     (true, Err(text)) => Ok(BootstrapReply::Refused { text }),
@@ -201,7 +202,7 @@ impl<O: Io> Server<O> {
             matches!(stage, ConnectionStage::Peer { relation: PeerRelation::Bootstrapping, .. })
         };
         for id in self.connections.ids_in_stage(has_competing_bootstrap) {
-            self.close(id, "this node's log has a later term; it reconnects to say so");
+            self.close(id, "reconnecting to announce this node's higher log term");
         }
     }
 
@@ -233,7 +234,7 @@ impl<O: Io> Server<O> {
         self.phase =
             NodePhase::Rebootstrapping(Box::new(RebootstrapState { hard_state, competing }));
         for id in self.connections.ids_in_stage(|_| true) {
-            self.close_with_level(Level::Debug, id, "this node changes to another cluster");
+            self.close_with_level(Level::Debug, id, "this node is switching to another cluster");
         }
     }
 
@@ -241,7 +242,7 @@ impl<O: Io> Server<O> {
         let NodePhase::Rebootstrapping(rebootstrap) =
             mem::replace(&mut self.phase, NodePhase::Transitioning)
         else {
-            unreachable!("only a node that changes its cluster gets this report")
+            unreachable!("only a node that is switching clusters gets this report")
         };
         let RebootstrapState { hard_state, competing: CompetingBootstrap { offer, last_term } } =
             *rebootstrap;
@@ -288,7 +289,7 @@ impl<O: Io> Server<O> {
         for id in
             self.connections.ids_in_stage(has_sent_hello).into_iter().filter(|id| *id != except)
         {
-            let reason = "this node is now a member; it reconnects to say so";
+            let reason = "reconnecting to announce that this node is now a member";
             self.close_with_level(Level::Debug, id, reason);
         }
     }

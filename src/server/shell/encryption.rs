@@ -47,10 +47,10 @@ impl<O: Io> Server<O> {
             .filter(|connection| matches!(connection.transport, Transport::Plain))
             .filter_map(|connection| match connection.stage {
                 ConnectionStage::Peer { member, is_outbound: true, .. } => {
-                    Some(format!("this node has called node {} without TLS", member.id))
+                    Some(format!("this node is connected to node {} without TLS", member.id))
                 }
                 ConnectionStage::Peer { member, .. } => {
-                    Some(format!("node {} has called this one without TLS", member.id))
+                    Some(format!("node {} is connected to this node without TLS", member.id))
                 }
                 _ => None,
             })
@@ -160,7 +160,7 @@ impl<O: Io> Server<O> {
             return self.close_with_level(
                 Level::Info,
                 id,
-                &format!("{reason}; it is called without TLS"),
+                &format!("{reason}; reconnecting without TLS"),
             );
         }
         if connection.stage == ConnectionStage::Accepted {

@@ -105,12 +105,13 @@ impl<O: Io> Server<O> {
         let is_client = hello.purpose == ConnectionKind::Client;
         if is_client && !self.can_admit_client() {
             let max_connections = self.settings.config().client.max_connections;
-            let text = format!("this node has {max_connections} clients, as many as it may have");
+            let text = format!("this node has reached its limit of {max_connections} clients");
             return Err(reject(HelloRejection::TOO_MANY, text));
         }
         if !is_client && self.connections.count_nodes() >= MAX_PEER_CONNECTIONS {
-            let text =
-                format!("this node has {MAX_PEER_CONNECTIONS} connections to nodes, the most");
+            let text = format!(
+                "this node has reached its limit of {MAX_PEER_CONNECTIONS} peer connections"
+            );
             return Err(reject(HelloRejection::TOO_MANY, text));
         }
         Ok((relation, identity))
@@ -254,7 +255,7 @@ impl<O: Io> Server<O> {
                     .history
                     .is_some_and(|requested| requested.hash != history.hash)
             {
-                self.close(id, "the node has joined another cluster than the client has named");
+                self.close(id, "the node has joined a different cluster than the client requested");
             }
         }
     }
@@ -428,10 +429,10 @@ impl<O: Io> Server<O> {
         let node_suffix =
             peer_info.member.map(|member| format!(" (node {})", member.id)).unwrap_or_default();
         Err(ExitReason::Rejected(format!(
-            "epoch {epoch} of this cluster was begun without this node{node_suffix}, whose \
-             directory is in epoch {local_epoch}: the majority of that epoch was given up as \
-             lost. Nothing was changed here. If the plan for epoch {epoch} includes this node, \
-             run `raft-ctl recover apply` with that plan on its directory. Otherwise keep the \
+            "epoch {epoch} of this cluster was started without this node{node_suffix}, whose \
+             directory is in epoch {local_epoch}: the majority of that epoch was declared lost. \
+             Nothing was changed here. If the plan for epoch {epoch} includes this node, run \
+             `raft-ctl recover apply` with that plan on its directory. Otherwise move the \
              directory aside, and add the node again with an empty one"
         )))
     }

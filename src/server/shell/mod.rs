@@ -162,7 +162,7 @@ impl<O: Io> Server<O> {
             DataDirectory::Bootstrapped(initialized)
                 if initialized.pending_quarantine.is_some() =>
             {
-                Err(ExitReason::Restart("data is yet to be set aside".to_owned()))
+                Err(ExitReason::Restart("data has yet to be quarantined".to_owned()))
             }
             DataDirectory::Bootstrapped(initialized) => {
                 self.start_serving(*initialized, false)?;
@@ -326,7 +326,7 @@ impl<O: Io> Server<O> {
                 }
                 TimerKind::TlsUpgrade(id) => self.redial_with_tls(id),
                 TimerKind::Probe(id) => {
-                    self.close(id, "the node is silent, and another process has its number")
+                    self.close(id, "the node is silent, and another process claims its id")
                 }
                 TimerKind::CommitWrite => self.write_commit_index(),
                 TimerKind::CommitSync => self.sync_commit_index(),

@@ -131,7 +131,7 @@ impl<O: Io> Server<O> {
                 "\naddress={}\n{user}requests={}\nbytes_in={}\nbytes_out={}\n",
                 connection.remote_addr, traffic.requests, traffic.bytes_in, traffic.bytes_out
             )
-            .expect("a string takes any text");
+            .expect("writing to a String cannot fail");
         }
         lines
     }

@@ -90,7 +90,8 @@ impl<O: Io> Server<O> {
             self.check_not_foreign(id, peer_info)?;
         }
         if self.phase.is_exit_pending() {
-            let text = format!("node {} can't take part with its present directory", self.local_id);
+            let text =
+                format!("node {} can't participate with its current directory", self.local_id);
             return Err(reject(HelloRejection::WITHDRAWN, text));
         }
         Ok(())
@@ -119,7 +120,7 @@ impl<O: Io> Server<O> {
         let (code, text) = match self.probe_incumbents(start, |other| other == member) {
             IncumbentStatus::Absent => return Ok(()),
             IncumbentStatus::ProbePending => {
-                let text = format!("an earlier start of node {node} is still connected");
+                let text = format!("an earlier process of node {node} is still connected");
                 (HelloRejection::CONTESTED, text)
             }
             IncumbentStatus::Alive => {

@@ -143,8 +143,8 @@ impl<O: Io> Server<O> {
 
     pub(super) fn warn_of_ignored_permissions(&mut self) {
         self.deadlines.set(TimerKind::PermissionsWarning, self.now + REMINDER_INTERVAL);
-        let detail = "all clients of this node may do everything, because it was started with \
-                      --ignore-permissions: restart it without";
+        let detail = "all clients of this node have full access, because it was started with \
+             --ignore-permissions: restart it without that flag";
         self.logger.warn("permissions_ignored", detail);
     }
 
@@ -183,7 +183,7 @@ impl<O: Io> Server<O> {
 
     /// Announces the node's memory limit to the driver and the peers.
     fn announce_memory_limit(&mut self) {
-        self.redo_handshakes("the limit of the memory has changed");
+        self.redo_handshakes("the memory limit has changed");
         let limits = self.settings.limits();
         if let NodePhase::Serving(serving) = &mut self.phase {
             serving.driver.set_limits(limits);

@@ -67,7 +67,7 @@ impl<O: Io> Server<O> {
             Some(DoubtReason::Regressed) => {
                 self.log_doubt(
                     DoubtReason::Regressed,
-                    &describe_data_loss(self.local_id, "an earlier start has found that out"),
+                    &describe_data_loss(self.local_id, "this was detected before the last restart"),
                 );
             }
             Some(doubt) => self.log_doubt(doubt, "the log may lack acknowledged entries"),
@@ -193,7 +193,8 @@ impl<O: Io> Server<O> {
             }
             PeerVerdict::Dispute => {
                 let text = format!(
-                    "node {local_id} serves, and lacks what node {peer} has seen it acknowledge"
+                    "node {local_id} is serving, but lacks state that node {peer} has seen it \
+                     acknowledge"
                 );
                 return Err(reject(HelloRejection::OUTDATED, text));
             }
@@ -202,8 +203,9 @@ impl<O: Io> Server<O> {
                     "the logs of nodes {local_id} and {peer} differ from entry {fork_index} on"
                 );
                 if verdict == PeerVerdict::Yield(fork_index) {
-                    let reason =
-                        format!("{text}. Node {peer} leads, so this log must be set aside");
+                    let reason = format!(
+                        "{text}. Node {peer} is the leader, so this log must be quarantined"
+                    );
                     self.exit_when_durable(
                         Some(QuarantineReason::Forked(fork_index)),
                         ExitReason::Restart(reason),
@@ -222,7 +224,7 @@ impl<O: Io> Server<O> {
 
     fn log_doubt(&mut self, doubt: DoubtReason, reason: &str) {
         let detail =
-            format!("{reason}. This node has no vote until the other voters have answered");
+            format!("{reason}. This node has no vote until the other voters have responded");
         match doubt {
             DoubtReason::Regressed => self.logger.error("regressed", &detail),
             DoubtReason::Suspended => self.logger.warn("suspended", &detail),

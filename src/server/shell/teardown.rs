@@ -169,7 +169,7 @@ impl<O: Io> Server<O> {
         self.deadlines.remove(TimerKind::Handshake(id));
         self.deadlines.set(TimerKind::Closing(id), self.now + timeout);
         if let Some(oldest) = self.connections.mark_closing(id) {
-            self.close(oldest, "too many refused connections are still open");
+            self.close(oldest, "too many rejected connections are still open");
         }
     }
 
@@ -206,7 +206,9 @@ impl<O: Io> Server<O> {
                     discarded += count;
                     match connection.drain_budget.checked_sub(count) {
                         Some(remaining) => connection.drain_budget = remaining,
-                        None => self.close(id, "the other side keeps sending after it was refused"),
+                        None => {
+                            self.close(id, "the other side keeps sending after it was rejected")
+                        }
                     }
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}

@@ -1,7 +1,7 @@
 //! The protobuf messages of the etcd API, and the requests in which the gate (the `raft-gate`
 //! proxy) and the client library send them to a node.
 
-#![allow(missing_docs, reason = "this is no stable API")]
+#![allow(missing_docs, reason = "not part of the stable API")]
 
 pub mod error;
 mod leases;

@@ -290,6 +290,6 @@ pub fn attached_lease_id(expiry: Expiry<'_>) -> i64 {
     if digits.len() != LEASE_ID_DIGITS || !digits.iter().all(is_digit) {
         return 0;
     }
-    let digits = str::from_utf8(digits).expect("they are ASCII");
-    u64::from_str_radix(digits, 16).expect("they are 64 bits").cast_signed()
+    let digits = str::from_utf8(digits).expect("hex digits are ASCII");
+    u64::from_str_radix(digits, 16).expect("16 hex digits fit in a u64").cast_signed()
 }

@@ -101,7 +101,8 @@ impl<'a> DetailedEvent<'a> {
                     Some(WriteDetails { created: event.index, end: expiry.or(Some(Expiry::Never)) })
                 }
                 EventKind::Put { .. } => {
-                    let created = creation_indexes.next().expect("each such write has one");
+                    let created =
+                        creation_indexes.next().expect("every overwrite has a creation index");
                     Some(WriteDetails { created, end: expiry })
                 }
                 EventKind::Deleted | EventKind::Expired => None,
@@ -163,9 +164,9 @@ impl<'a> DetailedEvent<'a> {
         let key = read_key(reader)?;
         let version = reader.u64("version")?;
         let created = Index(reader.u64("creation index")?);
-        let expiry = match reader.clone().u8("end of the key")? {
+        let expiry = match reader.clone().u8("expiry")? {
             EXPIRY_UNCHANGED => {
-                reader.u8("end of the key")?;
+                reader.u8("expiry")?;
                 None
             }
             _ => Some(Expiry::decode(reader)?),

@@ -221,8 +221,9 @@ fn decode_effects(bytes: &[u8]) -> impl Iterator<Item = (&[u8], Effect<'_>)> {
     let mut reader = ByteReader::new(bytes);
     let mut key = &[][..];
     std::iter::from_fn(move || {
-        (reader.remaining() > 0)
-            .then(|| read_effect(&mut reader, &mut key).expect("they were checked"))
+        (reader.remaining() > 0).then(|| {
+            read_effect(&mut reader, &mut key).expect("the effects were already validated")
+        })
     })
 }
 
@@ -259,7 +260,7 @@ fn read_effect<'a>(
                 // Only `JournaledPut` can attach a key to a session. The error reports the tag of a
                 // session expiry.
                 let session_tag = 2;
-                return Err(reader.invalid("end of the key", 1, session_tag));
+                return Err(reader.invalid("expiry", 1, session_tag));
             }
         }),
         SET_FIELD => Effect::SetField {

@@ -91,11 +91,11 @@ impl<'a> Expiry<'a> {
     }
 
     pub(super) fn decode(reader: &mut ByteReader<'a>) -> Result<Expiry<'a>, DecodeError> {
-        Ok(match reader.u8("end of the key")? {
+        Ok(match reader.u8("expiry")? {
             PERMANENT => Expiry::Never,
             TIME => Expiry::At(LogTime(reader.u64("log time")?)),
             SESSION => Expiry::WithSession(read_session_name(reader)?),
-            other => return Err(reader.invalid("end of the key", 1, u64::from(other))),
+            other => return Err(reader.invalid("expiry", 1, u64::from(other))),
         })
     }
 }

@@ -81,7 +81,10 @@ impl ExpiryIndex {
             self.by_session.insert(name.clone(), Tree::default());
             self.changed_sessions.push(name.clone());
         }
-        self.by_session.get_mut(name).expect("it is there now").insert(key, ());
+        self.by_session
+            .get_mut(name)
+            .expect("the session's entry exists or was just inserted")
+            .insert(key, ());
     }
 
     /// Removes `key` from the index, because it became permanent or was deleted.
@@ -102,7 +105,7 @@ impl ExpiryIndex {
                 drop(self.by_time.remove_existing(&(expires_at, Key::new(key))))
             }
             OwnedExpiry::Session(name) => {
-                let keys = self.by_session.get_mut(&name).expect("the key belongs to it");
+                let keys = self.by_session.get_mut(&name).expect("the key's session is indexed");
                 keys.remove(key);
                 if keys.len() == 0 {
                     self.by_session.remove(&name);

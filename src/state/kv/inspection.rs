@@ -274,7 +274,7 @@ impl<'a> InspectedPart<'a> {
         Ok(match reader.u8("part")? {
             tag @ (KEY | KEY_AND_VALUE) => InspectedPart::Key(InspectedKey::decode(tag, reader)?),
             RANGE_END => {
-                let has_more = reader.bool("whether there are more")?;
+                let has_more = reader.bool("has more")?;
                 InspectedPart::RangeEnd { has_more, keys: reader.u64("keys")? }
             }
             SESSION_KEY => InspectedPart::SessionKey(read_key(reader)?),

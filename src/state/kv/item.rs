@@ -148,7 +148,7 @@ pub(super) fn read_page<'a>(
 ) -> Result<(Vec<PageItem<'a>>, Option<&'a [u8]>), DecodeError> {
     let mut items = Vec::new();
     loop {
-        let tag = reader.u8("what follows")?;
+        let tag = reader.u8("item tag")?;
         match tag {
             PAGE_LAST => return Ok((items, None)),
             PAGE_CURSOR => return Ok((items, Some(read_key(reader)?))),
@@ -162,7 +162,7 @@ pub(super) fn read_page<'a>(
                 };
                 items.push(PageItem { key, value, version, mod_index });
             }
-            other => return Err(reader.invalid("what follows", 1, u64::from(other))),
+            other => return Err(reader.invalid("item tag", 1, u64::from(other))),
         }
     }
 }

@@ -76,7 +76,7 @@ impl NativeMachine for Store {
                 }
                 self.apply_effects(executed, context);
             }
-            other => unreachable!("{other:?} isn't for the machine"),
+            other => unreachable!("{other:?} is handled by the session layer, not the store"),
         }
         self.drain_backlog(|| 1 + Self::extra_steps(&command), context);
     }

@@ -45,7 +45,7 @@ impl<'a> LiveView<'a> {
                 self.scan(&scan, EmptyPagePolicy::Forbidden, out);
             }
             Query::Lifetime { key } => Response::KeyEnd(self.expiry(key)).encode(out),
-            other => unreachable!("{other:?} isn't for the machine"),
+            other => unreachable!("{other:?} is handled by the session layer, not the store"),
         }
         Ok(())
     }

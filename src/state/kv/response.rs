@@ -130,7 +130,8 @@ impl<'a> Response<'a> {
                 previous.encode(out);
             }
             Response::Transacted { matched, answers: responses } => {
-                let count = u8::try_from(responses.len()).expect("at most 255 steps");
+                let count =
+                    u8::try_from(responses.len()).expect("a branch has at most 255 actions");
                 put_txn_header(*matched, count, out);
                 for response in responses {
                     response.encode(out);

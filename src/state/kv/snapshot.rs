@@ -139,7 +139,11 @@ pub(super) fn encode_chunks(mut store: Store) -> SnapshotChunks {
             release_fields(&mut store, cursor);
         }
         let is_corrupt = cursor.is_none() && hash_sum != store.hash_sum();
-        Some(if is_corrupt { Err("the keys don't add up to their hash".into()) } else { Ok(chunk) })
+        Some(if is_corrupt {
+            Err("the keys in memory don't match the state hash".into())
+        } else {
+            Ok(chunk)
+        })
     }))
 }
 
@@ -303,7 +307,7 @@ impl StoreRestorer {
                 count.into(),
             )?;
         }
-        ensure_field(expiry != Expiry::Never, "end of the key", 0)?;
+        ensure_field(expiry != Expiry::Never, "expiry", 0)?;
         self.builder.set_expiry(&self.pending_key, expiry);
         self.pending_key.clear();
         Ok(())

@@ -117,7 +117,7 @@ impl State {
     /// Fails, without appending anything, if the query is malformed.
     pub fn query(&self, query: &[u8], out: &mut BytesMut) -> Result<(), DecodeError> {
         self.query_as(None, query, out)
-            .map_err(|error| *error.downcast().expect("it is the store's"))
+            .map_err(|error| *error.downcast().expect("store queries fail only with a DecodeError"))
     }
 
     /// Appends the response to a scan to `out`, and returns where the page ends.
@@ -259,7 +259,7 @@ impl Machine {
         self.state
             .0
             .apply(entry, out)
-            .map_err(|error| *error.downcast().expect("it is the store's"))
+            .map_err(|error| *error.downcast().expect("the store fails only with an ApplyError"))
     }
 
     /// The keys that the last entry deleted because their TTL had elapsed or their session had

@@ -223,7 +223,8 @@ impl Store {
         for (key, ()) in keys.iter() {
             // One entry may remove a very large number of keys here, so look up each key only once.
             let key = key.as_bytes();
-            let record = self.records.remove(key).expect("the keys that expire are in the map");
+            let record =
+                self.records.remove(key).expect("every key in the expiry index has a record");
             self.subtract_from_totals(key, record.as_ref());
             let last_version = record.as_ref().to_key_version(key, Expiry::WithSession(session));
             let previous = if self.journal.covers(key) {
@@ -427,7 +428,10 @@ mod tests {
         while let Some(key) = store.records.relocate_pages(cursor.as_bytes(), 10_000) {
             (cursor, steps) = (key, steps + 1);
         }
-        assert_eq!(steps, 4, "two pages each time: also short values take time");
+        assert_eq!(
+            steps, 4,
+            "each step should move two pages, because short values also have a cost"
+        );
         assert_ne!(address(&store), old_address);
         assert_eq!(
             (store.hash_sum(), store.bytes(), store.len()),
@@ -463,7 +467,7 @@ mod tests {
             let effect = Effect::SetField { kind: MapKind::Hash, field, value: &[0; 300] };
             store.apply_effect(b"hash", effect, Index(2));
             let Some((TypedValue::Map(map), _)) = store.get_typed(b"hash") else {
-                panic!("it is no map")
+                panic!("expected a map")
             };
             map.get(field).unwrap().as_ptr()
         };

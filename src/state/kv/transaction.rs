@@ -229,6 +229,6 @@ fn decode_list<'a, T>(
     let mut reader = ByteReader::new(bytes);
     std::iter::from_fn(move || {
         (reader.remaining() > 0)
-            .then(|| decode(&mut reader).expect("the list was checked when it came"))
+            .then(|| decode(&mut reader).expect("the list was already validated"))
     })
 }

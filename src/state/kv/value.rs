@@ -130,8 +130,8 @@ impl Value {
 
     /// Returns the map without the fields at `ranks`. At least one field must remain.
     pub(super) fn without_fields(self, ranks: Range<usize>) -> Value {
-        let (kind, root) = self.into_root().expect("it is a map");
-        Value::from_root(kind, root.remove(ranks).expect("a field is left"))
+        let (kind, root) = self.into_root().expect("the value is a map");
+        Value::from_root(kind, root.remove(ranks).expect("at least one field remains"))
     }
 
     fn into_root(self) -> Option<(MapKind, MapNode)> {

@@ -318,7 +318,7 @@ impl Store {
             ExpiryPolicy::TimeToLive(ttl) => Ok(Expiry::At(context.time() + ttl)),
             ExpiryPolicy::Session => {
                 let name =
-                    context.session().expect("such a command is decoded only with a session");
+                    context.session().expect("decoding checked that the command has a session");
                 self.session_expiry(key, name, context)
             }
         }
@@ -415,7 +415,7 @@ fn integer_value(current: Option<Item<'_>>) -> Result<i64, CommandRejection> {
 /// Formats an integer in decimal, which takes at most 20 characters.
 fn format_decimal(number: i64) -> ArrayVec<u8, 20> {
     let mut text = ArrayVec::new();
-    write!(text, "{number}").expect("no number is longer");
+    write!(text, "{number}").expect("an i64 has at most 20 characters");
     text
 }
 

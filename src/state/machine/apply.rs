@@ -89,7 +89,7 @@ pub enum ApplyError {
     /// This version knows the entry's kind, but can't decode its payload.
     #[error(
         "entry {id} ({}) can't be read by version {}: {error}; nothing is lost: a newer version \
-         has written it: start that one on this directory",
+         wrote it: start that version on this directory",
         kind.name().unwrap_or("unknown"),
         env!("CARGO_PKG_VERSION")
     )]
@@ -174,8 +174,9 @@ fn annotate_decode_error(entry: EntryRef<'_>, error: Error) -> Error {
         Err(error) if error.is::<ApplyError>() => error,
         // Any other error comes from a custom state machine.
         Err(error) => format!(
-            "the state machine can't decode the command in entry {id}: {error}; nothing is lost: a \
-             newer version of this program has accepted it: start that one on this directory"
+            "the state machine can't decode the command in entry {id}: {error}; nothing is \
+             lost: a newer version of this program accepted it: start that version on this \
+             directory"
         )
         .into(),
     }
@@ -289,7 +290,7 @@ impl<M: NativeMachine> ReplicatedState<M> {
             attaches_to_foreign_session,
             out,
             |machine, context, out| {
-                let command = machine_command.expect("the envelope isn't all of the command");
+                let command = machine_command.expect("only session commands lack a body");
                 machine.apply(context, command, out);
             },
         )

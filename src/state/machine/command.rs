@@ -72,7 +72,7 @@ pub enum InvalidCommandError {
     #[error("{0}; nothing was changed")]
     Malformed(#[from] DecodeError),
     /// A value or the whole command is too long.
-    #[error("{what} has {found} bytes, {bound} are allowed; nothing was changed")]
+    #[error("{what} has {found} bytes, but the limit is {bound}; nothing was changed")]
     TooLarge {
         /// A description of the oversized item.
         what: &'static str,

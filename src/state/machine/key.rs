@@ -139,7 +139,7 @@ fn compare_bytes(left: &[u8], right: &[u8]) -> Ordering {
         return left.cmp(right);
     }
     let word = |key: &[u8], offset: usize| {
-        u64::from_be_bytes(*key[offset..].first_chunk().expect("both have these bytes"))
+        u64::from_be_bytes(*key[offset..].first_chunk().expect("the offset is within both keys"))
     };
     let mut offset = 0;
     while offset + 8 < common_len && word(left, offset) == word(right, offset) {
@@ -228,6 +228,6 @@ mod tests {
         let mut bytes: Vec<Vec<u8>> = keys.iter().map(|key| key.as_bytes().to_vec()).collect();
         assert!(bytes.is_sorted());
         bytes.dedup();
-        assert_eq!(bytes.len(), 19, "the empty one came three times");
+        assert_eq!(bytes.len(), 19, "the empty key occurs three times");
     }
 }

@@ -1,7 +1,7 @@
 //! The internal trait that [`ReplicatedState`](super::state::ReplicatedState) requires of a state
 //! machine.
 
-#![allow(missing_docs, reason = "this is no stable API")]
+#![allow(missing_docs, reason = "this is not a stable API")]
 
 use bytes::BytesMut;
 use raft_model::{DecodeError, LogTime};

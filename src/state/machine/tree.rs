@@ -106,7 +106,7 @@ fn make_mut<K: Clone, V: TreeValue>(
     if !node.is_unique() {
         *node = clone_node(node);
     }
-    Arc::get_mut(node).expect("no clone shares it")
+    Arc::get_mut(node).expect("the node is unshared")
 }
 
 #[inline(never)]
@@ -248,7 +248,7 @@ impl<K: Ord + Clone, V: TreeValue> Tree<K, V> {
         };
         // The root has split, so the tree grows by a level. No search uses the first child's key,
         // so any will do.
-        let left = self.root.take().expect("it was just split");
+        let left = self.root.take().expect("the root was just split");
         let children = [(right_key.clone(), left), (right_key, right)];
         self.root = Some(Node::new_branch(Branch::from_iter(children)));
     }

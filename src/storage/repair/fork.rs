@@ -23,8 +23,8 @@ impl<D: Disk> LogRepair<D> {
         match self.lineage().find_fork(&remote) {
             None => Ok(remote),
             Some(fork_index) => Err(format!(
-                "its log differs from the damaged one from entry {fork_index} on; a start of the \
-                 damaged node sets that log aside if only the other side has a leader"
+                "its log differs from the damaged one from entry {fork_index} on; starting the \
+                 damaged node quarantines its log if only the other branch has a leader"
             )),
         }
     }

@@ -66,7 +66,7 @@ struct SinkFactory(Box<dyn Fn() -> Box<dyn SnapshotSink>>);
 
 impl std::fmt::Debug for SinkFactory {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Sinks")
+        f.write_str("SinkFactory")
     }
 }
 
@@ -238,7 +238,7 @@ impl<D: Disk> LogRepair<D> {
                     self.pending_blocks.push(PendingBlock::Truncate(id));
                     assert!(
                         self.map.add_block(&placeholder_block(id, id, Vec::new())),
-                        "it holds {id}"
+                        "the log contains {id}"
                     );
                 }
                 SegmentPart::GapUntil(id) => {
@@ -268,8 +268,8 @@ impl<D: Disk> LogRepair<D> {
             Err(reason) => return Ok(Err(reason)),
         };
         let block = placeholder_block(prev, batch.last(), runs);
-        assert!(self.map.add_block(&block), "it holds {prev}");
-        let count = u32::try_from(batch.len()).expect("a batch has less than 4 GiB");
+        assert!(self.map.add_block(&block), "the log contains {prev}");
+        let count = u32::try_from(batch.len()).expect("a batch is smaller than 4 GiB");
         self.flush_pending()?.append_block(prev, count, &batch.bytes())?;
         self.fetched_entries += u64::from(count);
         Ok(Ok(()))
@@ -298,7 +298,9 @@ impl<D: Disk> LogRepair<D> {
         if last != last_missing
             && (last.index >= last_missing.index || last.term > last_missing.term)
         {
-            return Err(format!("they end with {last}, but the missing ones with {last_missing}"));
+            return Err(format!(
+                "the fetched entries end at {last}, but the missing entries end at {last_missing}"
+            ));
         }
         Ok(runs)
     }
@@ -308,7 +310,7 @@ impl<D: Disk> LogRepair<D> {
     fn flush_pending(&mut self) -> Result<&mut SegmentWriter<D>, StorageError> {
         let LogRepair { disk, layout, hard_state, seed, salvaged, pending_blocks, writer, .. } =
             self;
-        let salvaged = salvaged.as_ref().expect("otherwise everything is missing");
+        let salvaged = salvaged.as_ref().expect("a partial repair has a salvaged segment");
         let writer = match writer {
             Some(writer) => writer,
             None => {
@@ -347,13 +349,13 @@ impl<D: Disk> LogRepair<D> {
         assert_eq!(
             self.next_need(),
             RepairNeed::Nothing,
-            "a repair is finished when nothing is missing"
+            "can't finish a repair while entries are missing"
         );
         self.flush_pending()?;
         let LogRepair { disk, layout, hard_state, map, salvaged, writer, fetched_entries, .. } =
             self;
-        let salvaged = salvaged.expect("otherwise everything is missing");
-        let mut writer = writer.expect("it was just written");
+        let salvaged = salvaged.expect("a partial repair has a salvaged segment");
+        let mut writer = writer.expect("flushing creates the writer");
         let (header, floor) = (salvaged.header, hard_state.record.floor);
         let floor = if floor.ordinal == header.ordinal { floor.offset } else { 0 };
         writer.pad_to(map.last(), floor)?;

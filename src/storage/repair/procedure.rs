@@ -143,7 +143,7 @@ impl<D: Disk> LogRepair<D> {
     pub fn check_leader(&self, remote: &RemoteLog) -> Result<(), String> {
         let (term, local_term) = (remote.term, self.term());
         match remote.leads {
-            false => Err("doesn't lead".to_owned()),
+            false => Err("isn't the leader".to_owned()),
             true if term < local_term => Err(format!(
                 "leads in term {term}, and the damaged node has made promises up to term \
                  {local_term}: `raft-ctl transfer-leader` raises the term by one each time"
@@ -239,7 +239,7 @@ fn copy_log<D: Disk, H: LogProvider>(
     while resync.last().index < until {
         let remote = match leader.log(&[resync.last()], None) {
             Ok(remote) if remote.leads && remote.term == resync.term() => remote,
-            Ok(_) => return Ok(Err("no longer leads".to_owned())),
+            Ok(_) => return Ok(Err("is no longer the leader".to_owned())),
             Err(reason) => return Ok(Err(reason)),
         };
         if remote.behind.is_none() {

@@ -101,7 +101,11 @@ impl<D: Disk> LogRepair<D> {
     ///
     /// Panics if `term` is lower than the node's.
     pub fn start_resync(self, base: LogId, term: Term) -> Result<Resync<D>, StorageError> {
-        assert!(term >= self.term(), "a leader of term {term}, and the node's is {}", self.term());
+        assert!(
+            term >= self.term(),
+            "the leader's term {term} is below the local term {}",
+            self.term()
+        );
         let record = &self.hard_state.record;
         let log = &self.layout.log;
         let names = self.disk.list(log).map_err(StorageError::disk("list", log))?;
@@ -146,7 +150,7 @@ impl<D: Disk> Resync<D> {
         if last.term > self.term {
             return Ok(Err(format!("entry {last} is of a later term than {}", self.term)));
         }
-        let count = u32::try_from(batch.len()).expect("a batch has less than 4 GiB");
+        let count = u32::try_from(batch.len()).expect("a batch is smaller than 4 GiB");
         self.writer.append_block(self.last, count, &batch.bytes())?;
         self.last = last;
         self.fetched_entries += u64::from(count);

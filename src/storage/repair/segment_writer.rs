@@ -51,7 +51,7 @@ impl<D: Disk> SegmentWriter<D> {
         entries: &[u8],
     ) -> Result<(), StorageError> {
         let offset = self.header.align_up(self.end);
-        let entry_bytes = u32::try_from(entries.len()).expect("a block has less than 4 GiB");
+        let entry_bytes = u32::try_from(entries.len()).expect("a block is smaller than 4 GiB");
         // This watermark is valid, because the whole file is synced before it becomes part of the
         // log.
         let block = BlockHeader { offset, prev, entry_count, entry_bytes, watermark: offset };

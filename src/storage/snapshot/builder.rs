@@ -215,7 +215,7 @@ impl<D: Disk> SnapshotBuilder<D> {
         match SnapshotFile::open_with(&shared.disk, path, AccessMode::ReadDirect)? {
             Ok(file) if file.header() == &self.header => Ok(file.into_reader()),
             Ok(_) => {
-                let what = "the head isn't the one that was written".to_owned();
+                let what = "the header isn't the one that was written".to_owned();
                 Err(self.verification_error(shared, SnapshotFileError::Damaged { offset: 0, what }))
             }
             Err(error) => Err(self.verification_error(shared, error)),

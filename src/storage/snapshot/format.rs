@@ -79,9 +79,9 @@ impl SnapshotHeader {
     pub(crate) fn decode(header: &[u8]) -> Result<SnapshotHeader, PageError> {
         let (_, body) = PAGE.decode(header)?;
         let mut reader = ByteReader::new(body);
-        let length = reader.u32("length of the head")?;
+        let length = reader.u32("header length")?;
         if length as usize != header.len() {
-            return Err(reader.invalid("length of the head", 4, u64::from(length)).into());
+            return Err(reader.invalid("header length", 4, u64::from(length)).into());
         }
         reader.take("reserved", 4)?;
         let cluster = ClusterId(reader.u128("cluster id")?);
@@ -210,11 +210,13 @@ impl SnapshotFooter {
     /// Decodes the footer and checks it against the file's layout.
     pub(crate) fn decode(footer: &[u8], layout: &SnapshotLayout) -> Result<SnapshotFooter, String> {
         if footer.len() != FOOTER_BYTES || &footer[..8] != FOOTER_MAGIC {
-            return Err("the foot is missing: the file is cut off, or damaged".to_owned());
+            return Err("the footer is missing: the file is truncated or damaged".to_owned());
         }
         let (found, computed) = (LittleEndian::read_u32(&footer[8..12]), checksum(footer, 8));
         if found != computed {
-            return Err(format!("the foot is bad: checksum {found:08x}, {computed:08x} computed"));
+            return Err(format!(
+                "the footer is invalid: checksum {found:08x}, {computed:08x} computed"
+            ));
         }
         let footer = SnapshotFooter {
             chunk_count: LittleEndian::read_u64(&footer[16..24]),
@@ -225,7 +227,7 @@ impl SnapshotFooter {
             != (layout.chunk_count(), layout.payload_bytes())
         {
             return Err(format!(
-                "the foot counts {} chunks with {} bytes, but the file has {} with {}",
+                "the footer records {} chunks with {} bytes, but the file has {} with {}",
                 footer.chunk_count,
                 footer.payload_bytes,
                 layout.chunk_count(),
@@ -248,7 +250,7 @@ pub(crate) fn decode_chunk(number: u64, chunk: &[u8]) -> Result<&[u8], String> {
     let (header, payload) = chunk.split_at(CHUNK_HEADER_BYTES);
     let length = LittleEndian::read_u32(&header[..4]);
     if length as usize != payload.len() {
-        return Err(format!("chunk {number} says {length} bytes but has {}", payload.len()));
+        return Err(format!("chunk {number} declares {length} bytes but has {}", payload.len()));
     }
     let (found, computed) = (LittleEndian::read_u32(&header[4..]), chunk_checksum(number, payload));
     if found != computed {

@@ -53,7 +53,8 @@ impl<D: Disk> SnapshotFile<D> {
             Err(error) => return Ok(Err(error)),
         };
         let Some(layout) = SnapshotLayout::new(header_bytes, file_bytes) else {
-            let what = format!("the file is cut off: no snapshot has {file_bytes} bytes");
+            let what =
+                format!("the file is truncated: {file_bytes} bytes is not a valid snapshot length");
             return Ok(Err(SnapshotFileError::Damaged { offset: file_bytes, what }));
         };
         let offset = layout.footer_offset();
@@ -136,12 +137,12 @@ impl<D: Disk> SnapshotFile<D> {
             SnapshotSection::Chunk(number) => decode_chunk(number, bytes).map(|_| ()),
             SnapshotSection::Header => match SnapshotHeader::decode(bytes) {
                 Ok(header) if header == self.header => Ok(()),
-                Ok(_) => Err("the head has changed".to_owned()),
-                Err(error) => Err(format!("the head is bad: {error}")),
+                Ok(_) => Err("the header has changed".to_owned()),
+                Err(error) => Err(format!("the header is invalid: {error}")),
             },
             SnapshotSection::Footer => match SnapshotFooter::decode(bytes, &self.layout)? {
                 footer if footer == self.footer => Ok(()),
-                _ => Err("the foot has changed".to_owned()),
+                _ => Err("the footer has changed".to_owned()),
             },
         }
     }
@@ -157,7 +158,7 @@ pub(super) fn read_header<F: DiskFile>(
     let mut header = vec![0; PAGE_BYTES];
     if file_bytes < header.len() as u64 {
         return corrupt(format!(
-            "the file has only {file_bytes} bytes: it isn't a snapshot, or is cut off"
+            "the file has only {file_bytes} bytes: it isn't a snapshot, or is truncated"
         ));
     }
     if let Err(error) = read_exact_at(file, path, 0, &mut header)? {
@@ -173,7 +174,7 @@ pub(super) fn read_header<F: DiskFile>(
         }
         _ => {
             return corrupt(
-                "the head is missing: the file isn't a snapshot, or is cut off".to_owned(),
+                "the header is missing: the file isn't a snapshot, or is truncated".to_owned(),
             );
         }
     }
@@ -183,7 +184,7 @@ pub(super) fn read_header<F: DiskFile>(
             let (path, what) = (path.to_owned(), "a snapshot");
             Err(StorageError::UnsupportedFormat { path, component: what, found, supported })
         }
-        Err(error) => corrupt(format!("the head is bad: {error}")),
+        Err(error) => corrupt(format!("the header is invalid: {error}")),
     }
 }
 
@@ -272,7 +273,7 @@ impl<D: Disk> SnapshotReader<D> {
                 let computed = self.hash.clone().finish();
                 let found = LittleEndian::read_u128(&section_bytes[32..48]);
                 if found != computed {
-                    let what = format!("the foot says hash {found:032x}, not {computed:032x}");
+                    let what = format!("the footer records hash {found:032x}, not {computed:032x}");
                     return Err(SnapshotFileError::Damaged { offset: 0, what });
                 }
             } else {

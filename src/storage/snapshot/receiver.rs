@@ -155,7 +155,7 @@ fn verify_section(
         SnapshotSection::Chunk(number) => decode_chunk(number, bytes).map(|_| ()),
         SnapshotSection::Footer => match SnapshotFooter::decode(bytes, layout)? {
             footer if footer.hash == id.hash => Ok(()),
-            _ => Err("the foot belongs to another snapshot".to_owned()),
+            _ => Err("the footer belongs to another snapshot".to_owned()),
         },
     }
 }
@@ -355,14 +355,14 @@ impl<D: Disk> SnapshotReceiver<D> {
         shared: &SharedStorage<D>,
     ) -> Result<Option<(usize, SnapshotLayout)>, String> {
         let Some(first_page) = self.buffer.get(..PAGE_BYTES) else { return Ok(None) };
-        let length = header_length(first_page).ok_or("the head is missing")?;
+        let length = header_length(first_page).ok_or("the header is missing")?;
         let Some(bytes) = self.buffer.get(..length) else { return Ok(None) };
         let header = SnapshotHeader::decode(bytes).map_err(|error| error.to_string())?;
         if header.last != self.id.last || !header.belongs_to(shared.cluster()) {
-            return Err("the head belongs to another snapshot".to_owned());
+            return Err("the header belongs to another snapshot".to_owned());
         }
-        let layout = SnapshotLayout::new(length as u64, self.id.bytes)
-            .ok_or("no snapshot has this length")?;
+        let layout =
+            SnapshotLayout::new(length as u64, self.id.bytes).ok_or("invalid snapshot length")?;
         Ok(Some((length, layout)))
     }
 

@@ -29,7 +29,8 @@ impl<D: Disk> SnapshotFile<D> {
             Err(error) => return Ok(vec![error]),
         };
         let Some(layout) = SnapshotLayout::new(header_bytes, file_bytes) else {
-            let what = format!("the file is cut off: no snapshot has {file_bytes} bytes");
+            let what =
+                format!("the file is truncated: {file_bytes} bytes is not a valid snapshot length");
             return Ok(vec![SnapshotFileError::Damaged { offset: file_bytes, what }]);
         };
         let (mut errors, mut hash) = (Vec::new(), Hash128::new());
@@ -46,7 +47,7 @@ impl<D: Disk> SnapshotFile<D> {
                 // After a corrupt section, the file hash is bound to mismatch, so it isn't
                 // reported.
                 Ok(Some(footer)) if errors.is_empty() && footer.hash != hash.clone().finish() => {
-                    let what = "the hash of the file isn't the one in the foot".to_owned();
+                    let what = "the hash of the file isn't the one in the footer".to_owned();
                     errors.push(SnapshotFileError::Damaged { offset: 0, what });
                 }
                 Ok(_) => hash = hash.bytes(&buffer),

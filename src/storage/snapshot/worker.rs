@@ -95,7 +95,7 @@ impl<D: Disk> SnapshotWorker<D> {
     ///
     /// Panics if no snapshot was started.
     pub(crate) fn continue_build(&mut self, budget: u64) -> Result<FileReport, StorageError> {
-        let builder = self.builder.as_mut().expect("a snapshot was begun");
+        let builder = self.builder.as_mut().expect("a snapshot is being built");
         match builder.step(&self.shared, budget) {
             Ok(BuildProgress::Pending(drained_source)) => {
                 Ok(FileReport::SnapshotPending { bytes: builder.written_bytes(), drained_source })
@@ -131,7 +131,7 @@ impl<D: Disk> SnapshotWorker<D> {
         if offset >= id.bytes || !self.ensure_open(id)? {
             return Ok(None);
         }
-        let cached = self.open_files.last_mut().expect("it was just put there");
+        let cached = self.open_files.last_mut().expect("the file was just opened");
         let max_bytes = max_bytes.clamp(1, MAX_CHUNK_BYTES);
         match cached.file.read_section(&mut self.section_buffer, offset, max_bytes)? {
             Ok(range) => Ok(Some(Bytes::copy_from_slice(&self.section_buffer[range]))),
@@ -294,7 +294,8 @@ impl<D: Disk> SnapshotWorker<D> {
             (LoadOrigin::Received, Ok(())) => self.publish_received(),
             (LoadOrigin::Received, Err(error)) => self.reject_received(error),
             (LoadOrigin::Retained(_), Ok(())) => {
-                let ActiveLoad { reader, sink, .. } = self.load.take().expect("it was just loaded");
+                let ActiveLoad { reader, sink, .. } =
+                    self.load.take().expect("a snapshot was loaded");
                 Ok(FileReport::RetainedLoaded { header: reader.snapshot().header().clone(), sink })
             }
             (LoadOrigin::Retained(id), Err(error)) => Err(self.load_error(id, error)),
@@ -304,7 +305,7 @@ impl<D: Disk> SnapshotWorker<D> {
     /// Renames the received snapshot to its final name, and adds it to the retained set.
     fn publish_received(&mut self) -> Result<FileReport, StorageError> {
         let load = self.load.take().expect("a snapshot was loaded");
-        let receiver = self.receiver.take().expect("what is loaded was received");
+        let receiver = self.receiver.take().expect("a received snapshot has a receiver");
         let (id, header) = (receiver.id(), load.reader.snapshot().header().clone());
         let (from, _) = receiver.file();
         let (shared, to) = (&self.shared, self.shared.layout.snapshot(id.last));
@@ -319,7 +320,7 @@ impl<D: Disk> SnapshotWorker<D> {
     /// Rewinds the transfer to the corrupt section, so that the peer resends everything from there.
     fn reject_received(&mut self, error: SnapshotFileError) -> Result<FileReport, StorageError> {
         self.load = None;
-        let mut receiver = self.receiver.take().expect("what is loaded was received");
+        let mut receiver = self.receiver.take().expect("a received snapshot has a receiver");
         let id = receiver.id();
         let next_offset = error.offset();
         if next_offset == 0 || next_offset >= id.bytes {
@@ -348,7 +349,10 @@ impl<D: Disk> SnapshotWorker<D> {
             .retained
             .iter()
             .any(|retained| should_keep(retained) && retained.last.index >= base.index);
-        assert!(base == LogId::ORIGIN || covers_base, "the log begins after {base}, and {keep:?}");
+        assert!(
+            base == LogId::ORIGIN || covers_base,
+            "the log begins after {base}, which none of {keep:?} covers"
+        );
         // Close the files first: an open file holds on to disk space that the next snapshot may
         // need.
         self.open_files.retain(|cached| should_keep(&cached.id));

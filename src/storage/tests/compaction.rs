@@ -88,7 +88,7 @@ fn startup_resets_log_that_does_not_match_snapshot() {
         let disk = disk.after_process_exit();
         let node = start_with_snapshot(&disk, snapshot).unwrap();
         assert_eq!((node.initial_state.base, node.initial_state.last), (snapshot, snapshot.index));
-        assert!(node.report.notes[0].contains("begins anew"));
+        assert!(node.report.notes[0].contains("log was reset"));
     }
 }
 
@@ -130,7 +130,7 @@ fn compaction_keeps_segments_that_later_blocks_depend_on() {
             (restarted.initial_state.base, restarted.initial_state.snapshots.len()),
             (base, 2)
         );
-        assert_eq!(restarted.log_bytes - 4096, log_bytes, "a start adds the head of a segment");
+        assert_eq!(restarted.log_bytes - 4096, log_bytes, "startup adds one segment header");
         assert!(base.index <= Index(through), "{base} through {through}");
         assert_eq!(restarted.initial_state.last, Index(38));
         let remaining = read_log(&mut restarted);
@@ -180,7 +180,7 @@ fn compaction_retains_entries_within_size_limit() {
     };
     let (segments, base, total_bytes) = compact(10, u64::MAX);
     assert_eq!((segments, base), (0, 0));
-    assert_eq!(compact(13, u64::MAX).1, 11, "segments go whole");
+    assert_eq!(compact(13, u64::MAX).1, 11, "only whole segments are removed");
     // The log is one segment over the limit. The next possible base is index 14.
     let (segments, base, bytes) = compact(13, total_bytes - 16_384 + 1);
     assert_eq!((segments, base), (1, 14));

@@ -225,7 +225,7 @@ fn corrupt_last_mark(modify: impl FnOnce(&mut [u8])) -> Corruption {
     disk.corrupt(&disk.files_with_extension("seg").pop().unwrap(), |bytes| {
         let offset = bytes.iter().rposition(|&byte| byte != 0).unwrap() / 512 * 512;
         let mark = &mut bytes[offset..offset + 64];
-        assert_eq!(mark[12..16], [0; 4], "it has no entries");
+        assert_eq!(mark[12..16], [0; 4], "a mark has no entries");
         modify(mark);
         fix_checksum(mark, 8);
     });

@@ -207,7 +207,7 @@ impl ScriptRunner {
         };
         assert!(
             allowed.contains(&actual),
-            "found {}\nlawful {:#?}",
+            "found {}\nallowed {:#?}",
             describe(&actual),
             allowed.iter().map(describe).collect::<Vec<_>>()
         );
@@ -267,7 +267,7 @@ fn full_script() -> Vec<ScriptStep> {
 
 fn run_until_fault(fault: DiskFault) -> ScriptRunner {
     let mut runner = ScriptRunner::new(&FaultyDisk::new().with_fault(fault));
-    assert!(runner.run(&full_script()).is_err(), "nobody noticed {fault:?}");
+    assert!(runner.run(&full_script()).is_err(), "{fault:?} caused no error");
     runner
 }
 
@@ -414,7 +414,7 @@ fn block_is_atomic_for_any_subset_of_sectors() {
             ])
             .unwrap();
     }
-    assert_eq!(complete_count, 1, "only all sectors together make the block");
+    assert_eq!(complete_count, 1, "the block survives only if all its sectors do");
 }
 
 #[test]

@@ -98,7 +98,7 @@ pub(super) struct FaultyLock {
 
 impl fmt::Debug for FaultyDisk {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("LosableDisk")
+        f.write_str("FaultyDisk")
     }
 }
 

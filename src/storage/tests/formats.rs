@@ -10,9 +10,8 @@ const TEST_VECTORS: &str = include_str!("../../../tests/data/file-vectors.md");
 /// The bytes in the example with this name. Each line has an offset and bytes in hexadecimal. Lines
 /// of zeros are omitted.
 fn expected_lines(heading: &str) -> Vec<(usize, Vec<u8>)> {
-    let start = TEST_VECTORS
-        .find(&format!("<!-- golden: {heading} -->"))
-        .expect("the page has the example");
+    let start =
+        TEST_VECTORS.find(&format!("<!-- golden: {heading} -->")).expect("the test vector exists");
     let block = TEST_VECTORS[start..].split("```").nth(1).expect("the example is fenced");
     block
         .lines()
@@ -82,5 +81,5 @@ fn on_disk_bytes_match_test_vectors() {
     if expected_lines("receipt") != record {
         mismatches.push_str(&format!("[receipt]\n{}", format_lines(&record)));
     }
-    assert!(mismatches.is_empty(), "the page shows other bytes than these:\n{mismatches}");
+    assert!(mismatches.is_empty(), "these bytes differ from the test vectors:\n{mismatches}");
 }

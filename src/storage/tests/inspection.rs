@@ -185,13 +185,13 @@ fn gap_in_segment_ordinals_is_single_issue() {
             _ => None,
         })
         .collect();
-    let prefix = "the segment's head is bad: it is the head of the segment with the number";
+    let prefix = "the segment header is invalid: it belongs to segment";
     assert_eq!(
         messages,
         [
-            "the segments with the numbers 0000000000000002 to 5000000000000001 are missing",
+            "segments 0000000000000002 to 5000000000000001 are missing",
             &format!("{prefix} 0000000000000002"),
-            "the segments with the numbers 5000000000000003 to 7000000000000002 are missing",
+            "segments 5000000000000003 to 7000000000000002 are missing",
             &format!("{prefix} 0000000000000003"),
         ]
     );

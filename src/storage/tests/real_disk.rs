@@ -128,7 +128,7 @@ fn mapped_and_written_data_is_visible_to_direct_reads() {
         let mut bytes = [1; 20];
         file.read_at(40_995, &mut bytes).unwrap();
         let expected = [[8; 5].as_slice(), &[9; 10], &[0; 5]].concat();
-        assert_eq!(bytes, *expected, "shorter, and elsewhere, {access:?}");
+        assert_eq!(bytes, *expected, "short read at another offset, {access:?}");
     }
     let result =
         RealDisk.open(&path, AccessMode::ReadDirect).unwrap().read_at(65_530, &mut [0; 10]);
@@ -178,11 +178,11 @@ fn sigbus_prints_one_line_and_exits_with_74() {
         // Truncate the file while it is mapped, which the storage layer never does.
         file.cut(0).unwrap();
         region.store(5000, &[1; 10]).unwrap();
-        unreachable!("the store has no page to go to");
+        unreachable!("the store must raise a bus error");
     }
     let dir = tempfile::tempdir().unwrap();
     raft_test_support::deadline::start();
-    let name = "tests::real_disk::a_bus_error_ends_the_process_with_one_line_and_the_exit_code_of_the_disk";
+    let name = "tests::real_disk::sigbus_prints_one_line_and_exits_with_74";
     let output = Command::new(std::env::current_exe().unwrap())
         .args([name, "--exact", "--nocapture", "--test-threads=1"])
         .env(CHILD_ENV_VAR, dir.path().join("file"))

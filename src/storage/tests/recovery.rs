@@ -44,7 +44,7 @@ fn invalid_last_block_is_truncated_as_torn_write() {
     assert_eq!(entries, Some((Index(8), Index(9))));
     assert_eq!((offset, bytes), (5632 + 64 + 2 * 136, 6144 + 336 - 5632 - 336));
     drop(recovered);
-    assert_eq!(disk.device_bytes(&segment).len() as u64, offset, "the unused end is given back");
+    assert_eq!(disk.device_bytes(&segment).len() as u64, offset, "the unused tail is released");
     let mut restarted = start(&disk.after_process_exit()).unwrap();
     assert_eq!(verified_last_index(&mut restarted), Index(7));
     assert_eq!(restarted.report.torn_tail, None);
@@ -159,7 +159,7 @@ fn invalid_segment_header_is_corruption_from_its_first_entry() {
         flip_bit(&corrupted, segment, 70);
         let corruption = expect_corruption(&corrupted);
         assert_eq!(data_dir().join(&corruption.file), *segment);
-        assert!(corruption.what.contains("head is bad"), "{corruption}");
+        assert!(corruption.what.contains("header is invalid"), "{corruption}");
         let first: u64 = segment.file_name().unwrap().to_str().unwrap()[17..37].parse().unwrap();
         assert_eq!(corruption.entries, Some((Index(first), None)), "segment {position}");
     }
@@ -173,7 +173,7 @@ fn misnamed_segment_is_corruption() {
     disk.corrupt(first, |bytes| *bytes = second_bytes);
     disk.corrupt(second, |bytes| *bytes = first_bytes);
     let corruption = expect_corruption(&disk);
-    assert!(corruption.what.contains("it is the head of the segment"), "{corruption}");
+    assert!(corruption.what.contains("it belongs to segment"), "{corruption}");
 }
 
 /// A log that was bootstrapped twice. The obsolete first segment still exists.
@@ -192,7 +192,7 @@ fn corruption_in_obsolete_segment_is_ignored() {
     let (disk, segments) = rebootstrapped_disk();
     flip_bit(&disk, &segments[0], 70);
     assert_eq!(verified_last_index(&mut start(&disk).unwrap()), Index(3));
-    assert!(!disk.files().contains(&segments[0]), "it is removed");
+    assert!(!disk.files().contains(&segments[0]), "the obsolete segment is removed");
 }
 
 #[test]
@@ -401,7 +401,7 @@ fn idle_restarts_do_not_accumulate_segments() {
     }
     assert_eq!(count, 2);
     let first_len = disk.device_bytes(&disk.files_with_extension("seg")[0]).len();
-    assert!(first_len < 16_384, "the unused end of the one that was left is given back");
+    assert!(first_len < 16_384, "the previous segment's unused tail is released");
 }
 
 #[test]

@@ -18,11 +18,11 @@ fn test_directory() -> (FaultyDisk, PersistedState) {
 
 /// Asserts that recovery yields the expected hard state and log.
 fn assert_recovers(disk: &FaultyDisk, expected: &PersistedState, context: &str) {
-    let actual =
-        recover_state(disk).unwrap_or_else(|class| panic!("{context}: refused as {class:?}"));
+    let actual = recover_state(disk)
+        .unwrap_or_else(|class| panic!("{context}: recovery failed with {class:?}"));
     let ids = |log: &[Vec<u8>]| log.iter().map(|entry| entry_id(entry)).collect::<Vec<_>>();
     assert_eq!((actual.0, ids(&actual.1)), (expected.0, ids(&expected.1)), "{context}");
-    assert!(actual.1 == expected.1, "{context}: the same ids, and other entries");
+    assert!(actual.1 == expected.1, "{context}: the ids match, but the entries differ");
 }
 
 fn contains(log: &[Vec<u8>], id: LogId) -> bool {
@@ -55,7 +55,7 @@ impl LogProvider for FakeLeader<'_> {
     }
 
     fn log(&mut self, prev: &[LogId], until: Option<LogId>) -> Result<RemoteLog, String> {
-        self.remaining_responses = self.remaining_responses.checked_sub(1).ok_or("it is gone")?;
+        self.remaining_responses = self.remaining_responses.checked_sub(1).ok_or("unreachable")?;
         let last = entry_id(self.log.last().unwrap());
         let has_until = until.is_none_or(|until| contains(self.log, until));
         let is_available = |id: &LogId| id.index >= self.base.index && contains(self.log, *id);
@@ -73,14 +73,14 @@ impl LogProvider for FakeLeader<'_> {
     }
 
     fn piece(&mut self, id: SnapshotId, offset: u64) -> Result<Bytes, String> {
-        let (stored_id, bytes) = self.snapshot.as_ref().ok_or("there is none")?;
+        let (stored_id, bytes) = self.snapshot.as_ref().ok_or("no snapshot")?;
         assert_eq!(*stored_id, id);
         let from = offset as usize;
         Ok(Bytes::copy_from_slice(&bytes[from..bytes.len().min(from + 3000)]))
     }
 
     fn wait(&mut self) {
-        panic!("all is on disk");
+        panic!("unexpected wait: all entries are on disk");
     }
 }
 
@@ -122,7 +122,7 @@ fn run_repair(disk: &FaultyDisk, log: &[Vec<u8>]) -> Result<Option<[u64; 2]>, St
             RepairOutcome::Done(_) => counts[usize::from(!is_known)] += 1,
             RepairOutcome::Waits(_) => panic!("{failures:?}"),
         }
-        assert!(counts[0] + counts[1] < 10, "it isn't repaired by being repaired");
+        assert!(counts[0] + counts[1] < 10, "the repair doesn't converge");
     }
     Ok((counts != [0, 0]).then_some(counts))
 }
@@ -172,7 +172,7 @@ fn missing_segment_is_rebuilt() {
     }
     let middle = [&segments[1], &segments[2]];
     let delete = |disk: &FaultyDisk| middle.iter().for_each(|path| disk.delete_file(path));
-    assert_eq!(corrupt_and_repair(&directory, "two of them", &delete), Some([2, 0]));
+    assert_eq!(corrupt_and_repair(&directory, "two missing segments", &delete), Some([2, 0]));
 }
 
 #[test]
@@ -297,7 +297,7 @@ fn fetched_entries_must_match_gap() {
     let path = disk.files_with_extension("seg")[0].clone();
     disk.corrupt(&path, |bytes| bytes[4200] ^= 1);
     let RepairNeed::Entries(missing) = start_repair(&disk.deep_clone()).next_need() else {
-        panic!("entries are lacking")
+        panic!("expected missing entries")
     };
     let (prev, until) = (missing.behind[0], missing.until);
     let count = until.index.0 - prev.index.0;
@@ -373,7 +373,9 @@ fn resync_from_compacted_leader_adopts_its_snapshot_and_term() {
     let term = hard_state.term.0 + 4;
     let peer = || [compacted_leader(Term(term), &log, last, 100_000)];
     let work = |disk: &FaultyDisk| {
-        let Diagnosis::Damaged(repair) = diagnose(disk)? else { panic!("it is damaged") };
+        let Diagnosis::Damaged(repair) = diagnose(disk)? else {
+            panic!("expected repairable corruption")
+        };
         repair.attempt(&mut peer(), &mut Vec::new())
     };
     for (fault_op, disk, _) in fault_sweep(&disk, DiskFault::PowerLoss, work) {
@@ -383,7 +385,7 @@ fn resync_from_compacted_leader_adopts_its_snapshot_and_term() {
                 assert!(matches!(retry, RepairOutcome::Done(_)), "step {fault_op}: {retry:?}");
             }
             let mut node = start_with(&crashed_disk, small_options()).unwrap();
-            let loaded = node.snapshot.take().expect("there is one");
+            let loaded = node.snapshot.take().expect("a snapshot was loaded");
             assert_eq!(
                 (loaded.id, node.initial_state.base, node.initial_state.last),
                 (id, last, Index(15))
@@ -434,6 +436,8 @@ fn unloadable_snapshot_is_corrupt_despite_valid_checksums() {
     };
     assert!(matches!(diagnose_with(new_sink), Diagnosis::Whole));
     let rejecting_sink = || Box::new(TestSink { should_reject: true, ..Default::default() }) as _;
-    let Diagnosis::Damaged(repair) = diagnose_with(rejecting_sink) else { panic!("it is damaged") };
+    let Diagnosis::Damaged(repair) = diagnose_with(rejecting_sink) else {
+        panic!("expected repairable corruption")
+    };
     assert!(repair.valid_snapshots().unwrap().is_empty());
 }

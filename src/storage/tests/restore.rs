@@ -158,7 +158,7 @@ fn interrupted_restore() -> FaultyDisk {
             !disk.files_with_extension("snap").is_empty()
                 && disk.files_with_extension("seg").is_empty()
         })
-        .expect("the snapshot is there before the log")
+        .expect("the snapshot is published before the log")
 }
 
 #[test]
@@ -184,9 +184,9 @@ fn interrupted_restore_with_corrupt_snapshot_is_rejected() {
 fn restore_on_full_disk_leaves_empty_directory() {
     let disk = FaultyDisk::new();
     disk.set_free_space(150_000);
-    let Err(error) = restore(&disk) else { panic!("there was room") };
+    let Err(error) = restore(&disk) else { panic!("the restore must run out of space") };
     assert_eq!(error.class(), ErrorClass::NoSpace, "{error}");
     disk.clear_space_limit();
     let crashed_disk = disk.after_process_exit();
-    assert!(!recover_or_restore(&crashed_disk, "without room"));
+    assert!(!recover_or_restore(&crashed_disk, "full disk"));
 }

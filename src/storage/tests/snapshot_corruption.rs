@@ -20,7 +20,7 @@ fn disk_with_snapshots(bytes: usize) -> FaultyDisk {
 /// The last entry of the snapshot that recovery loads, after checking its contents.
 fn recover_snapshot(disk: &FaultyDisk, bytes: usize) -> Result<LogId, ErrorClass> {
     let node = start(disk).map_err(|error| error.class())?;
-    let loaded = node.snapshot.expect("the log begins after one");
+    let loaded = node.snapshot.expect("a compacted log has a snapshot");
     assert!(sink_payload(loaded.sink) == payload(loaded.id.last, bytes), "{}", loaded.id);
     assert_eq!(node.initial_state.last, Index(28));
     Ok(loaded.id.last)

@@ -92,7 +92,7 @@ fn receive_and_load(
 /// Checks that the node recovered the acknowledged state, with or without the operation in
 /// progress. Returns the last entry of the log.
 fn assert_recovered(node: &mut RecoveredStorage<FaultyDisk>, acked: &AckedState) -> LogId {
-    let loaded = node.snapshot.take().expect("there was a snapshot all the time");
+    let loaded = node.snapshot.take().expect("a snapshot exists at every stage");
     let stage = stages().iter().position(|last| *last == loaded.id.last).unwrap();
     assert!((acked.stage..=acked.stage + 1).contains(&stage), "{stage} after {acked:?}");
     assert_eq!(loaded.head, snapshot_header(loaded.id.last));
@@ -154,7 +154,7 @@ const INITIAL_STATE: AckedState =
 fn run_until_fault(disk: &FaultyDisk, fault: DiskFault) -> (FaultyDisk, AckedState) {
     let (disk, mut acked) = (disk.with_fault(fault), INITIAL_STATE);
     let result = start(&disk).and_then(|node| run_stages(node, &mut acked));
-    assert!(result.is_err(), "nobody noticed {fault:?}");
+    assert!(result.is_err(), "{fault:?} caused no error");
     (disk, acked)
 }
 

@@ -83,7 +83,7 @@ pub(super) fn new_sink() -> Box<dyn SnapshotSink> {
 /// The whole payload that a sink has received.
 pub(super) fn sink_payload(sink: Box<dyn SnapshotSink>) -> Vec<u8> {
     let any: Box<dyn std::any::Any> = sink;
-    let test_sink = any.downcast::<TestSink>().expect("it is the sink that was given");
+    let test_sink = any.downcast::<TestSink>().expect("the sink is a TestSink");
     assert!(test_sink.is_finished);
     test_sink.payload
 }

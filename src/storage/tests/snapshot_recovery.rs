@@ -192,7 +192,7 @@ fn log_is_reset_if_it_lacks_last_snapshot_entry() {
         assert_eq!(node.initial_state.last_time, LogTime(1000 + last.index.0));
         assert_eq!(node.initial_state.snapshots, [retained]);
         assert_eq!(snapshot_files(&disk), [snapshot_path(last)]);
-        assert!(node.report.notes.iter().any(|note| note.contains("begins anew")));
+        assert!(node.report.notes.iter().any(|note| note.contains("log was reset")));
     }
 }
 
@@ -275,7 +275,9 @@ fn snapshot_with_malformed_payload_is_corrupt() {
     };
     let opened =
         StorageDirectory::open(disk.clone(), &data_dir(), options(), &mut make_sink).unwrap();
-    let OpenOutcome::Recovered(mut node) = opened else { panic!("it has a log") };
+    let OpenOutcome::Recovered(mut node) = opened else {
+        panic!("expected a directory with a log")
+    };
     assert_eq!(loaded_snapshot(&mut node), Some(log_id(1, 4)));
     assert!(node.report.notes[0].contains("a key is missing"), "{:?}", node.report.notes);
 }
@@ -359,7 +361,7 @@ fn snapshots_can_be_inspected_while_node_runs() {
     let find_errors =
         |last| SnapshotFile::find_errors(&disk, &snapshot_path(last), &mut |_| Ok(())).unwrap();
     assert_eq!(find_errors(log_id(1, 4)), []);
-    assert_eq!(disk.operation_count(), operations, "looking changes nothing");
+    assert_eq!(disk.operation_count(), operations, "inspection is read-only");
     corrupt_snapshot(&disk, log_id(1, 4));
     assert_eq!(find_errors(log_id(1, 7)), []);
     let errors = find_errors(log_id(1, 4));

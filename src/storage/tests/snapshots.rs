@@ -15,7 +15,7 @@ fn read_chunks<D: Disk>(
     while offset < snapshot.bytes {
         let work = FileWork::ReadChunk { request_id: 3, snapshot, offset, max_bytes };
         let FileReport::Chunk { request_id: 3, bytes } = file_worker.perform(work).unwrap() else {
-            panic!("a chunk at {offset}");
+            panic!("expected a chunk at {offset}");
         };
         assert!(!bytes.is_empty() && bytes.len() <= max_bytes);
         chunks.push((offset, bytes.clone()));
@@ -55,7 +55,7 @@ fn snapshot_is_written_and_verified_incrementally() {
         report = node.file_worker.perform(FileWork::ContinueSnapshot { budget: 200_000 }).unwrap();
     }
     assert!((16..32).contains(&steps), "{steps}");
-    assert_eq!(returned_sources, 1, "what it was made from, once");
+    assert_eq!(returned_sources, 1, "the source is returned exactly once");
     assert!(
         matches!(report, FileReport::SnapshotSaved { snapshot } if snapshot.bytes == prev_bytes)
     );
@@ -85,7 +85,7 @@ fn snapshot_of_corrupt_state_is_discarded() {
     drop(node);
     let node = start(&disk).unwrap();
     assert_eq!(node.initial_state.snapshots, [valid]);
-    assert_eq!(node.initial_state.last, Index(9), "the log reaches further");
+    assert_eq!(node.initial_state.last, Index(9), "the log is unaffected");
 }
 
 #[test]
@@ -151,7 +151,7 @@ fn received_snapshot_is_loaded_published_and_readable() {
             assert_eq!(
                 store_chunk(&mut node.file_worker, snapshot, offset, chunk),
                 end,
-                "once more"
+                "duplicate chunk"
             );
         }
         let report = load_snapshot(&mut node.file_worker, snapshot);
@@ -234,7 +234,7 @@ fn transfer_resumes_from_last_complete_chunk_after_restart() {
     assert_eq!(
         after_kill.initial_state.receiving,
         Some((snapshot, verified_bytes)),
-        "the cache has it all"
+        "the page cache preserves all complete chunks"
     );
     let mut node = start(&disk.after_power_loss(&mut || false)).unwrap();
     let (actual, durable) = node.initial_state.receiving.unwrap();
@@ -351,7 +351,7 @@ struct OversizedSource;
 
 impl SnapshotSource for OversizedSource {
     fn next_chunk(&mut self, _: &mut BytesMut, _: usize) -> bool {
-        unreachable!("nothing of it is written")
+        unreachable!("the source must not be read")
     }
 
     fn min_bytes(&self) -> u64 {
@@ -401,7 +401,7 @@ fn dropping_snapshot_that_covers_log_base_panics() {
 }
 
 #[test]
-#[should_panic(expected = "is to go, and snapshots cover")]
+#[should_panic(expected = "snapshots only cover")]
 fn compacting_beyond_older_snapshot_panics() {
     let (_, mut node) = node_with_commands(8, 100);
     build_snapshot(&mut node.file_worker, log_id(1, 4), 10).unwrap();

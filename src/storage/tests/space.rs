@@ -19,7 +19,7 @@ fn full_disk_rejects_entries_but_persists_hard_state() {
         assert_eq!(error.class(), ErrorClass::NoSpace, "{error}");
         assert!(error.to_string().contains("nothing is lost"), "{error}");
     }
-    assert_eq!(disk.files(), files_before, "what was begun is taken away again");
+    assert_eq!(disk.files(), files_before, "partially created files are removed");
     let restarted = start(&disk.after_power_loss(&mut || false)).unwrap();
     assert_eq!(
         (restarted.initial_state.last, restarted.initial_state.hard_state.term),
@@ -60,7 +60,7 @@ fn node_restarts_and_votes_on_full_disk() {
     for term in 2..6 {
         let mut node = start(&disk).unwrap();
         assert_eq!(node.initial_state.last, Index(2));
-        assert!(node.report.notes.concat().contains("until there is room"), "{:?}", node.report);
+        assert!(node.report.notes.concat().contains("until space is freed"), "{:?}", node.report);
         let error =
             node.writer.perform(single_entry_work(vote(term, 2), log_id(1, 2), 3, 10)).unwrap_err();
         assert_eq!(error.class(), ErrorClass::NoSpace, "{error}");

@@ -7,7 +7,7 @@ fn write_uses_one_block_and_one_sync() {
     let (disk, mut node) = node_with_commands(1, 100);
     let before = disk.operation_count();
     append(&mut node.writer, log_id(1, 2), commands(1, 3, 5, 100));
-    assert_eq!(disk.operation_count() - before, 3, "the head, the batch, the sync");
+    assert_eq!(disk.operation_count() - before, 3, "header, batch and sync");
     assert_eq!(disk.unsynced_count(), 0);
 }
 
@@ -164,7 +164,7 @@ fn rotation_consumes_spare_and_requests_another() {
     let LogOutcome::Written { rotation, .. } = report.outcome else { panic!("{report:?}") };
     assert_eq!((rotation, report.spares_needed), (SegmentRotation::WithSpare, 1));
     let report = node.writer.perform(write(log_id(1, 4), commands(1, 5, 1, 100))).unwrap();
-    assert_eq!(report.spares_needed, 1, "until it is there");
+    assert_eq!(report.spares_needed, 1, "the spare is requested until it is ready");
     create_spare(&mut node.file_worker);
     let report = node.writer.perform(write(log_id(1, 5), commands(1, 6, 1, 100))).unwrap();
     assert_eq!(report.spares_needed, 0);
@@ -185,16 +185,16 @@ fn spare_is_zero_filled_in_steps_unless_blocks_are_large() {
     let disk = MemoryDisk::default();
     let mut node =
         bootstrap_node(&disk, OpenOptions { segment_bytes: 4 * MIB as u64, ..options() });
-    assert_eq!(create_spare(&mut node.file_worker), 1, "the log may need the only one at once");
+    assert_eq!(create_spare(&mut node.file_worker), 1, "the first spare may be needed immediately");
     assert_eq!(create_spare(&mut node.file_worker), 32);
-    assert_eq!(create_spare(&mut node.file_worker), 1, "there are enough");
+    assert_eq!(create_spare(&mut node.file_worker), 1, "the pool is full");
     let mut last = log_id(0, 1);
     for _ in 0..5 {
         let batch = commands(1, last.index.0 + 1, 1, MIB);
         append(&mut node.writer, last, batch.clone());
         last = batch.last();
     }
-    assert_eq!(create_spare(&mut node.file_worker), 1, "the first segment had long blocks");
+    assert_eq!(create_spare(&mut node.file_worker), 1, "the first segment had large blocks");
 }
 
 /// The lengths of the log's files in ascending order, including spares.
@@ -308,7 +308,7 @@ fn rebootstrap_succeeds_if_log_has_only_election_entries() {
 }
 
 #[test]
-#[should_panic(expected = "can't be given up")]
+#[should_panic(expected = "can't be bootstrapped again")]
 fn rebootstrap_panics_if_log_has_other_entries() {
     let (_, mut node) = node_with_commands(2, 10);
     let _ = node.writer.perform(LogWork::Rebootstrap { bootstrap: bootstrap_entry(3) });

@@ -47,7 +47,7 @@ pub(super) struct BlockReader<'a, D: Disk> {
 impl<D: Disk> LogView<D> {
     /// Reads the remaining blocks of the view's last segment.
     pub(super) fn add_blocks(&mut self, expected_end: SegmentEnd) -> Result<(), StorageError> {
-        let segment = self.segments.last().expect("a segment was begun");
+        let segment = self.segments.last().expect("the view has a segment");
         let file = self.segment_file(segment, self.access)?;
         let window = ReadWindow::new(&*file, self.layout.log.join(&segment.summary.name))?;
         let header = segment.header;
@@ -259,6 +259,6 @@ impl<D: Disk> BlockReader<'_, D> {
     }
 
     pub(super) fn summary_mut(&mut self) -> &mut SegmentSummary {
-        &mut self.view.segments.last_mut().expect("a segment was begun").summary
+        &mut self.view.segments.last_mut().expect("the view has a segment").summary
     }
 }

@@ -93,7 +93,7 @@ impl<D: Disk> Inspector<D> {
         let mut listing = LogListing::read(&self.disk, &self.layout, self.access_mode())?;
         let obsolete = listing.take_obsolete();
         view.add_file_notes(&listing.unknown_files, "isn't a file of the log");
-        view.add_file_notes(&obsolete, "is void: a later segment begins the log anew");
+        view.add_file_notes(&obsolete, "is obsolete: a later segment resets the log");
         view.add_segments(&listing.segments, self.is_live())?;
         view.check_last_segment(listing.segments.last());
         if view.base() != LogId::ORIGIN {
@@ -102,7 +102,7 @@ impl<D: Disk> Inspector<D> {
         }
         view.add_file_notes(
             &listing.corrupt_backups,
-            "is the copy of a damaged segment; it doesn't count",
+            "is the copy of a damaged segment, and isn't part of the log",
         );
         if self.is_live() {
             // On a running node, an incomplete block is just a write in progress.

@@ -201,6 +201,6 @@ impl SegmentFile {
 
 /// A placeholder for the identity in a corrupt header.
 fn unknown_identity() -> DirectoryIdentity {
-    let node = NodeId::new(1).expect("it is the number of a node");
+    let node = NodeId::new(1).expect("1 is a valid node id");
     DirectoryIdentity { node, incarnation: Incarnation(0), cluster: None }
 }

@@ -11,7 +11,7 @@ fn truncated_frame_waits_for_more_input_and_fails_at_eof() {
     for (name, traffic, bytes, _) in frames() {
         for length in 1..bytes.len() {
             let mut reader = fill_reader(FrameReader::after_handshake(traffic), &bytes[..length]);
-            assert_eq!(reader.next_frame(), Ok(None), "{name} cut at {length}");
+            assert_eq!(reader.next_frame(), Ok(None), "{name} truncated at {length}");
             assert!(matches!(reader.check_eof(), Err(WireError::Cut { .. })), "{name}");
         }
     }
@@ -44,7 +44,7 @@ fn truncated_body_in_valid_frame_is_rejected() {
                     // A truncated body is still valid if it only lacks whole entries, or part of an
                     // opaque payload.
                     let may_be_shorter = name == "append" || VARIABLE_LENGTH_FRAMES.contains(&name);
-                    assert!(may_be_shorter, "{name} cut at {length}: {decoded:?}");
+                    assert!(may_be_shorter, "{name} truncated at {length}: {decoded:?}");
                     assert_ne!(decoded, Some(original.clone()));
                 }
             }
@@ -96,7 +96,7 @@ fn every_bit_flip_and_truncation_of_a_hello_is_detected() {
         }
         for length in 1..bytes.len() {
             let mut reader = fill_reader(FrameReader::inbound(), &bytes[..length]);
-            assert_eq!(reader.read_hello(), Ok(None), "{name} cut at {length}");
+            assert_eq!(reader.read_hello(), Ok(None), "{name} truncated at {length}");
             assert!(matches!(reader.check_eof(), Err(WireError::Cut { .. })));
         }
     }

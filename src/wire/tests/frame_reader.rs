@@ -209,7 +209,7 @@ fn bodies_share_the_buffer_they_were_read_into() {
     let DecodedFrame::Request(Request { body: RequestBody::Write(decoded), .. }) =
         frame.decode().unwrap()
     else {
-        panic!("not the write");
+        panic!("expected a write request");
     };
     assert_eq!(decoded, command);
     assert!(frame.body().as_ptr_range().contains(&decoded.as_ptr()));
@@ -298,7 +298,7 @@ fn read_size_grows_on_a_busy_connection() {
         }
         assert_eq!(decoded, vec![DecodedFrame::Request(request.clone()); 90]);
         if iteration > 10 {
-            assert!(fill_count <= 2, "{fill_count} reads for what was ready at once");
+            assert!(fill_count <= 2, "{fill_count} reads for data that was available all at once");
             min_read_size = min_read_size.min(socket.max_buf_len);
         }
     }

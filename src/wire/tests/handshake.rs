@@ -22,7 +22,7 @@ fn foreign_protocols_are_detected_by_their_first_bytes() {
         (b"SSH-2.0-OpenSSH_9.9\r\n", "speaks SSH"),
         (b"*1\r\n$4\r\nPING\r\n", "speaks the Redis protocol"),
         (b"hello, are you there?\n", "sends text"),
-        (&[0; 64], "sends bytes that aren't raft's"),
+        (&[0; 64], "sends unrecognised bytes"),
     ];
     for (stream, expected_text) in cases {
         let error = read_hello(stream).unwrap_err();
@@ -63,11 +63,11 @@ fn wrong_handshake_message_is_named_in_the_error() {
     let reply = encode_to_bytes(|out| hello_replies()[0].1.encode(out));
     assert_eq!(
         read_hello_reply(ConnectionKind::Peer, &hello).unwrap_err().to_string(),
-        "received a hello instead of an answer to the hello"
+        "received a hello instead of a hello reply"
     );
     assert_eq!(
         read_hello(&reply).unwrap_err().to_string(),
-        "received an answer to the hello instead of a hello"
+        "received a hello reply instead of a hello"
     );
 }
 
@@ -208,7 +208,9 @@ fn overlong_text_is_truncated_at_a_char_boundary() {
     let decoded = read_hello_reply(ConnectionKind::Peer, &encode_to_bytes(|out| reply.encode(out)))
         .unwrap()
         .unwrap();
-    let HelloResult::Refused { text: decoded, .. } = decoded.verdict else { panic!("accepted") };
+    let HelloResult::Refused { text: decoded, .. } = decoded.verdict else {
+        panic!("expected a rejection")
+    };
     assert_eq!(decoded.len(), MAX_TEXT_BYTES - 1);
     assert!(text.starts_with(&decoded));
 }

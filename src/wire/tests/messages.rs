@@ -119,7 +119,7 @@ fn oversized_status_is_truncated_and_still_decodes() {
     let Ok(Some(DecodedFrame::Reply(Reply { body: ReplyBody::Status(decoded), .. }))) =
         decode_frame(TrafficKind::Replies, &bytes)
     else {
-        panic!("not a status");
+        panic!("expected a status reply");
     };
     assert_eq!((decoded.peers.len(), decoded.waits_for.len(), decoded.reasons.len()), (64, 64, 16));
     assert_eq!(decoded.label.len(), 255);
@@ -176,7 +176,10 @@ fn append_headers_share_one_allocation() {
         headers.push(buffer.split().freeze());
     }
     let are_adjacent = |pair: &&[Bytes]| pair[0].as_ptr_range().end == pair[1].as_ptr();
-    assert!(headers.windows(2).filter(are_adjacent).count() >= 88, "a head has memory of its own");
+    assert!(
+        headers.windows(2).filter(are_adjacent).count() >= 88,
+        "the headers were allocated separately"
+    );
 }
 
 proptest! {
@@ -208,7 +211,7 @@ proptest! {
             let [first, second] = pair else { unreachable!() };
             let (first, second) = (first.batch.clone().unwrap(), second.batch.clone().unwrap());
             let combined_len = first.bytes_len() + second.entry_bytes(0) + 42;
-            prop_assert!(combined_len > MAX_BULK_FRAME_BYTES, "a frame was left half empty");
+            prop_assert!(combined_len > MAX_BULK_FRAME_BYTES, "the next entry would have fit into the frame");
         }
     }
 }

@@ -181,32 +181,31 @@ fn arb_request() -> impl Strategy<Value = Request> {
     let consistency = prop::sample::select(
         &[Consistency::Linearizable, Consistency::Lease, Consistency::Stale][..],
     );
-    let body =
-        prop_oneof![
-            arb_payload().prop_map(RequestBody::Write),
-            (consistency.clone(), arb_payload())
-                .prop_map(|(consistency, query)| RequestBody::Read { consistency, query }),
-            (consistency, arb_payload())
-                .prop_map(|(consistency, query)| RequestBody::Scan { consistency, query }),
-            (prop::option::of(1..=MAX_COUNTER), arb_payload())
-                .prop_map(|(from, keys)| RequestBody::Watch { from: from.map(Index), keys }),
-            Just(RequestBody::Status),
-            prop::option::of(arb_node_id()).prop_map(RequestBody::Transfer),
-            Just(RequestBody::Ping),
-            Just(RequestBody::TakeSnapshot),
-            Just(RequestBody::Snapshots),
-            (prop::collection::vec(arb_log_id(), 0..=128), prop::option::of(arb_log_id()))
-                .prop_map(|(behind, until)| RequestBody::Log(LogRequest { behind, until })),
-            arb_index().prop_map(|expected| RequestBody::ChangeMembers {
-                expected,
-                members: sample_configuration()
-            }),
-            (any::<u32>(), arb_term_and_log_id()).prop_flat_map(|(offset, (_, last))| {
-                arb_snapshot_id(last, u64::from(offset) + 1).prop_map(move |snapshot| {
-                    RequestBody::SnapshotPiece { snapshot, offset: u64::from(offset) }
-                })
-            }),
-        ];
+    let body = prop_oneof![
+        arb_payload().prop_map(RequestBody::Write),
+        (consistency.clone(), arb_payload())
+            .prop_map(|(consistency, query)| RequestBody::Read { consistency, query }),
+        (consistency, arb_payload())
+            .prop_map(|(consistency, query)| RequestBody::Scan { consistency, query }),
+        (prop::option::of(1..=MAX_COUNTER), arb_payload())
+            .prop_map(|(from, keys)| RequestBody::Watch { from: from.map(Index), keys }),
+        Just(RequestBody::Status),
+        prop::option::of(arb_node_id()).prop_map(RequestBody::Transfer),
+        Just(RequestBody::Ping),
+        Just(RequestBody::TakeSnapshot),
+        Just(RequestBody::Snapshots),
+        (prop::collection::vec(arb_log_id(), 0..=128), prop::option::of(arb_log_id()))
+            .prop_map(|(behind, until)| RequestBody::Log(LogRequest { behind, until })),
+        arb_index().prop_map(|expected| RequestBody::ChangeMembers {
+            expected,
+            members: sample_configuration()
+        }),
+        (any::<u32>(), arb_term_and_log_id()).prop_flat_map(|(offset, (_, last))| {
+            arb_snapshot_id(last, u64::from(offset) + 1).prop_map(move |snapshot| {
+                RequestBody::SnapshotPiece { snapshot, offset: u64::from(offset) }
+            })
+        }),
+    ];
     (any::<u64>(), any::<u32>(), body).prop_map(|(id, timeout_ms, body)| Request {
         id,
         timeout_ms,

@@ -22,7 +22,7 @@ fn parse_vectors() -> BTreeMap<String, Vec<u8>> {
                 bytes.push(u8::from_str_radix(digits, 16).expect("two hexadecimal digits"));
             }
         }
-        assert!(vectors.insert(name.to_owned(), bytes).is_none(), "{name} is there twice");
+        assert!(vectors.insert(name.to_owned(), bytes).is_none(), "duplicate test vector: {name}");
     }
     vectors
 }
@@ -53,7 +53,7 @@ fn encodings_match_the_test_vectors() {
             .unwrap_or_else(|| panic!("tests/data/wire-vectors.md lacks {name}"));
         assert_eq!(to_hex(&expected), to_hex(&bytes), "{name}");
     }
-    assert!(vectors.is_empty(), "vectors of no message: {:?}", vectors.keys());
+    assert!(vectors.is_empty(), "test vectors without a sample message: {:?}", vectors.keys());
 }
 
 #[test]
@@ -110,7 +110,7 @@ fn assert_spec_list(heading: &str, mut items: Vec<String>) {
     // An indented line continues an item.
     let spec = SPEC.replace("\n  ", " ");
     let (_, section) =
-        spec.split_once(&format!("# {heading}\n")).expect("the page has the section");
+        spec.split_once(&format!("# {heading}\n")).expect("the specification has this section");
     let lines = section.lines().take_while(|line| !line.starts_with('#'));
     let mut documented_items: Vec<&str> = lines.filter(|line| line.starts_with("- ")).collect();
     documented_items.sort_unstable();

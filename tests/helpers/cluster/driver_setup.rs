@@ -27,7 +27,7 @@ pub const MANUAL_SNAPSHOTS: SnapshotPolicy = SnapshotPolicy {
 };
 
 pub fn id(node_id: u16) -> NodeId {
-    NodeId::new(node_id).expect("nodes are counted from 1")
+    NodeId::new(node_id).expect("node ids start at 1")
 }
 
 pub fn member(node_id: u16) -> Member {
@@ -66,7 +66,7 @@ pub fn ensure_bootstrapped<D: Disk>(
     opened: Result<OpenOutcome<D>, StorageError>,
     node_count: u16,
 ) -> RecoveredStorage<D> {
-    let empty_dir = match opened.expect("the disk is good") {
+    let empty_dir = match opened.expect("failed to open the data directory") {
         OpenOutcome::Empty(empty_dir) => empty_dir,
         OpenOutcome::Recovered(recovered) => return *recovered,
     };
@@ -80,7 +80,7 @@ pub fn ensure_bootstrapped<D: Disk>(
         restored: None,
     };
     let entry = BootstrapEntry::make(bootstrap, LogTime(1_000_000_000));
-    empty_dir.bootstrap(&entry).expect("the disk is good")
+    empty_dir.bootstrap(&entry).expect("failed to store the bootstrap entry")
 }
 
 pub fn raft_config(node_id: u16) -> Config {

@@ -178,7 +178,7 @@ fn serve(
         }
         while let Some(frame) = reader.next_frame().unwrap() {
             let DecodedFrame::Request(request) = frame.decode().unwrap() else {
-                panic!("no request")
+                panic!("expected a request")
             };
             shared.requests.lock().unwrap().push(request.clone());
             let reaction = (handler.lock().unwrap())(&request);

@@ -16,14 +16,14 @@ use socket2::{Domain, Socket, Type};
 /// Reserves a port for a node to listen on. A socket that never listens stays bound to the port
 /// until this process exits, so the OS won't hand it out as an ephemeral port.
 pub fn free_port() -> u16 {
-    let socket = Socket::new(Domain::IPV4, Type::STREAM, None).expect("a socket can be made");
+    let socket = Socket::new(Domain::IPV4, Type::STREAM, None).expect("failed to create a socket");
     // Otherwise the node couldn't use the same port.
-    socket.set_reuse_address(true).expect("it can be set");
+    socket.set_reuse_address(true).expect("failed to set SO_REUSEADDR");
     let any_port = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-    socket.bind(&any_port.into()).expect("there is a free port");
-    let address = socket.local_addr().expect("it is bound");
+    socket.bind(&any_port.into()).expect("failed to bind a free port");
+    let address = socket.local_addr().expect("the socket is bound");
     std::mem::forget(socket);
-    address.as_socket().expect("it has a port").port()
+    address.as_socket().expect("the socket has an IP address").port()
 }
 
 /// Returns a raft.ini for one in-memory voter on `port`. `nodes` is appended to `[Nodes]`, and
@@ -53,17 +53,17 @@ pub fn start_with_config(
     let environment: [(&str, &str); 0] = [];
     let loaded =
         config::parse("raft.ini", config_text.as_bytes(), &Overrides::default(), environment)
-            .expect("it works");
+            .expect("invalid configuration");
     let (address_tx, address_rx) = channel();
-    let local_id = NodeId::new(1).expect("not 0");
+    let local_id = NodeId::new(1).expect("1 is a valid node id");
     let node = thread::spawn(move || {
         run(StartOptions {
             bootstrap_mode: start_mode,
             on_started: Box::new(move |banner| {
-                address_tx.send(banner.listen_address).expect("it works")
+                address_tx.send(banner.listen_address).expect("the test is waiting for the address")
             }),
             ..StartOptions::new(KV_STORE, loaded, local_id, "raft.ini".into(), Overrides::default())
         })
     });
-    (address_rx.recv_timeout(Duration::from_secs(20)).expect("the node starts"), node)
+    (address_rx.recv_timeout(Duration::from_secs(20)).expect("the node failed to start"), node)
 }

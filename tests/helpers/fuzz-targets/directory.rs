@@ -20,7 +20,7 @@ pub(crate) const ROOT: &str = "/data/1";
 pub(crate) type FileMap = BTreeMap<String, Vec<u8>>;
 
 pub(crate) fn node_id(id: u16) -> NodeId {
-    NodeId::new(id).expect("a node's number isn't 0")
+    NodeId::new(id).expect("node ids start at 1")
 }
 
 pub(crate) fn open_options() -> OpenOptions {
@@ -37,7 +37,8 @@ pub(crate) fn open_options() -> OpenOptions {
 pub(crate) fn disk_with_files(files: &FileMap) -> MemoryDisk {
     let disk = MemoryDisk::default();
     for subdirectory in ["", "log", "snapshots"] {
-        disk.create_directory(&Path::new(ROOT).join(subdirectory)).expect("memory takes a folder");
+        disk.create_directory(&Path::new(ROOT).join(subdirectory))
+            .expect("in-memory I/O can't fail");
     }
     for (name, contents) in files {
         write_file(&disk, &Path::new(ROOT).join(name), contents);
@@ -46,8 +47,8 @@ pub(crate) fn disk_with_files(files: &FileMap) -> MemoryDisk {
 }
 
 pub(crate) fn write_file(disk: &MemoryDisk, path: &Path, contents: &[u8]) {
-    let file = disk.open(path, AccessMode::Create).expect("memory takes a file");
-    file.write_at(0, contents).expect("memory takes bytes");
+    let file = disk.open(path, AccessMode::Create).expect("in-memory I/O can't fail");
+    file.write_at(0, contents).expect("in-memory I/O can't fail");
 }
 
 /// Reads all files of the data directory except the lock file.
@@ -61,9 +62,9 @@ pub(crate) fn read_files(disk: &MemoryDisk) -> FileMap {
             let Ok(file) = disk.open(&Path::new(ROOT).join(&name), AccessMode::Read) else {
                 continue;
             };
-            let length = file.length().expect("a file in memory has a length");
+            let length = file.length().expect("in-memory I/O can't fail");
             let mut contents = vec![0; length as usize];
-            file.read_at(0, &mut contents).expect("a file in memory is read");
+            file.read_at(0, &mut contents).expect("in-memory I/O can't fail");
             files.insert(name.display().to_string(), contents);
         }
     }
@@ -91,19 +92,20 @@ impl MachineSink {
     /// Extracts the loaded state machine from a sink created by `boxed`.
     pub(crate) fn take_machine(sink: Box<dyn SnapshotSink>) -> Machine {
         let sink: Box<dyn std::any::Any> = sink;
-        let machine_sink = sink.downcast::<MachineSink>().expect("it is the sink that was given");
-        machine_sink.machine.expect("a sink that is given back is full")
+        let machine_sink =
+            sink.downcast::<MachineSink>().expect("storage returns the sink that it was given");
+        machine_sink.machine.expect("a returned sink is finished")
     }
 }
 
 impl SnapshotSink for MachineSink {
     fn take(&mut self, payload: &[u8]) -> Result<(), PayloadError> {
-        let loader = self.loader.as_mut().expect("nothing comes behind the end");
+        let loader = self.loader.as_mut().expect("data after the sink was finished");
         loader.feed(payload).map_err(|error| PayloadError::Malformed(error.to_string()))
     }
 
     fn finish(&mut self) -> Result<(), PayloadError> {
-        let loader = self.loader.take().expect("it ends once");
+        let loader = self.loader.take().expect("the sink was finished twice");
         let machine =
             loader.finish().map_err(|error| PayloadError::Malformed(error.to_string()))?;
         self.machine = Some(machine);
@@ -117,7 +119,7 @@ pub(crate) fn read_entries(recovered: &mut RecoveredStorage<MemoryDisk>) -> Vec<
     let (mut next, last) = (recovered.initial_state.base.index + 1, recovered.initial_state.last);
     while next <= last {
         let work = FileWork::ReadEntries { request_id: 0, first: next, last, max_bytes: 4096 };
-        match recovered.file_worker.perform(work).expect("what was recovered is read") {
+        match recovered.file_worker.perform(work).expect("a recovered log must be readable") {
             FileReport::Entries { batch, .. } => {
                 assert_eq!(batch.first().index, next, "the log has a gap");
                 entries.extend(batch.iter().map(|entry| entry.bytes().to_vec()));
@@ -137,12 +139,15 @@ pub(crate) fn check_recovered(recovered: &RecoveredStorage<MemoryDisk>, log: &[V
     assert_eq!(recovered.initial_state.last, last);
     let term_at = |index: Index| {
         let run = recovered.initial_state.runs.iter().rfind(|run| run.first <= index);
-        run.map(|run| run.term).expect("each entry lies in a run")
+        run.map(|run| run.term).expect("each entry belongs to a term run")
     };
     for (offset, id) in (1..).zip(&ids) {
         assert_eq!(id.index, recovered.initial_state.base.index + offset);
-        assert_eq!(id.term, term_at(id.index), "of entry {id}");
-        assert!(id.term <= recovered.initial_state.hard_state.term, "entry {id} is above the term");
+        assert_eq!(id.term, term_at(id.index), "wrong term for entry {id}");
+        assert!(
+            id.term <= recovered.initial_state.hard_state.term,
+            "the term of entry {id} exceeds the current term"
+        );
     }
     assert!(!recovered.initial_state.configurations.is_empty());
     assert!(recovered.initial_state.configurations.is_sorted_by(|a, b| a.0 < b.0));
@@ -161,7 +166,7 @@ pub(crate) fn check_recovered(recovered: &RecoveredStorage<MemoryDisk>, log: &[V
         );
         assert!(
             snapshot.id.last.index >= recovered.initial_state.base.index,
-            "nothing leads to the log"
+            "there is a gap between the snapshot and the log"
         );
     } else {
         assert_eq!(recovered.initial_state.base, LogId::ORIGIN);
@@ -189,6 +194,6 @@ pub(crate) fn check_open_error(error: &StorageError, files: &FileMap) {
         }
         StorageError::WrongNode { found: entries, expected, .. } => assert_ne!(entries, expected),
         StorageError::ForeignFile { .. } => {}
-        b => panic!("nothing of this disk failed: {b}"),
+        b => panic!("unexpected error without a disk fault: {b}"),
     }
 }

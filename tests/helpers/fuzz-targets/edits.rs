@@ -134,7 +134,7 @@ fn copy_bytes(
     let start = pick_offset(field_offsets(from, source), source.len(), input);
     let end = (start + usize::from(input.u16())).min(source.len());
     let bytes = source[start..end].to_vec();
-    let contents = files.get_mut(to).expect("it was there");
+    let contents = files.get_mut(to).expect("the caller found this file");
     let end = (offset + bytes.len()).min(contents.len());
     contents.splice(offset..end, bytes);
 }

@@ -25,7 +25,7 @@ fn check_body(protocol: EtcdProtocol, input: &[u8]) {
     };
     let unchunked = read_unchunked(protocol, body);
     let chunked = parse_etcd_stream(*request_type, protocol, body, 1 + usize::from(*chunk_size));
-    assert_eq!(unchunked, chunked, "it depends on how it is cut");
+    assert_eq!(unchunked, chunked, "the result depends on chunk boundaries");
     let messages = match unchunked {
         Ok(messages) => messages,
         Err(error) => return assert_printable(&error.message),

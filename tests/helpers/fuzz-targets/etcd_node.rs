@@ -57,9 +57,13 @@ fn execute(executor: &mut LocalExecutor, request: &Request) -> EtcdResponse {
     let entry = (LogId::new(applied.term, applied.index.next()), executor.log_time);
     let execution = etcd::execute(&mut state, entry, (None, None), request, &ENVIRONMENT);
     let (_, stored_response) = executor.apply(EntryKind::COMMAND, &execution.command);
-    assert_eq!(executor.machine.state_hash(), state.state_hash(), "the effects aren't all");
+    assert_eq!(
+        executor.machine.state_hash(),
+        state.state_hash(),
+        "the logged effects are incomplete"
+    );
     let response = execution.response.map_or(stored_response, Bytes::from);
-    EtcdResponse::parse(response).expect("the gate can read a node's answer")
+    EtcdResponse::parse(response).expect("the gate must be able to decode the response")
 }
 
 fn read(executor: &LocalExecutor, request: &Request) -> EtcdResponse {
@@ -75,7 +79,7 @@ fn read(executor: &LocalExecutor, request: &Request) -> EtcdResponse {
         }
         other => panic!("{other:?}"),
     };
-    EtcdResponse::parse(response).expect("the gate can read a node's answer")
+    EtcdResponse::parse(response).expect("the gate must be able to decode the response")
 }
 
 fn all_keys(executor: &LocalExecutor) -> Vec<KeyValue> {
@@ -84,5 +88,5 @@ fn all_keys(executor: &LocalExecutor) -> Vec<KeyValue> {
     let full_range = RequestOp { request_range: Some(full_range), ..RequestOp::default() };
     let mut txn =
         read(executor, &Request::from_operation(full_range)).txn.expect("the range is valid");
-    txn.responses.remove(0).response_range.expect("it was a range").kvs
+    txn.responses.remove(0).response_range.expect("expected a range response").kvs
 }

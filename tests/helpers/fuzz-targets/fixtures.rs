@@ -52,7 +52,7 @@ pub(crate) fn snapshot_fixture() -> &'static (String, Vec<u8>) {
         builder.append_commands(1, 66_000);
         builder.take_snapshot();
         let files = read_files(&builder.disk);
-        files.into_iter().find(|(name, _)| name.ends_with(".snap")).expect("one was made")
+        files.into_iter().find(|(name, _)| name.ends_with(".snap")).expect("a snapshot was taken")
     })
 }
 
@@ -96,9 +96,9 @@ impl FixtureBuilder {
     fn new() -> FixtureBuilder {
         let disk = MemoryDisk::default();
         let Ok(OpenOutcome::Empty(empty_dir)) = open_storage(&disk) else {
-            panic!("there is no log")
+            panic!("expected an empty directory")
         };
-        let storage = empty_dir.bootstrap(&bootstrap_entry()).expect("memory takes a log");
+        let storage = empty_dir.bootstrap(&bootstrap_entry()).expect("in-memory I/O can't fail");
         let (log, written_entries) = (Vec::new(), BTreeSet::new());
         let mut builder = FixtureBuilder { disk, storage, log, written_entries, term: Term(0) };
         builder.record_batch(bootstrap_entry().batch().clone());
@@ -110,7 +110,7 @@ impl FixtureBuilder {
         let FixtureBuilder { disk, storage, log, written_entries, term } = self;
         drop(storage);
         let Ok(OpenOutcome::Recovered(storage)) = open_storage(&disk) else {
-            panic!("there is a log")
+            panic!("expected a bootstrapped directory")
         };
         FixtureBuilder { disk, storage: *storage, log, written_entries, term }
     }
@@ -125,7 +125,7 @@ impl FixtureBuilder {
     }
 
     fn perform(&mut self, work: LogWork) {
-        self.storage.writer.perform(work).expect("nothing in memory fails");
+        self.storage.writer.perform(work).expect("in-memory I/O can't fail");
     }
 
     fn write(&mut self, hard_state: Option<HardState>, batches: Vec<Batch>) {
@@ -162,7 +162,7 @@ impl FixtureBuilder {
     fn snapshot_state(&self) -> (SnapshotHeader, Machine) {
         let (mut machine, mut responses) = (Machine::new(), BytesMut::new());
         for entry in self.log.iter().flat_map(Batch::iter) {
-            machine.apply(entry, &mut responses).expect("its own entries are good");
+            machine.apply(entry, &mut responses).expect("the fixture's entries are valid");
         }
         let header = SnapshotHeader {
             cluster: ClusterId(5),
@@ -181,7 +181,7 @@ impl FixtureBuilder {
         let source = Box::new(machine.image());
         let mut work = FileWork::StartSnapshot { header, source };
         loop {
-            match self.storage.file_worker.perform(work).expect("nothing in memory fails") {
+            match self.storage.file_worker.perform(work).expect("in-memory I/O can't fail") {
                 FileReport::SnapshotSaved { snapshot } => return snapshot,
                 _ => work = FileWork::ContinueSnapshot { budget: 1 << 20 },
             }
@@ -208,7 +208,7 @@ impl FixtureBuilder {
         let mut offset = 0;
         for chunk in chunks {
             let work = FileWork::StoreChunk { snapshot, offset, bytes: chunk.clone() };
-            self.storage.file_worker.perform(work).expect("nothing in memory fails");
+            self.storage.file_worker.perform(work).expect("in-memory I/O can't fail");
             offset += chunk.len() as u64;
         }
         if offset < snapshot.bytes {
@@ -216,7 +216,7 @@ impl FixtureBuilder {
         }
         let mut work = FileWork::LoadReceived { snapshot, sink: MachineSink::boxed() };
         loop {
-            match self.storage.file_worker.perform(work).expect("nothing in memory fails") {
+            match self.storage.file_worker.perform(work).expect("in-memory I/O can't fail") {
                 FileReport::ReceivedLoaded { .. } => return,
                 _ => work = FileWork::ContinueLoad { budget: 1 << 20 },
             }
@@ -256,7 +256,7 @@ fn command_batch(last: LogId, term: Term, count: u64, value_len: usize) -> Batch
         let (kind, time) = (EntryKind::COMMAND, LogTime(1000 + index));
         builder.push(EntryHeader { kind, id, time }, &payload);
     }
-    builder.take().expect("there is a command at least")
+    builder.take().expect("the batch isn't empty")
 }
 
 /// The directory of a node that doesn't belong to a cluster yet.
@@ -315,7 +315,7 @@ fn compacted_directory() -> DirectoryFixture {
     builder.take_snapshot();
     builder.append_commands(3, 100);
     let work = FileWork::Compact { through, retain_after: through, max_bytes: 0 };
-    builder.storage.file_worker.perform(work).expect("nothing in memory fails");
+    builder.storage.file_worker.perform(work).expect("in-memory I/O can't fail");
     builder.perform(LogWork::Stop);
     builder.finish("compacted", 0)
 }

@@ -40,13 +40,14 @@ pub fn lua_cjson(input: &[u8]) {
     let expected = serde_json::from_slice::<Value>(input);
     match eval(ROUND_TRIP_JSON, &[input]) {
         Ok(Reply::Bulk(text)) => {
-            eval(ROUND_TRIP_JSON, &[&text]).expect("cjson reads what it has written");
+            eval(ROUND_TRIP_JSON, &[&text]).expect("cjson must accept its own output");
             if let Ok(expected) = expected {
-                let actual: Value = serde_json::from_slice(&text).expect("cjson writes JSON");
+                let actual: Value =
+                    serde_json::from_slice(&text).expect("cjson must produce valid JSON");
                 assert!(is_same_json(&expected, &actual), "{expected} became {actual}");
             }
         }
-        Ok(other) => panic!("cjson.encode has returned {other:?}"),
+        Ok(other) => panic!("cjson.encode returned {other:?}"),
         // The two parsers may round a number at the limit of the `f64` range differently.
         Err(error) => assert!(expected.is_err() || error.contains("NaN or Inf"), "{error}"),
     }
@@ -82,21 +83,21 @@ fn eval(script: &'static str, script_args: &[&[u8]]) -> Result<Reply, String> {
         ..Batch::default()
     };
     let (_, response) = STORE.with_borrow_mut(|executor| executor.execute(None, &batch));
-    match CallOutcome::decode_all(&response).expect("the answer can be read").remove(0) {
+    match CallOutcome::decode_all(&response).expect("invalid response").remove(0) {
         CallOutcome::Reply(Reply::Error(error)) => {
-            assert!(!error.contains("interpreter"), "the interpreter has ended: {error}");
+            assert!(!error.contains("interpreter"), "the interpreter exited: {error}");
             Err(error.to_string())
         }
         CallOutcome::Reply(reply) => Ok(reply),
-        CallOutcome::Wait(wait) => panic!("a script waits: {wait:?}"),
+        CallOutcome::Wait(wait) => panic!("the script blocked: {wait:?}"),
     }
 }
 
 fn is_same_json(expected: &Value, actual: &Value) -> bool {
     match (expected, actual) {
         (Value::Number(expected), Value::Number(actual)) => {
-            let expected = expected.as_f64().expect("it is a number");
-            let actual = actual.as_f64().expect("it is a number");
+            let expected = expected.as_f64().expect("a JSON number converts to f64");
+            let actual = actual.as_f64().expect("a JSON number converts to f64");
             (expected - actual).abs() <= MAX_RELATIVE_ERROR * expected.abs() + f64::MIN_POSITIVE
         }
         // Lua has only one kind of empty table.

@@ -45,11 +45,11 @@ pub fn node_files(input: &[u8]) {
     match open_storage(&disk) {
         Err(error) => {
             check_open_error(&error, &files);
-            assert_eq!(read_files(&disk), files, "a start that refused has changed something");
+            assert_eq!(read_files(&disk), files, "a failed startup modified the directory");
         }
         Ok(opened) => {
             let Ok((identity, hard_state)) = &expected else {
-                assert!(!files.contains_key("identity"), "{actual:?} was passed over");
+                assert!(!files.contains_key("identity"), "startup ignored {actual:?}");
                 return;
             };
             assert_eq!(identity.node, 1);
@@ -267,7 +267,7 @@ fn assert_matches_reference(
         // The format doesn't specify whether the version or corruption is checked first.
         (Err(error), Err(ReferenceError::NewerVersion)) if error.class() == ErrorClass::Corrupt => {
         }
-        _ => panic!("{actual:?} where {expected:?}"),
+        _ => panic!("expected {expected:?}, got {actual:?}"),
     }
 }
 
@@ -276,14 +276,14 @@ fn check_copies(files: &FileMap, boot: u64) {
     let PageCopies::Parsed([Some(first), Some(second)]) =
         parse_copies(files, "hardstate", 65_536, Page::hard_state)
     else {
-        panic!("a start has left a bad copy of the hard state");
+        panic!("startup left an invalid copy of the hard state");
     };
     assert_eq!(first, second);
     assert_eq!(first.boot, boot);
     let PageCopies::Parsed([Some(first), Some(second)]) =
         parse_copies(files, "identity", 2 * PAGE_BYTES, Page::identity)
     else {
-        panic!("a start has left a bad copy of the identity");
+        panic!("startup left an invalid copy of the identity");
     };
     assert_eq!(first, second);
 }

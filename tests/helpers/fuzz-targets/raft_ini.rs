@@ -30,12 +30,14 @@ pub fn raft_ini(input: &[u8]) {
             assert_eq!(diagnostics.to_string(), reparsed.to_string());
             return;
         }
-        _ => panic!("the same file is right and wrong"),
+        _ => panic!("the same file was both accepted and rejected"),
     };
     let empty_env: [(&str, &str); 0] = [];
     let reparsed = config::parse("effective", text.as_bytes(), &Overrides::default(), empty_env)
-        .unwrap_or_else(|error| panic!("what holds can't be read again:\n{error}\n{text}"));
-    let Ok(loaded) = parse() else { unreachable!("it was right before") };
+        .unwrap_or_else(|error| {
+            panic!("the effective configuration doesn't parse:\n{error}\n{text}")
+        });
+    let Ok(loaded) = parse() else { unreachable!("the file parsed before") };
     assert_eq!(reparsed.config, loaded.config, "{text}");
     assert_eq!(reparsed.gate(), loaded.gate(), "{text}");
     assert_eq!(reparsed.config.nodes_hash(), loaded.config.nodes_hash());
@@ -80,10 +82,10 @@ fn check_loaded(file: &[u8], loaded: &LoadedConfig) {
 /// Checks the invariants that the rest of the program relies on.
 fn check_config(config: &Config) {
     let nodes = &config.nodes;
-    assert!(nodes.iter().any(|node| node.role == Role::Voter), "nobody votes");
-    assert!(nodes.is_sorted_by(|a, b| a.id < b.id), "nodes aren't in their order");
+    assert!(nodes.iter().any(|node| node.role == Role::Voter), "there is no voter");
+    assert!(nodes.is_sorted_by(|a, b| a.id < b.id), "the nodes aren't sorted by id");
     let addresses: BTreeSet<_> = nodes.iter().map(|node| node.address()).collect();
-    assert_eq!(addresses.len(), nodes.len(), "two nodes have one address");
+    assert_eq!(addresses.len(), nodes.len(), "two nodes share an address");
     for node in nodes {
         assert_eq!(config.node(&node.label), Some(node));
         assert_eq!(config.node(&node.id.to_string()), Some(node));
@@ -92,7 +94,7 @@ fn check_config(config: &Config) {
         let address_text = node.address().to_string();
         assert!(
             address_text.len() <= usize::from(MAX_ADDRESS_BYTES),
-            "{address_text} fits nowhere"
+            "the address {address_text} is too long"
         );
         assert_eq!(address_text.parse().as_ref(), Ok(&node.address()), "{address_text}");
         assert_ne!(config.data_directory(node).as_os_str(), "");
@@ -107,7 +109,7 @@ fn check_config(config: &Config) {
 }
 
 fn check_errors(file: &[u8], diagnostics: &Diagnostics) {
-    assert!(diagnostics.error_count() > 0, "refused without a reason");
+    assert!(diagnostics.error_count() > 0, "the file was rejected without an error");
     for diagnostic in diagnostics.as_slice() {
         check_diagnostic(file, diagnostic);
     }
@@ -117,7 +119,7 @@ fn check_errors(file: &[u8], diagnostics: &Diagnostics) {
 /// Checks that a diagnostic points at an existing location in the file.
 fn check_diagnostic(file: &[u8], diagnostic: &Diagnostic) {
     assert_printable(&diagnostic.to_string());
-    assert!(!diagnostic.message.contains('\n'), "a message over several lines: {diagnostic}");
+    assert!(!diagnostic.message.contains('\n'), "multi-line message: {diagnostic}");
     let Location::Line { line, column, text, .. } = &diagnostic.place else { return };
     let line_breaks = file.iter().filter(|byte| matches!(byte, b'\n' | b'\r')).count();
     assert!(
@@ -125,9 +127,12 @@ fn check_diagnostic(file: &[u8], diagnostic: &Diagnostic) {
         "{diagnostic}: there is no such line"
     );
     let char_count = text.chars().count();
-    assert!((1..=char_count + 1).contains(&(*column as usize)), "{diagnostic}: beside the line");
+    assert!(
+        (1..=char_count + 1).contains(&(*column as usize)),
+        "{diagnostic}: the column is out of range"
+    );
     let valid_text = text.chars().filter(|character| *character != '\u{fffd}').collect::<String>();
     let file_text = String::from_utf8_lossy(file);
     let is_in_file = valid_text.len() < text.len() || file_text.contains(text);
-    assert!(is_in_file, "{diagnostic}: isn't a line of the file");
+    assert!(is_in_file, "{diagnostic}: the quoted line isn't in the file");
 }

@@ -22,7 +22,10 @@ pub fn rdb(input: &[u8]) {
         assert_printable(text);
     }
     let max_elements = MAX_ELEMENTS_PER_BYTE * input.len();
-    assert!(content.elements.len() <= max_elements, "counts alone must not make elements");
+    assert!(
+        content.elements.len() <= max_elements,
+        "a declared count must not produce elements without data"
+    );
     for (kind, element) in &content.elements {
         assert!(is_valid_element(*kind, element), "{kind:?}: {element:?}");
     }

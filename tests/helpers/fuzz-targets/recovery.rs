@@ -35,18 +35,21 @@ pub fn recovery(input: &[u8]) {
     }
     let disk = disk_with_files(&files);
     let verdict = verify_offline(&disk);
-    assert_eq!(read_files(&disk), files, "looking has changed something");
+    assert_eq!(read_files(&disk), files, "verification modified the directory");
     match open_storage(&disk) {
         Err(error) => {
             check_open_error(&error, &files);
-            assert_eq!(read_files(&disk), files, "a start that refused has changed something");
+            assert_eq!(read_files(&disk), files, "a failed startup modified the directory");
         }
         Ok(OpenOutcome::Empty(_)) => {
             let is_segment = |name: &String| name.starts_with("log/0") && name.ends_with(".seg");
-            assert!(!files.keys().any(is_segment) || fix_checksums, "a log is passed over");
+            assert!(
+                !files.keys().any(is_segment) || fix_checksums,
+                "startup ignored an existing log"
+            );
         }
         Ok(OpenOutcome::Recovered(recovered)) => {
-            assert_ne!(verdict, Some(Integrity::Corrupt), "damage was passed over");
+            assert_ne!(verdict, Some(Integrity::Corrupt), "startup missed corruption");
             let log = check_first_start(fixture, *recovered, (fix_checksums, &files));
             check_restart(&disk, &log);
         }
@@ -89,7 +92,7 @@ fn verify_offline(disk: &MemoryDisk) -> Option<Integrity> {
             return None;
         }
     };
-    let view = inspector.view().expect("it was just verified");
+    let view = inspector.view().expect("the log was just verified");
     let mut next = view.base().index.next();
     let result = view.read(Index(0)..=Index(u64::MAX), &mut |item| {
         let (first, last) = match item {
@@ -97,13 +100,13 @@ fn verify_offline(disk: &MemoryDisk) -> Option<Integrity> {
             LogItem::Corrupt { first, last } if verification.verdict == Integrity::Corrupt => {
                 (first, last)
             }
-            other => panic!("{other:?} without a finding"),
+            other => panic!("verification didn't report {other:?}"),
         };
         assert_eq!(first, next, "entries are skipped or repeated");
         next = last.next();
         ControlFlow::Continue(())
     });
-    result.expect("what was verified can be read");
+    result.expect("a verified log must be readable");
     if let Some((first, last)) = verification.entries {
         assert_eq!(next, last.next(), "entries are missing from {first}..{last}");
     }
@@ -120,7 +123,11 @@ fn check_first_start(
     check_recovered(&recovered, &log);
     if !fix_checksums {
         let phantom_entry = log.iter().find(|entry| !fixture.written_entries.contains(*entry));
-        assert_eq!(phantom_entry, None, "{}: an entry that nobody wrote", fixture.name);
+        assert_eq!(
+            phantom_entry, None,
+            "{}: recovered an entry that was never written",
+            fixture.name
+        );
         let is_outside_log = |name: &&String| !name.starts_with("log/");
         let is_unchanged = |name: &String| files.get(name) == fixture.files.get(name);
         if fixture.files.keys().filter(is_outside_log).all(is_unchanged) {
@@ -161,23 +168,22 @@ fn append_entry(recovered: &mut RecoveredStorage<MemoryDisk>, term: Term) -> Vec
     let bytes = batch.bytes().to_vec();
     let hard_state = Some(HardState { term, vote: None, ..HardState::default() });
     let work = LogWork::Write { seq: WriteSeq(1), hard_state, prev, batches: vec![batch] };
-    recovered.writer.perform(work).expect("a log that was recovered can be written");
+    recovered.writer.perform(work).expect("a recovered log must be writable");
     bytes
 }
 
 /// Checks that a restart recovers the same log, including the appended entry.
 fn check_restart(disk: &MemoryDisk, log: &ExpectedLog) {
-    let opened =
-        open_storage(disk).unwrap_or_else(|error| panic!("the second start refuses: {error}"));
+    let opened = open_storage(disk).unwrap_or_else(|error| panic!("the restart failed: {error}"));
     let OpenOutcome::Recovered(mut recovered) = opened else { panic!("the log is gone") };
     assert_eq!(recovered.initial_state.base, log.base);
     let actual = read_entries(&mut recovered);
     let ids = |entries: &[Vec<u8>]| -> Vec<LogId> {
         entries.iter().map(|entry| EntryRef::read(entry).expect("verified").id()).collect()
     };
-    assert_eq!(ids(&actual), ids(&log.entries), "the second start finds another log");
+    assert_eq!(ids(&actual), ids(&log.entries), "the restart recovered a different log");
     assert!(actual == log.entries);
-    assert_eq!(recovered.report.torn_tail, None, "what was cut is there again");
+    assert_eq!(recovered.report.torn_tail, None, "the truncated torn tail reappeared");
     drop(recovered);
     assert_ne!(verify_offline(disk), Some(Integrity::Corrupt));
 }

@@ -125,7 +125,7 @@ fn generate_args(group: &str, spec: &CommandSpec, reader: &mut InputReader<'_>) 
     for token in spec.usage.split_whitespace() {
         let (choice, index) = (reader.u8(), usize::from(reader.u8()));
         let pick = |options: &'static str, separator| {
-            options.split(separator).cycle().nth(index).expect("it has no end")
+            options.split(separator).cycle().nth(index).expect("the iterator is infinite")
         };
         if skipped_depth > 0 || token.starts_with('[') && choice >= 128 {
             skipped_depth += token.matches('[').count();
@@ -166,7 +166,7 @@ fn generate_args(group: &str, spec: &CommandSpec, reader: &mut InputReader<'_>) 
 /// Runs a batch as a read, which must reject its writes, and then as a log entry.
 fn run_batch(executor: &mut LocalExecutor, batch: &Batch) {
     for response in [executor.read(batch), executor.execute(None, batch).1] {
-        let outcomes = CallOutcome::decode_all(&response).expect("the answer can be read");
+        let outcomes = CallOutcome::decode_all(&response).expect("invalid response");
         assert!((batch.calls.len().min(1)..=batch.calls.len()).contains(&outcomes.len()));
     }
 }
@@ -194,8 +194,11 @@ fn check_decoders(executor: &mut LocalExecutor, bytes: &Bytes) {
 fn assert_snapshot_round_trips(machine: &Machine) {
     let (mut image, mut content, mut loader) = (machine.image(), BytesMut::new(), Loader::new());
     while image.next_chunk(&mut content, 4096) {}
-    loader.feed(&content).expect("it was just written");
-    assert_eq!(loader.finish().expect("it is whole").state_hash(), machine.state_hash());
+    loader.feed(&content).expect("a fresh snapshot must load");
+    assert_eq!(
+        loader.finish().expect("the snapshot is complete").state_hash(),
+        machine.state_hash()
+    );
 }
 
 /// The records of all pages of a typed scan.
@@ -203,8 +206,11 @@ fn scan_records(machine: &Machine, query: Vec<u8>) -> Vec<TypedRecord> {
     let (mut records, mut next) = (Vec::new(), Some(query));
     while let Some(query) = next {
         let mut page = BytesMut::new();
-        next = TypedScan::decode(&query).expect("it is one").put_page(machine, 200, &mut page);
-        records.extend(TypedPage::decode(&page.freeze()).expect("it was just written").records);
+        next = TypedScan::decode(&query)
+            .expect("invalid scan query")
+            .put_page(machine, 200, &mut page);
+        records
+            .extend(TypedPage::decode(&page.freeze()).expect("a fresh page must decode").records);
     }
     records
 }
@@ -229,7 +235,7 @@ fn assert_export_round_trips(machine: &Machine) {
     let mut importer = LocalExecutor::new(Box::new(()));
     for (key, kind, offset, contents) in collections(machine) {
         contents.iter().for_each(|element| assert_eq!(elements::validate(kind, element), Ok(())));
-        let database = Database::from_key(&key).expect("a command has named it");
+        let database = Database::from_key(&key).expect("a key created by a command has a database");
         let target =
             RestoreTarget { database, name: key.slice_ref(database.strip_prefix(&key)), kind };
         for batch in target.build_batches(&contents, offset == 0) {

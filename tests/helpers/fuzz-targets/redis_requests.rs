@@ -16,7 +16,7 @@ pub fn redis_requests(input: &[u8]) {
     assert_eq!(
         requests,
         parse(stream, 1 + usize::from(*chunk_size)),
-        "it depends on how it is cut"
+        "the result depends on chunk boundaries"
     );
     for request in &requests {
         match request {
@@ -36,7 +36,10 @@ pub fn redis_requests(input: &[u8]) {
 fn parse(stream: &[u8], chunk_size: usize) -> Vec<RedisRequest> {
     let parsed = parse_redis_stream(stream, chunk_size);
     // Each argument takes at least five bytes of input, and storing its position takes 16.
-    assert!(parsed.peak_memory_bytes <= 5 * stream.len(), "lengths alone must not take memory");
+    assert!(
+        parsed.peak_memory_bytes <= 5 * stream.len(),
+        "a declared length must not allocate memory without data"
+    );
     parsed.requests
 }
 

@@ -60,7 +60,7 @@ fn check_payload(payload: &[u8], chunk_selector: u8, fix_checksums: bool) {
         loaded = load(&payload, payload.len());
     }
     match loaded {
-        Ok(machine) => assert!(serialize(&machine) == payload, "it has another content"),
+        Ok(machine) => assert!(serialize(&machine) == payload, "the payload doesn't round-trip"),
         Err(error) => assert_printable(&error.to_string()),
     }
 }
@@ -69,7 +69,7 @@ fn load(payload: &[u8], chunk_size: usize) -> Result<Machine, LoadError> {
     let mut loader = Loader::new();
     for chunk in payload.chunks(chunk_size.max(1)) {
         if let Err(error) = loader.feed(chunk) {
-            assert_eq!(loader.feed(b"x"), Err(error), "an error is forgotten");
+            assert_eq!(loader.feed(b"x"), Err(error), "a loader error must be sticky");
             return Err(error);
         }
     }
@@ -120,21 +120,21 @@ fn check_file(contents: &[u8], may_be_valid: bool) {
     write_file(&disk, &path, contents);
     match read_snapshot(&disk, &path) {
         Ok(Ok((header, machine))) => {
-            assert!(may_be_valid, "damage was passed over");
+            assert!(may_be_valid, "corruption went undetected");
             assert_eq!(header.founding.bootstrap().cluster, header.cluster);
             assert!(header.configuration.0 <= header.last.index);
             let Some(machine) = machine else { return };
             let rewritten = write_snapshot(&machine, header.clone());
             write_file(&disk, &path, &rewritten);
             let Ok(Ok((reread_header, Some(reread_machine)))) = read_snapshot(&disk, &path) else {
-                panic!("what was written can't be read");
+                panic!("a rewritten snapshot can't be read");
             };
             assert_eq!(reread_header, header);
             assert_eq!(reread_machine.state_hash(), machine.state_hash());
         }
         Ok(Err(fault)) => check_fault(&fault, contents.len()),
         Err(StorageError::UnsupportedFormat { found, supported, .. }) => assert!(found > supported),
-        Err(error) => panic!("nothing of this disk failed: {error}"),
+        Err(error) => panic!("unexpected error without a disk fault: {error}"),
     }
 }
 
@@ -156,7 +156,7 @@ fn read_snapshot(disk: &MemoryDisk, path: &Path) -> ReadResult {
     if let Err(fault) = result {
         return Ok(Err(fault));
     }
-    assert_eq!(payload.len() as u64, declared.1, "bytes of payload are missing");
+    assert_eq!(payload.len() as u64, declared.1, "payload bytes are missing");
     Ok(Ok((header, load(&payload, payload.len()).ok())))
 }
 
@@ -167,26 +167,26 @@ fn write_snapshot(machine: &Machine, header: SnapshotHeader) -> Vec<u8> {
     let source = Box::new(machine.image());
     let mut work = FileWork::StartSnapshot { header, source };
     let snapshot = loop {
-        match worker.perform(work).expect("nothing of this disk fails") {
+        match worker.perform(work).expect("in-memory I/O can't fail") {
             FileReport::SnapshotSaved { snapshot } => break snapshot,
             _ => work = FileWork::ContinueSnapshot { budget: 1 << 20 },
         }
     };
     let name = format!("snapshots/{:020}-{}.snap", snapshot.last.index.0, snapshot.last.term.0);
-    super::directory::read_files(&disk).remove(&name).expect("it was saved")
+    super::directory::read_files(&disk).remove(&name).expect("the snapshot was saved")
 }
 
 fn file_worker(disk: &MemoryDisk) -> FileWorker<MemoryDisk> {
-    match open_storage(disk).expect("the directory is good") {
+    match open_storage(disk).expect("the fixture is valid") {
         OpenOutcome::Recovered(recovered) => recovered.file_worker,
-        OpenOutcome::Empty(_) => panic!("the directory has a log"),
+        OpenOutcome::Empty(_) => panic!("expected a bootstrapped directory"),
     }
 }
 
 fn check_fault(fault: &SnapshotFileError, length: usize) {
     assert_printable(&fault.to_string());
     if let SnapshotFileError::Damaged { offset, .. } = fault {
-        assert!(*offset <= length as u64, "{fault}: it has {length} bytes");
+        assert!(*offset <= length as u64, "{fault}: the file has only {length} bytes");
     }
 }
 
@@ -205,15 +205,15 @@ fn check_transfer(contents: Vec<u8>, chunk_selector: u8, fix_checksums: bool) {
         let chunk = bytes.slice(from..(from + chunk_size).min(bytes.len()));
         stored_bytes = store_chunk(&mut worker, snapshot, stored_bytes, chunk);
     }
-    assert!(stored_bytes <= snapshot.bytes, "there is more than was named");
+    assert!(stored_bytes <= snapshot.bytes, "stored more bytes than were announced");
     let mut work = FileWork::LoadReceived { snapshot, sink: MachineSink::boxed() };
     loop {
-        match worker.perform(work).expect("a peer's bytes end nothing") {
+        match worker.perform(work).expect("a peer's data must not cause a fatal error") {
             FileReport::Loading { .. } => work = FileWork::ContinueLoad { budget: 1 << 20 },
             FileReport::ReceivedLoaded { snapshot: received, header, sink } => {
                 assert_eq!(received, snapshot);
                 assert_eq!(header.last, snapshot.last);
-                assert!(fix_checksums || bytes == original, "damage was passed over");
+                assert!(fix_checksums || bytes == original, "corruption went undetected");
                 return check_restart(&disk, worker, snapshot, &MachineSink::take_machine(sink));
             }
             FileReport::ReceivedInvalid { reason, next_offset: stored_bytes, .. } => {
@@ -227,7 +227,7 @@ fn check_transfer(contents: Vec<u8>, chunk_selector: u8, fix_checksums: bool) {
     drop(worker);
     assert!(
         matches!(open_storage(&disk), Ok(OpenOutcome::Recovered(_))),
-        "what came in ends the next start"
+        "the received data prevents a restart"
     );
 }
 
@@ -238,7 +238,7 @@ fn store_chunk(
     bytes: Bytes,
 ) -> u64 {
     let work = FileWork::StoreChunk { snapshot, offset, bytes };
-    match worker.perform(work).expect("a peer's bytes end nothing") {
+    match worker.perform(work).expect("a peer's data must not cause a fatal error") {
         FileReport::ChunkStored { next_offset: stored_bytes, .. } => stored_bytes,
         other => panic!("{other:?}"),
     }
@@ -263,8 +263,7 @@ fn check_restart(
     machine: &Machine,
 ) {
     drop(worker);
-    let opened =
-        open_storage(disk).unwrap_or_else(|error| panic!("the next start refuses: {error}"));
+    let opened = open_storage(disk).unwrap_or_else(|error| panic!("the restart failed: {error}"));
     let OpenOutcome::Recovered(recovered) = opened else { panic!("the log is gone") };
     let loaded = recovered.snapshot.expect("there is a snapshot");
     assert_eq!(loaded.id, snapshot);

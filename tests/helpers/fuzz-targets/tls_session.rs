@@ -33,7 +33,7 @@ impl Read for ChunkedReader<'_> {
 fn credentials() -> &'static Credentials {
     static CREDENTIALS: OnceLock<Credentials> = OnceLock::new();
     CREDENTIALS.get_or_init(|| {
-        let directory = TempDir::new().expect("there is room for files");
+        let directory = TempDir::new().expect("failed to create a temporary directory");
         let path = |name: &str| directory.path().join(name);
         let authority = TestCa::new("CA");
         write_private_file(&path("ca.pem"), &authority.pem());
@@ -45,7 +45,7 @@ fn credentials() -> &'static Credentials {
             revoked: None,
             revoked_may_be_missing: true,
         };
-        Credentials::load(&files).expect("the files are good")
+        Credentials::load(&files).expect("the generated TLS files are valid")
     })
 }
 
@@ -55,7 +55,8 @@ fn credentials() -> &'static Credentials {
 /// peer sends before it closes the connection.
 pub fn tls_session(input: &[u8]) {
     let [side, chunk_size, bytes @ ..] = input else { return };
-    let expected = ExpectedPeer::new(Some("raft"), NodeId::new(2)).expect("the name is good");
+    let expected =
+        ExpectedPeer::new(Some("raft"), NodeId::new(2)).expect("the cluster name is valid");
     let mut session = match side % 2 {
         0 => credentials().accept(),
         _ => credentials().connect(&expected),
@@ -64,8 +65,8 @@ pub fn tls_session(input: &[u8]) {
         ChunkedReader { bytes, max_chunk_len: usize::from(*chunk_size) + 1, is_blocked: false };
     let error = run_until_error(&mut session, &mut source);
     assert_printable(&error.to_string());
-    assert_eq!(session.peer(), None, "nobody has shown a certificate");
-    assert!(session.read(&mut source, &mut [0; 100]).is_err(), "the failure is final");
+    assert_eq!(session.peer(), None, "the peer must not be authenticated");
+    assert!(session.read(&mut source, &mut [0; 100]).is_err(), "the error must be permanent");
 }
 
 /// Reads and writes until the session fails. It must fail, since a peer without a key can't deliver
@@ -74,12 +75,15 @@ fn run_until_error(session: &mut TlsSession, source: &mut ChunkedReader<'_>) -> 
     let mut sent = Vec::new();
     loop {
         let error = match session.read(source, &mut [0; 100]) {
-            Ok(count) => panic!("{count} bytes came from somebody unknown"),
+            Ok(count) => panic!("read {count} bytes from an unauthenticated peer"),
             Err(error) => error,
         };
         // Only handshake messages may be sent in plaintext.
         let _ = session.write(&mut sent, &[IoSlice::new(b"secret")]);
-        assert!(!sent.windows(6).any(|window| window == b"secret"), "it was sent in plain text");
+        assert!(
+            !sent.windows(6).any(|window| window == b"secret"),
+            "application data was sent in plaintext"
+        );
         if error.kind() != ErrorKind::WouldBlock {
             return TlsError::from_io(&error).cloned().unwrap_or_else(|| panic!("{error:?}"));
         }

@@ -53,15 +53,20 @@ pub fn wire(input: &[u8]) {
         mode,
         &mut ChunkedReader { stream: &stream, max_chunk_len, read_count: 0 },
     );
-    assert_eq!(parsed, chunked, "it depends on how the stream is cut");
+    assert_eq!(parsed, chunked, "the result depends on chunk boundaries");
     parsed.check(mode, &stream);
     let chunked = parse_capture(io::BufReader::with_capacity(max_chunk_len, &stream[..]));
-    assert_eq!(parse_capture(&stream[..]), chunked, "a capture depends on how it is cut");
+    assert_eq!(
+        parse_capture(&stream[..]),
+        chunked,
+        "the parsed capture depends on chunk boundaries"
+    );
 }
 
 /// Reads a stream as `raft-ctl log wire` does. Returns the offsets of its messages, and the error that ends it.
 fn parse_capture(stream: impl io::BufRead) -> (Vec<u64>, Option<String>) {
-    let mut capture = CaptureReader::open(stream, describe).expect("the source gives no error");
+    let mut capture =
+        CaptureReader::open(stream, describe).expect("reading from memory can't fail");
     let mut offsets = Vec::new();
     loop {
         let (offset, summary) = match capture.next_message() {
@@ -160,7 +165,7 @@ impl ParsedStream {
         let mut parsed =
             ParsedStream { handshake, traffic: reader.traffic(), frames, result: Ok(()) };
         loop {
-            let filled = reader.fill(source, 1 << 20).expect("the source gives no error");
+            let filled = reader.fill(source, 1 << 20).expect("reading from memory can't fail");
             let result = parsed.parse_buffered(mode, &mut reader);
             parsed.traffic = reader.traffic();
             if let Err(error) = result {
@@ -207,7 +212,7 @@ impl ParsedStream {
             offset = end;
         }
         match &self.result {
-            Ok(()) => assert_eq!(offset, stream.len(), "bytes were passed over"),
+            Ok(()) => assert_eq!(offset, stream.len(), "some bytes were skipped"),
             Err(error) => assert_printable(&error.to_string()),
         }
     }
@@ -259,7 +264,7 @@ fn check_frame(frame: &Frame, traffic: TrafficKind, bytes: &[u8]) {
             let location = match &error {
                 WireError::Body { offset, kind, .. } => (*offset, *kind),
                 WireError::Entries { offset, kind, .. } => (*offset, *kind),
-                other => panic!("{other} of a frame that was taken"),
+                other => panic!("unexpected error for an accepted frame: {other}"),
             };
             assert_eq!(location, (frame.offset(), kind));
             assert_printable(&error.to_string());
@@ -341,7 +346,7 @@ fn check_payload(incoming: &DecodedFrame) {
                 assert_eq!(
                     validation.is_ok(),
                     decoded.is_ok(),
-                    "the check on arrival and the state machine differ"
+                    "request validation and the state machine disagree"
                 );
                 if let Ok(decoded) = decoded {
                     decoded.encode(&mut reencoded);

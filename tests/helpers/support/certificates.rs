@@ -46,12 +46,12 @@ impl TestCa {
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         params.not_before = date_time_ymd(1970, 1, 1) + since_unix_epoch(not_before);
         params.not_after = date_time_ymd(1970, 1, 1) + since_unix_epoch(not_after);
-        let key = KeyPair::generate().expect("there are random numbers");
+        let key = KeyPair::generate().expect("failed to generate a key");
         let issuer = match parent {
             Some(parent) => CertifiedIssuer::signed_by(params, key, &parent.issuer),
             None => CertifiedIssuer::self_signed(params, key),
         };
-        TestCa { issuer: issuer.expect("the CA is complete") }
+        TestCa { issuer: issuer.expect("failed to sign the CA certificate") }
     }
 
     /// The CA certificate in PEM format.
@@ -79,7 +79,8 @@ impl TestCa {
     ) -> CertifiedKeyPem {
         let (mut params, key) = leaf_params(name, serial, not_after);
         params.not_before = date_time_ymd(1970, 1, 1) + since_unix_epoch(not_before);
-        let certificate = params.signed_by(&key, &self.issuer).expect("it is complete").pem();
+        let certificate =
+            params.signed_by(&key, &self.issuer).expect("failed to sign the certificate").pem();
         CertifiedKeyPem { certificate, key: key.serialize_pem() }
     }
 
@@ -87,7 +88,8 @@ impl TestCa {
     pub fn issue_client_only(&self, name: &str, serial: u64) -> CertifiedKeyPem {
         let (mut params, key) = leaf_params(name, serial, SystemTime::now() + 365 * DAY);
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        let certificate = params.signed_by(&key, &self.issuer).expect("it is complete").pem();
+        let certificate =
+            params.signed_by(&key, &self.issuer).expect("failed to sign the certificate").pem();
         CertifiedKeyPem { certificate, key: key.serialize_pem() }
     }
 
@@ -108,15 +110,15 @@ impl TestCa {
             revoked_certs: serials.iter().map(revoked).collect(),
             key_identifier_method: KeyIdMethod::Sha256,
         };
-        let crl = params.signed_by(&self.issuer).expect("it is complete");
-        crl.pem().expect("it can be encoded")
+        let crl = params.signed_by(&self.issuer).expect("failed to sign the CRL");
+        crl.pem().expect("failed to encode the CRL")
     }
 }
 
 /// A certificate that no CA has issued.
 pub fn self_signed(name: &str) -> CertifiedKeyPem {
     let (params, key) = leaf_params(name, 1, SystemTime::now() + 365 * DAY);
-    let certificate = params.self_signed(&key).expect("it is complete").pem();
+    let certificate = params.self_signed(&key).expect("failed to sign the certificate").pem();
     CertifiedKeyPem { certificate, key: key.serialize_pem() }
 }
 
@@ -132,22 +134,23 @@ impl CertifiedKeyPem {
 /// it.
 pub fn write_private_file(path: &Path, text: &str) {
     let temp_path = path.with_extension("new");
-    fs::write(&temp_path, text).expect("the directory can be written");
-    fs::set_permissions(&temp_path, Permissions::from_mode(0o600)).expect("the file is ours");
-    fs::rename(&temp_path, path).expect("the directory can be written");
+    fs::write(&temp_path, text).expect("failed to write the file");
+    fs::set_permissions(&temp_path, Permissions::from_mode(0o600))
+        .expect("failed to set the permissions");
+    fs::rename(&temp_path, path).expect("failed to rename the file");
 }
 
 fn leaf_params(name: &str, serial: u64, not_after: SystemTime) -> (CertificateParams, KeyPair) {
-    let mut params = CertificateParams::new(vec![name.to_owned()]).expect("it is a DNS name");
+    let mut params = CertificateParams::new(vec![name.to_owned()]).expect("invalid DNS name");
     params.serial_number = Some(SerialNumber::from(serial));
     params.distinguished_name.push(DnType::CommonName, name);
     params.extended_key_usages =
         vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     params.not_before = date_time_ymd(2020, 1, 1);
     params.not_after = date_time_ymd(1970, 1, 1) + since_unix_epoch(not_after);
-    (params, KeyPair::generate().expect("there are random numbers"))
+    (params, KeyPair::generate().expect("failed to generate a key"))
 }
 
 fn since_unix_epoch(time: SystemTime) -> Duration {
-    time.duration_since(UNIX_EPOCH).expect("it is later")
+    time.duration_since(UNIX_EPOCH).expect("the time is after the Unix epoch")
 }

@@ -28,8 +28,8 @@ impl Process {
     #[track_caller]
     pub fn start(mut command: Command, name: &str, output_path: PathBuf) -> Process {
         deadline::start();
-        let file = File::create(&output_path).expect("the file of the output can be made");
-        let stderr = file.try_clone().expect("a file descriptor");
+        let file = File::create(&output_path).expect("failed to create the output file");
+        let stderr = file.try_clone().expect("failed to clone the file descriptor");
         command.stdin(Stdio::null()).stdout(file).stderr(stderr);
         let child = command.spawn().unwrap_or_else(|error| {
             panic!("this test needs {}: {error}", command.get_program().display())
@@ -49,7 +49,7 @@ impl Process {
     /// Whether the process is still running.
     pub fn is_running(&mut self) -> bool {
         if self.status.is_none() {
-            self.status = self.child.try_wait().expect("a child of ours can be waited for");
+            self.status = self.child.try_wait().expect("failed to poll the child process");
         }
         self.status.is_none()
     }
@@ -57,8 +57,8 @@ impl Process {
     /// Sends a signal.
     #[track_caller]
     pub fn signal(&mut self, signal: Signal) {
-        assert!(self.is_running(), "{} has ended: {:?}", self.name, self.status);
-        kill_process(self.pid(), signal).expect("a child of ours takes signals");
+        assert!(self.is_running(), "{} has exited: {:?}", self.name, self.status);
+        kill_process(self.pid(), signal).expect("failed to send the signal");
     }
 
     /// Sends SIGSTOP, and waits until all threads have stopped. Some may keep running briefly after
@@ -88,7 +88,7 @@ impl Process {
     /// after the first counts as the same request.
     #[track_caller]
     pub fn signal_until_exit(&mut self, signal: Signal) {
-        wait_for("a second signal to end it", || {
+        wait_for("the process to exit on a repeated signal", || {
             // The pid can't be reused until the process is reaped, even if it has just exited.
             let is_running = self.is_running() && kill_process(self.pid(), signal).is_ok();
             (!is_running).then_some(())
@@ -114,10 +114,13 @@ impl Process {
     /// was killed.
     #[track_caller]
     pub fn wait(&mut self) -> i32 {
-        let description = format!("{} to end", self.name);
+        let description = format!("{} to exit", self.name);
         wait_for(&description, || (!self.is_running()).then_some(()));
-        let status = self.status.expect("it has ended");
-        status.code().or(status.signal().map(|signal| 128 + signal)).expect("one of the two")
+        let status = self.status.expect("the process has exited");
+        status
+            .code()
+            .or(status.signal().map(|signal| 128 + signal))
+            .expect("an exit status has a code or a signal")
     }
 
     /// Waits until the output contains all `texts`.
@@ -134,7 +137,11 @@ impl Process {
         let description = format!("{} to write {text:?}", self.name);
         wait_for(&description, || {
             let (is_running, output) = (self.is_running(), self.output());
-            assert!(is_running || output.contains(text), "{} ended without {text:?}", self.name);
+            assert!(
+                is_running || output.contains(text),
+                "{} exited without printing {text:?}",
+                self.name
+            );
             output.contains(text).then_some(())
         });
     }

@@ -86,7 +86,7 @@ impl TestNode {
         let mut reports = Vec::with_capacity(8);
         let log_allocations = measure(|| {
             for work in self.log_queue.drain(..) {
-                reports.push(self.writer.perform(work).expect("the disk is good"));
+                reports.push(self.writer.perform(work).expect("in-memory I/O can't fail"));
             }
         });
         let mut replies: Vec<Bytes> = Vec::with_capacity(8);
@@ -115,7 +115,7 @@ impl TestNode {
             }
         });
         for work in file_queue {
-            let report = self.file_worker.perform(work).expect("the disk is good");
+            let report = self.file_worker.perform(work).expect("in-memory I/O can't fail");
             self.driver.handle(self.now, DriverInput::FileDone(report));
         }
         self.allocation_counts[0] += driver_allocations.count_total;
@@ -151,7 +151,7 @@ fn watches_on_other_keys_add_few_allocations_per_put() {
         node.driver.handle(node.now, DriverInput::Request { client, request });
     }
     let [driver_allocations, _] = node.allocations_per_put(32);
-    println!("{driver_allocations:.2} of the driver");
+    println!("{driver_allocations:.2} allocations per put in the driver");
     assert!(driver_allocations <= 0.5, "{driver_allocations}");
 }
 
@@ -160,12 +160,12 @@ fn put_needs_few_allocations_after_warm_up() {
     for (depth, limits) in [(1, [2.1, 0.01]), (32, [0.1, 0.01])] {
         let actual = TestNode::new_leader().allocations_per_put(depth);
         println!(
-            "depth {depth}: {:.2} of the driver, {:.2} of the log thread",
+            "depth {depth}: {:.2} in the driver, {:.2} in the log thread",
             actual[0], actual[1]
         );
         assert!(
             actual[0] <= limits[0] && actual[1] <= limits[1],
-            "depth {depth}: {actual:?} of {limits:?}"
+            "depth {depth}: {actual:?} exceeds {limits:?}"
         );
     }
 }

@@ -74,12 +74,16 @@ fn enabling_permissions_requires_an_authenticated_admin() {
     assert_eq!(
         request_as(&mut cluster, CLIENT, follower, enable("root")),
         "not_leader",
-        "it may lag"
+        "a follower's state may be stale"
     );
     assert_eq!(request_as(&mut cluster, CLIENT, leader, enable("root")), "unsupported");
     assert_eq!(request_as(&mut cluster, ALICE, leader, enable("root")), "unsupported");
     let rejected = cluster.send_as(ALICE, leader, 0, enable("alice"));
-    assert_eq!(cluster.wait_for_outcome(rejected), "done", "the state machine has decided");
+    assert_eq!(
+        cluster.wait_for_outcome(rejected),
+        "done",
+        "the rejection is up to the state machine"
+    );
     let ReplyBody::Done { answer: response, .. } = &cluster.replies[&rejected].body else {
         panic!()
     };
@@ -94,7 +98,7 @@ fn enabling_permissions_requires_an_authenticated_admin() {
     assert_eq!(
         cluster.wait_for_outcome(watch_id),
         "unsupported",
-        "nobody watches on who isn't a user"
+        "an anonymous client's watch is closed"
     );
     assert_eq!(request_as(&mut cluster, CLIENT, leader, put(b"k")), "unsupported");
     assert_eq!(request_as(&mut cluster, CLIENT, leader, get(b"k")), "unsupported");
@@ -151,7 +155,7 @@ fn follower_reads_use_the_latest_permissions() {
         let follower = leader % 3 + 1;
         assert_eq!(request_as(&mut cluster, ALICE, follower, put(b"k")), "not_leader");
         let expected = if round % 2 == 0 { "absent" } else { "unsupported" };
-        assert_eq!(request_as(&mut cluster, ALICE, follower, get(b"k")), expected, "turn {round}");
+        assert_eq!(request_as(&mut cluster, ALICE, follower, get(b"k")), expected, "round {round}");
     }
 }
 
@@ -182,7 +186,7 @@ fn revocation_closes_watches_and_scans() {
     let root_saw_write = |cluster: &Cluster| {
         format!("{:?}", cluster.received_replies(root_watch_id)).contains("secret")
     };
-    cluster.run_until("the other watch goes on", |cluster| root_saw_write(cluster));
+    cluster.run_until("root's watch continues", |cluster| root_saw_write(cluster));
     assert_eq!(request_as(&mut cluster, ALICE, leader, watch(&keys)), "unsupported");
 }
 
@@ -232,7 +236,7 @@ fn write_is_rejected_while_permission_change_is_pending() {
     assert_eq!(request_as(&mut cluster, ROOT, follower, revoke_alice()), "not_leader");
     cluster.run_ms(50);
     let snapshots = request_as(&mut cluster, ROOT, follower, RequestBody::Snapshots);
-    assert_eq!(snapshots, "Snapshots([])", "a refused change holds up nothing");
+    assert_eq!(snapshots, "Snapshots([])", "a rejected change blocks nothing");
 }
 
 #[test]
@@ -287,7 +291,7 @@ fn restarted_node_does_not_authorize_from_stale_state() {
     let (mut cluster, _) = cluster_with_auth(ClusterSpec::single_node());
     cluster.kill(1);
     cluster.start(1);
-    assert_eq!(cluster.applied_index(1), Index::ZERO, "it has to apply the log first");
+    assert_eq!(cluster.applied_index(1), Index::ZERO, "the node hasn't replayed its log yet");
     let stale_read = RequestBody::Read {
         consistency: Consistency::Stale,
         query: encoded(|out| Query::Get { keys: vec![b"k"] }.encode(out)),
@@ -297,7 +301,7 @@ fn restarted_node_does_not_authorize_from_stale_state() {
     }
     cluster.authenticate(ALICE, 1, &ClientIdentity::Node);
     let snapshots = request_as(&mut cluster, ALICE, 1, RequestBody::Snapshots);
-    assert_eq!(snapshots, "Snapshots([])", "another node may need them to start");
+    assert_eq!(snapshots, "Snapshots([])", "a peer may need the snapshots to start");
     cluster.wait_for_leader();
     cluster.run_until("the log is applied", |cluster| cluster.applied_index(1) > Index(20));
     cluster.run_ms(5);

@@ -22,20 +22,20 @@ fn mass_expiry_is_spread_over_several_iterations() {
     }
     cluster.converge();
     assert_eq!(cluster.node(leader).store().key_count(), 20_000);
-    cluster.run_until("all keys to be due", |cluster| {
+    cluster.run_until("all keys have expired", |cluster| {
         let driver = &cluster.node(leader).driver;
         let first_expiry =
-            raft_kv_server::kv_state_machine(driver).next_deadline().expect("they expire");
+            raft_kv_server::kv_state_machine(driver).next_deadline().expect("the keys have a TTL");
         driver.raft().log_time().0 > first_expiry.0 + 30_000_000
     });
     for _ in 0..200 {
         cluster.send_put(leader, "another", "v");
     }
     let mut previous_keys = 20_000_u64;
-    cluster.run_until("all to be gone", |cluster| {
+    cluster.run_until("all expired keys are deleted", |cluster| {
         let keys = cluster.node(leader).store().key_count();
         let removed = previous_keys.saturating_sub(keys);
-        assert!(removed <= 1024, "{removed} in one turn");
+        assert!(removed <= 1024, "{removed} keys deleted in one iteration");
         previous_keys = keys;
         keys == 1
     });
@@ -54,10 +54,14 @@ fn large_transactions_are_spread_over_several_iterations() {
     for _ in 0..100 {
         cluster.send(leader, 0, transaction(&builder));
     }
-    cluster.run_until("all to be applied", |cluster| {
+    cluster.run_until("all transactions are applied", |cluster| {
         let applied = cluster.applied_index(leader).0;
         // Four transactions, and a few short entries of a new leader.
-        assert!(applied - previous_applied <= 8, "{} in one turn", applied - previous_applied);
+        assert!(
+            applied - previous_applied <= 8,
+            "{} entries applied in one iteration",
+            applied - previous_applied
+        );
         previous_applied = applied;
         applied >= target_index
     });

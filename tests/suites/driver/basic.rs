@@ -18,7 +18,7 @@ use super::snapshots::checkpoint_hash;
 fn write_is_acknowledged_after_majority_stores_it_and_is_readable() {
     let (mut cluster, leader) = Cluster::start_and_elect(ClusterSpec::default());
     let put = cluster.send_put(leader, "k", "v");
-    assert_eq!(cluster.outcome(put), None, "not before it is durable anywhere");
+    assert_eq!(cluster.outcome(put), None, "the write isn't durable anywhere yet");
     assert_eq!(cluster.wait_for_outcome(put), "done");
     assert_eq!(cluster.read(leader, "k", Consistency::Linearizable), "v");
     cluster.converge();
@@ -60,7 +60,7 @@ fn follower_redirects_writes_to_leader() {
     let put = cluster.send_put(follower, "k", "v");
     assert_eq!(cluster.wait_for_outcome(put), "not_leader");
     let ReplyBody::Refused { leader: Some(hint), .. } = &cluster.replies[&put].body else {
-        panic!("the leader is named");
+        panic!("expected a leader hint");
     };
     assert_eq!((hint.id, hint.address.clone()), (id(leader), format!("host{leader}:3111")));
 }
@@ -121,9 +121,9 @@ fn response_contains_nothing_newer_than_its_read_index() {
             panic!()
         };
         let Ok(Response::Values(items)) = Response::decode(&response) else {
-            panic!("it was a get")
+            panic!("expected values")
         };
-        let mod_index = items[0].expect("the key is there").mod_index;
+        let mod_index = items[0].expect("the key exists").mod_index;
         assert!(mod_index <= read_index, "written at {mod_index}, read at {read_index}");
     }
 }
@@ -188,7 +188,8 @@ fn cluster_with_returning_follower() -> (Cluster, u16) {
         cluster.send_put(leader, &format!("k{index}"), &value);
         cluster.step();
     }
-    cluster.run_until("the log went on", |cluster| cluster.applied_index(leader) > Index(500));
+    cluster
+        .run_until("the writes are applied", |cluster| cluster.applied_index(leader) > Index(500));
     cluster.start(lagging);
     (cluster, lagging)
 }
@@ -205,7 +206,7 @@ fn catch_up_from_disk_survives_reconnects() {
     let (mut cluster, lagging) = cluster_with_returning_follower();
     cluster.pending_reconnects = [(lagging, true), (lagging, false)].repeat(2);
     cluster
-        .run_until("the connection was renewed", |cluster| cluster.pending_reconnects.is_empty());
+        .run_until("all reconnects have happened", |cluster| cluster.pending_reconnects.is_empty());
     cluster.converge();
     assert!(cluster.applied_index(lagging) > Index(500));
 }
@@ -337,8 +338,8 @@ fn shutdown_completes_requests_transfers_leadership_and_closes_log() {
     cluster.stop(leader, Duration::from_secs(5));
     assert_eq!(cluster.write(leader, "late", "v"), "stopping");
     assert_eq!(cluster.wait_for_outcome(put), "done");
-    cluster.run_until("it has stopped", |cluster| cluster.stopped.contains(&leader));
-    let new_leader = cluster.leader().expect("another one leads");
+    cluster.run_until("the leader has stopped", |cluster| cluster.stopped.contains(&leader));
+    let new_leader = cluster.leader().expect("there is a new leader");
     assert_ne!(new_leader, leader);
     assert!(cluster.now.since(now) < Duration::from_millis(100), "no node waited for a timeout");
 }
@@ -354,7 +355,7 @@ fn nodes_that_shut_down_together_do_not_wait_for_each_other() {
         for node_id in cluster.stopped.clone() {
             if cluster.nodes.contains_key(&node_id) {
                 let status = cluster.node(node_id).driver.raft().status();
-                assert_eq!(status.term, term, "no node stood for election");
+                assert_eq!(status.term, term, "no node campaigned");
                 cluster.kill(node_id);
             }
         }
@@ -377,13 +378,17 @@ fn transfer_picks_another_target_if_the_first_is_killed() {
         .raft()
         .status()
         .transfer_target
-        .expect("it transfers leadership");
+        .expect("a transfer is in progress");
     cluster.kill(target.id.number());
     let remaining_node = 6 - leader - target.id.number();
-    cluster.run_until("the last one leads", |cluster| cluster.leader() == Some(remaining_node));
+    cluster
+        .run_until("the remaining node leads", |cluster| cluster.leader() == Some(remaining_node));
     let elapsed = cluster.now.since(now);
-    assert!(elapsed < Duration::from_millis(100), "it was transferred, not lost: {elapsed:?}");
-    cluster.run_until("the old one has stopped", |cluster| cluster.stopped.contains(&leader));
+    assert!(
+        elapsed < Duration::from_millis(100),
+        "expected a transfer, not an election timeout: {elapsed:?}"
+    );
+    cluster.run_until("the old leader has stopped", |cluster| cluster.stopped.contains(&leader));
 }
 
 #[test]

@@ -278,7 +278,7 @@ impl Cluster {
     }
 
     pub(super) fn node(&mut self, node_id: u16) -> &mut TestNode {
-        self.nodes.get_mut(&node_id).expect("the node runs")
+        self.nodes.get_mut(&node_id).expect("the node isn't running")
     }
 
     /// The running nodes except `node_id`.
@@ -337,7 +337,7 @@ impl Cluster {
             }
             self.step();
         }
-        panic!("not within ten seconds: {description}");
+        panic!("condition not reached within ten seconds: {description}");
     }
 
     /// Starts a graceful shutdown of the node.
@@ -356,7 +356,7 @@ impl Cluster {
         let TestNode { driver, inbound, .. } = self.node(node_id);
         for (from, (bytes, reader)) in inbound {
             while let Some(frame) = next_frame(reader, bytes) {
-                let input = match frame.decode().expect("drivers send good frames") {
+                let input = match frame.decode().expect("a driver sent an invalid frame") {
                     DecodedFrame::Message { term, body } => DriverInput::Message(Message {
                         from: member(*from),
                         to: member(node_id),
@@ -395,7 +395,7 @@ impl Cluster {
                 driver.handle(now, DriverInput::LogFull { error: "no room".to_owned() });
                 continue;
             }
-            let report = writer.perform(work).expect("the disk is good");
+            let report = writer.perform(work).expect("unexpected disk error");
             driver.handle(now, DriverInput::LogDone { report, elapsed: Duration::ZERO });
         }
         while !files_stalled && let Some(work) = file_queue.pop_front() {
@@ -411,7 +411,7 @@ impl Cluster {
                     compacted_reads -= 1;
                     FileReport::EntriesUnavailable { request_id }
                 }
-                work => file_worker.perform(work).expect("the disk is good"),
+                work => file_worker.perform(work).expect("unexpected disk error"),
             };
             has_read |= matches!(report, FileReport::Entries { .. });
             driver.handle(now, DriverInput::FileDone(report));
@@ -502,14 +502,14 @@ impl Cluster {
                 status.role == RoleKind::Leader && status.has_committed_in_term
             })
         });
-        self.leader().expect("there is one")
+        self.leader().expect("a leader was elected")
     }
 
     /// Waits until all running nodes have applied the same entries, and checks that their states
     /// are equal.
     #[track_caller]
     pub(super) fn converge(&mut self) {
-        self.run_until("all have applied what the leader has", |cluster| {
+        self.run_until("all nodes have applied the leader's log", |cluster| {
             let Some(leader) = cluster.leader() else { return false };
             let last = cluster.nodes[&leader].driver.raft().last_log_id();
             cluster.nodes.values().all(|node| node.driver.state().applied() == last)
@@ -550,7 +550,7 @@ fn chunk_no_space_report(
     let empty_chunk = FileWork::StoreChunk { snapshot, offset, bytes: Bytes::new() };
     let Ok(FileReport::ChunkStored { snapshot, next_offset }) = file_worker.perform(empty_chunk)
     else {
-        panic!("it tells what it has");
+        panic!("an empty chunk must report the stored length");
     };
     FileReport::NoSpaceForChunk { snapshot, next_offset, error: no_space_error() }
 }

@@ -86,7 +86,7 @@ fn unsupported_requests_are_rejected_with_a_reason() {
         (query("notes", b"?"), "bad_request: the query can't be answered: no such query".into()),
         (
             add_note(b"newer"),
-            "bad_request: the state machine refuses the command: no such word".into(),
+            "bad_request: the state machine rejected the command: no such word".into(),
         ),
         (add_note(b"huge"), "Unknown { text: \"the command was applied, but its reply has".into()),
         (query("notes", b""), "bad_request: the query can't be answered: its reply has".into()),
@@ -130,7 +130,7 @@ fn idle_leader_appends_entry_at_machine_deadline() {
     let machine = cluster.node(leader).driver.machine_type();
     let is_empty =
         |StateMachineAdapter(notes): &StateMachineAdapter<NotesMachine>| notes.0.is_empty();
-    cluster.run_until("it expires", |_| machine.inspect(is_empty).unwrap());
+    cluster.run_until("the note expires", |_| machine.inspect(is_empty).unwrap());
 }
 
 #[test]
@@ -153,7 +153,7 @@ fn a_panic_stops_the_node_and_names_the_entry() {
 fn state_hash_detects_nondeterministic_machine() {
     let (mut cluster, leader) = notes_cluster(ClusterSpec::default());
     call(&mut cluster, leader, add_note(b"random"));
-    cluster.run_until("a dispute", |it| {
+    cluster.run_until("a state hash mismatch", |it| {
         it.node(leader).driver.status().reasons.iter().any(|it| it.code == "state_disputed")
     });
 }
@@ -196,11 +196,15 @@ fn snapshot_received_during_batch_is_restored_afterwards_without_timeout() {
     let slow_node = leader % 3 + 1;
     cluster.stalled_executors.insert(slow_node);
     call(&mut cluster, leader, add_note(b"first"));
-    cluster.run_until("its batch begins", |cluster| cluster.node(slow_node).job.is_some());
+    cluster.run_until("the follower starts the batch", |cluster| {
+        cluster.node(slow_node).job.is_some()
+    });
     cluster.isolate(slow_node);
     (1..300).for_each(|_| drop(call(&mut cluster, leader, add_note(&[b'n'; 1000]))));
     cluster.heal();
-    cluster.run_until("it installs a snapshot", |cluster| install_count(cluster, slow_node) > 0);
+    cluster.run_until("the follower installs a snapshot", |cluster| {
+        install_count(cluster, slow_node) > 0
+    });
     cluster.run_ms(100);
     cluster.stalled_executors.clear();
     cluster.stalled_snapshot_threads.insert(slow_node);
@@ -221,7 +225,7 @@ fn cluster_restoring_snapshot(text: &[u8]) -> (Cluster, u16) {
     call(&mut cluster, leader, add_note(text));
     (0..300).for_each(|_| drop(call(&mut cluster, leader, add_note(&[b'n'; 1000]))));
     cluster.heal();
-    cluster.run_until("the restore begins", |cluster| cluster.node(lagging).snapshot_job.is_some());
+    cluster.run_until("the restore starts", |cluster| cluster.node(lagging).snapshot_job.is_some());
     (cluster, lagging)
 }
 
@@ -265,7 +269,9 @@ fn slow_snapshot_iterator_blocks_neither_writes_nor_file_thread() {
     assert_eq!(slow_methods(&cluster, leader), ["snapshot_chunks"; 2]);
     assert_eq!(cluster.node(leader).driver.status().snapshot.0, 0);
     cluster.stalled_snapshot_threads.clear();
-    cluster.run_until("it is saved", |cluster| cluster.node(leader).driver.status().snapshot.0 > 0);
+    cluster.run_until("the snapshot is saved", |cluster| {
+        cluster.node(leader).driver.status().snapshot.0 > 0
+    });
 }
 
 #[test]

@@ -13,7 +13,7 @@ fn a_node_with_a_full_disk_waits_instead_of_spinning() {
     let put = cluster.send_put(leader, "k", "v");
     cluster.run_ms(200);
     let now = cluster.now;
-    let deadline = cluster.node(leader).driver.deadline().expect("it tries again");
+    let deadline = cluster.node(leader).driver.deadline().expect("a retry is scheduled");
     assert!(deadline > now, "{deadline:?} {now:?}");
     cluster.no_space_for_log.clear();
     assert_eq!(cluster.wait_for_outcome(put), "done");
@@ -29,7 +29,7 @@ fn leader_with_full_disk_rejects_writes_and_transfers_leadership() {
     cluster.run_until("another leader", |cluster| {
         cluster.leader().is_some_and(|leader| leader != old_leader)
     });
-    assert_eq!(cluster.wait_for_outcome(first_put), "done", "the others had it durably");
+    assert_eq!(cluster.wait_for_outcome(first_put), "done", "the followers had stored the write");
     assert_eq!(cluster.write(old_leader, "k", "w"), "not_leader", "the new leader has space");
     let term = cluster.node(old_leader).driver.raft().term_and_leader().0;
     let new_leader = cluster.leader().unwrap();
@@ -38,7 +38,7 @@ fn leader_with_full_disk_rejects_writes_and_transfers_leadership() {
     assert_eq!(
         cluster.node(new_leader).driver.raft().leadership_term(),
         Some(term),
-        "no other node disturbs it"
+        "the new leader isn't disrupted"
     );
     cluster.no_space_for_log.clear();
     cluster.converge();
@@ -53,13 +53,13 @@ fn nodes_with_full_disks_vote_and_follow_and_recover_when_there_is_space() {
     assert_eq!(cluster.write(old_leader, "k", "v"), "done");
     cluster.run_ms(20);
     cluster.kill(old_leader);
-    cluster.run_until("the full one has voted", |cluster| cluster.leader() == Some(new_leader));
+    cluster.run_until("the full node has voted", |cluster| cluster.leader() == Some(new_leader));
     let term = cluster.node(new_leader).driver.raft().leadership_term();
     cluster.run_ms(1000);
     assert_eq!(
         cluster.node(new_leader).driver.raft().leadership_term(),
         term,
-        "the full one answers heartbeats"
+        "the full node responds to heartbeats"
     );
     let put = cluster.send_put(new_leader, "k", "w");
     cluster.run_ms(100);
@@ -75,7 +75,11 @@ fn leader_stays_and_rejects_writes_while_all_disks_are_full() {
     let first_put = cluster.send_put(leader, "k", "v");
     cluster.run_ms(3000);
     for _ in 0..1100 {
-        assert_eq!(cluster.write(leader, "k", "w"), "disk_full", "also while it tries again");
+        assert_eq!(
+            cluster.write(leader, "k", "w"),
+            "disk_full",
+            "even while the leader retries the log write"
+        );
         cluster.step();
     }
     assert_eq!(cluster.leader(), Some(leader));
@@ -93,7 +97,7 @@ fn leader_stays_and_rejects_writes_while_all_disks_are_full() {
 fn snapshot_request_is_rejected_while_log_has_no_space() {
     let (mut cluster, leader) = Cluster::start_and_settle(ClusterSpec::default());
     cluster.no_space_for_log.extend([1, 2, 3]);
-    for phase in ["before it is known", "afterwards"] {
+    for phase in ["before the full disk is detected", "afterwards"] {
         assert_eq!(cluster.request(leader, RequestBody::TakeSnapshot), "disk_full", "{phase}");
     }
 }

@@ -70,9 +70,12 @@ fn stalled_segment_preallocation_blocks_nothing() {
         );
     }
     cluster.run_ms(25_000);
-    assert!(stall_warning_count(&cluster, leader) > 0, "a spare is being made");
+    assert!(
+        stall_warning_count(&cluster, leader) > 0,
+        "the preallocation of a spare segment is stalled"
+    );
     assert_eq!(cluster.fatal_errors, []);
     let now = cluster.now;
     let deadline = cluster.node(leader).driver.deadline();
-    assert!(deadline.is_some_and(|wakeup| wakeup > now), "it doesn't spin");
+    assert!(deadline.is_some_and(|wakeup| wakeup > now), "the event loop must not spin");
 }

@@ -118,7 +118,8 @@ pub(super) struct EtcdClient {
 
 impl EtcdClient {
     pub(super) fn new((mut cluster, node): (Cluster, u16)) -> EtcdClient {
-        cluster.run_until("the level", |it| it.feature_level(node) >= etcd::MIN_FEATURE_LEVEL);
+        cluster
+            .run_until("etcd is supported", |it| it.feature_level(node) >= etcd::MIN_FEATURE_LEVEL);
         EtcdClient { cluster, node, client: CLIENT }
     }
 
@@ -133,7 +134,7 @@ impl EtcdClient {
     #[track_caller]
     fn wait_for_response(&mut self, request: u64) -> Bytes {
         let is_last = |it: &Reply| !matches!(it.body, ReplyBody::Part { .. });
-        self.cluster.run_until("an answer", |it| it.received_replies(request).iter().any(is_last));
+        self.cluster.run_until("a response", |it| it.received_replies(request).iter().any(is_last));
         let parts =
             self.cluster.received_replies(request).into_iter().map(|reply| match reply.body {
                 ReplyBody::Part { answer: response, .. }
@@ -147,7 +148,9 @@ impl EtcdClient {
     #[track_caller]
     pub(super) fn call(&mut self, request: &Request) -> Result<EtcdResponse, EtcdError> {
         let request = self.send(request_body(request, None));
-        EtcdResponse::parse(self.wait_for_response(request)).expect("it is an answer").into_result()
+        EtcdResponse::parse(self.wait_for_response(request))
+            .expect("invalid response")
+            .into_result()
     }
 
     /// Runs `operations` as one transaction, and returns its revision.
@@ -156,7 +159,7 @@ impl EtcdClient {
         self.call(&txn(operations))
             .ok()
             .and_then(|response| response.header)
-            .expect("it is done")
+            .expect("the transaction failed")
             .revision
     }
 
@@ -172,7 +175,7 @@ impl EtcdClient {
         let range = response
             .txn
             .and_then(|mut txn| txn.responses.pop()?.response_range)
-            .expect("it is one");
+            .expect("expected a range response");
         let keys: Vec<String> = range.kvs.iter().map(format_kv).collect();
         Ok(format!("{} of {}", keys.join(" "), range.count))
     }
@@ -184,7 +187,7 @@ impl EtcdClient {
 
     #[track_caller]
     fn wait_for_changes(&mut self, request: u64) -> PollResponse {
-        PollResponse::decode(self.wait_for_response(request)).expect("they are changes")
+        PollResponse::decode(self.wait_for_response(request)).expect("invalid poll response")
     }
 
     #[track_caller]
@@ -468,7 +471,7 @@ fn gate_can_raise_operation_limit_only_up_to_node_limit() {
     let mut etcd = EtcdClient::start(ClusterSpec::single_node());
     let mut call = |max_txn_ops, operations| {
         let response = etcd.call(&Request { max_txn_ops, ..txn(operations) })?;
-        Ok(response.txn.expect("it is a transaction").responses.len())
+        Ok(response.txn.expect("expected a transaction response").responses.len())
     };
     let puts = |count| (0..count).map(|index| put(&format!("k{index}"), "")).collect::<Vec<_>>();
     assert_eq!(call(0, puts(128)), Ok(128));

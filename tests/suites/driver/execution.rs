@@ -78,7 +78,7 @@ pub(super) fn wait_for_replies(cluster: &mut Cluster, request: u64) -> Vec<Reply
     let outcomes = CallOutcome::decode_all(&parts.collect::<Vec<_>>().concat().into());
     let reply =
         |outcome| if let CallOutcome::Reply(reply) = outcome { reply } else { Reply::NullArray };
-    outcomes.expect("it is a batch's answer").into_iter().map(reply).collect()
+    outcomes.expect("invalid batch response").into_iter().map(reply).collect()
 }
 
 #[track_caller]
@@ -286,7 +286,11 @@ fn each_call_is_authorized_as_of_the_end_of_the_log() {
         call_as(&mut cluster, ALICE, leader, redis_read("GET a/k; GET k")),
         [Reply::Null, denied.clone()]
     );
-    assert_eq!(cluster.request(leader, redis_read("GET a/k")), "unsupported", "it is no user");
+    assert_eq!(
+        cluster.request(leader, redis_read("GET a/k")),
+        "unsupported",
+        "the client is anonymous"
+    );
     // The request is admitted, but the role change is appended to the log first.
     let push = cluster.send_as(ALICE, leader, 0, redis_write("RPUSH a/b/q z"));
     let change =
@@ -331,7 +335,7 @@ fn write_until_full(cluster: &mut Cluster, leader: u16, command: &str) -> (usize
             _ => accepted_bytes += length,
         }
     }
-    panic!("there is no limit");
+    panic!("the limit was never reached");
 }
 
 /// `used_memory` as a percentage of `maxmemory`.
@@ -382,7 +386,10 @@ fn memory_and_disk_keep_tiered_reserves_for_hashes_and_locks() {
             after_restarts +=
                 write_until_full(&mut cluster, leader, &format!("HSET unacked{restart}")).0;
         }
-        assert!(after_restarts < 3_500_000, "each start grants a reserve: {after_restarts}");
+        assert!(
+            after_restarts < 3_500_000,
+            "restarts must not each grant a new reserve: {after_restarts}"
+        );
         assert_eq!(call(&mut cluster, leader, redis_write("SET later me NX PX 5000")), Reply::OK);
     }
 }
@@ -400,7 +407,7 @@ fn recent_entries_do_not_use_up_the_reserves() {
     for _ in 0..150 {
         assert_eq!(cluster.write(leader, "page", &value), "done");
     }
-    assert!(used_percent(&mut cluster, leader) > 118, "the need is above all reserves");
+    assert!(used_percent(&mut cluster, leader) > 118, "estimated memory use exceeds all reserves");
     assert_eq!(call(&mut cluster, leader, redis_write("HSET unacked job 1")), Reply::Integer(1));
     assert_eq!(call(&mut cluster, leader, redis_write("SET lock me NX PX 5000")), Reply::OK);
 }

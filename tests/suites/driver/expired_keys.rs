@@ -27,7 +27,7 @@ fn put_with_short_ttl(cluster: &mut Cluster, leader: u16, key: &str) -> LogTime 
     assert_eq!(cluster.wait_for_outcome(put), "done");
     match cluster.nodes[&leader].store().expiry(key.as_bytes()) {
         Some(Expiry::At(expiry)) => expiry,
-        other => panic!("it has a time to live: {other:?}"),
+        other => panic!("expected an expiry time: {other:?}"),
     }
 }
 
@@ -37,7 +37,7 @@ fn read_result(cluster: &Cluster, request: u64) -> (LogTime, bool) {
         ReplyBody::Answer { log_time, .. } => {
             (*log_time, cluster.outcome(request).as_deref() == Some("v"))
         }
-        other => panic!("not an answer: {other:?}"),
+        other => panic!("not a read response: {other:?}"),
     }
 }
 
@@ -64,7 +64,10 @@ fn key_is_visible_until_its_expiry_and_never_after() {
                 );
             }
             assert!(results.is_sorted(), "log time went back");
-            assert!(results[0].1 && !results[99].1, "its time came in between");
+            assert!(
+                results[0].1 && !results[99].1,
+                "the key expired between the first and the last read"
+            );
         }
     }
 }
@@ -74,7 +77,7 @@ fn read_triggers_deletion_of_key_that_expired_while_idle() {
     let (mut cluster, leader, follower) = start_cluster(false);
     for node_id in [leader, follower] {
         let expiry = put_with_short_ttl(&mut cluster, leader, "k");
-        cluster.run_until("the follower knows that its time has come", |cluster| {
+        cluster.run_until("the follower's log time reaches the expiry", |cluster| {
             cluster.nodes[&follower].driver.raft().log_time() >= expiry
         });
         assert_eq!(cluster.read(node_id, "k", Consistency::Stale), "v", "no entry has deleted it");
@@ -84,10 +87,10 @@ fn read_triggers_deletion_of_key_that_expired_while_idle() {
         cluster.run_ms(20);
         assert_eq!(cluster.outcome(get).as_deref(), Some("absent"));
         let ReplyBody::Answer { answer: response, .. } = &cluster.replies[&ttl_query].body else {
-            panic!("not an answer")
+            panic!("not a read response")
         };
         assert_eq!(Response::decode(response), Ok(Response::KeyEnd(None)));
-        assert_eq!(cluster.applied_index(leader), before.next(), "it takes one entry");
+        assert_eq!(cluster.applied_index(leader), before.next(), "the deletion takes one entry");
     }
 }
 

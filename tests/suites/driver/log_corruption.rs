@@ -14,23 +14,23 @@ impl Cluster {
     /// The first segment of a node's log.
     fn first_segment(&self, node_id: u16) -> PathBuf {
         let log = Path::new("/data/log");
-        let mut names = self.disks[&node_id].list(log).expect("it is there");
+        let mut names = self.disks[&node_id].list(log).expect("the log directory exists");
         names.retain(|name| name.ends_with(".seg"));
-        log.join(names.iter().min().expect("there is one"))
+        log.join(names.iter().min().expect("the log has a segment"))
     }
 
     /// Corrupts the first entries of a node's log.
     fn corrupt_log(&mut self, node_id: u16) {
         let path = self.first_segment(node_id);
-        let file = self.disks[&node_id].open(&path, AccessMode::Write).expect("it is there");
-        file.write_at(4096 + 200, &[0xA5; 64]).expect("it is long enough");
+        let file = self.disks[&node_id].open(&path, AccessMode::Write).expect("the segment exists");
+        file.write_at(4096 + 200, &[0xA5; 64]).expect("failed to corrupt the segment");
     }
 
     /// Truncates the first segment, so that reading its entries fails.
     fn truncate_first_segment(&mut self, node_id: u16) {
         let path = self.first_segment(node_id);
-        let file = self.disks[&node_id].open(&path, AccessMode::Write).expect("it is there");
-        file.cut(4096).expect("it is longer");
+        let file = self.disks[&node_id].open(&path, AccessMode::Write).expect("the segment exists");
+        file.cut(4096).expect("failed to truncate the segment");
     }
 }
 
@@ -52,14 +52,14 @@ fn leader_with_corrupt_log_sends_no_bad_entries_transfers_leadership_and_exits()
     let (mut cluster, old_leader, lagging, _) = cluster_needing_disk_reads();
     cluster.corrupt_log(old_leader);
     cluster.heal();
-    cluster.run_until("the old leader ends", |cluster| !cluster.fatal_errors.is_empty());
+    cluster.run_until("the old leader exits", |cluster| !cluster.fatal_errors.is_empty());
     let [(failed_node, FatalError::Corrupt(text))] = &cluster.fatal_errors[..] else {
         panic!("{:?}", cluster.fatal_errors);
     };
     assert_eq!(*failed_node, old_leader);
     assert!(text.contains("offset") && text.contains("repairs itself"), "{text}");
     assert!(has_reported_bad_read(&cluster, old_leader));
-    let new_leader = cluster.leader().expect("another one leads before the old one ends");
+    let new_leader = cluster.leader().expect("there is a new leader before the old one exits");
     assert_ne!(new_leader, old_leader);
     cluster.kill(old_leader);
     cluster.converge();
@@ -71,7 +71,7 @@ fn leader_with_read_error_transfers_leadership_and_exits() {
     let (mut cluster, old_leader, _, _) = cluster_needing_disk_reads();
     cluster.truncate_first_segment(old_leader);
     cluster.heal();
-    cluster.run_until("the old leader ends", |cluster| !cluster.fatal_errors.is_empty());
+    cluster.run_until("the old leader exits", |cluster| !cluster.fatal_errors.is_empty());
     assert!(
         matches!(&cluster.fatal_errors[..], [(failed_node, FatalError::Disk(_))] if *failed_node == old_leader)
     );
@@ -86,14 +86,19 @@ fn leader_with_corrupt_log_exits_even_without_a_successor() {
     cluster.corrupt_log(leader);
     cluster.heal();
     cluster.kill(follower);
-    cluster.run_until("it tells", |cluster| has_reported_bad_read(cluster, leader));
+    cluster.run_until("the leader reports the bad read", |cluster| {
+        has_reported_bad_read(cluster, leader)
+    });
     let reported_at = cluster.now;
-    cluster.run_until("it ends", |cluster| !cluster.fatal_errors.is_empty());
+    cluster.run_until("the leader exits", |cluster| !cluster.fatal_errors.is_empty());
     assert!(
         matches!(&cluster.fatal_errors[..], [(failed_node, FatalError::Corrupt(_))] if *failed_node == leader)
     );
     let elapsed = cluster.now.since(reported_at);
-    assert!(elapsed <= Duration::from_millis(250), "that is two election timeouts: {elapsed:?}");
+    assert!(
+        elapsed <= Duration::from_millis(250),
+        "expected about two election timeouts, took {elapsed:?}"
+    );
 }
 
 /// Requests the first log entries of `node`, as a peer under repair does, and asserts that none are
@@ -137,7 +142,7 @@ fn leader_transfers_leadership_on_corruption_found_by_log_fetch_and_keeps_runnin
     cluster.kill(lagging);
     cluster.corrupt_log(old_leader);
     assert_log_fetch_is_empty(&mut cluster, old_leader);
-    cluster.run_until("another one leads", |cluster| cluster.leader() == Some(new_leader));
+    cluster.run_until("a new leader", |cluster| cluster.leader() == Some(new_leader));
     cluster.wait_for_leader();
     assert_eq!(cluster.write(new_leader, "k", "v"), "done");
     assert_eq!(cluster.fatal_errors, []);
@@ -151,7 +156,7 @@ fn corrupt_leader_transfers_only_once_so_leadership_settles() {
     cluster.corrupt_log(new_leader);
     for (node, other) in [(old_leader, new_leader), (new_leader, old_leader)] {
         assert_log_fetch_is_empty(&mut cluster, node);
-        cluster.run_until("another one leads", |cluster| cluster.leader() == Some(other));
+        cluster.run_until("a new leader", |cluster| cluster.leader() == Some(other));
         cluster.wait_for_leader();
     }
     assert_log_fetch_is_empty(&mut cluster, old_leader);
@@ -166,5 +171,5 @@ fn leader_continues_if_entries_are_compacted_before_it_reads_them() {
     cluster.compacted_reads.insert(leader, 1);
     cluster.heal();
     cluster.converge();
-    assert!(cluster.compacted_reads.is_empty(), "it has read some");
+    assert!(cluster.compacted_reads.is_empty(), "the leader attempted a read");
 }

@@ -107,7 +107,7 @@ fn replaying_node_does_not_split_the_vote_among_five_nodes() {
         let (mut cluster, [_, caught_up]) = crashed_with_differing_logs(positions);
         let term = current_term(&cluster, caught_up);
         cluster.run_ms(20);
-        let first_leader = cluster.leader().expect("the succession elects a leader");
+        let first_leader = cluster.leader().expect("a successor is elected");
         assert!(current_term(&cluster, first_leader) > term);
         cluster.run_until("a leader that serves", |cluster| {
             cluster.leader().is_some_and(|leader| !cluster.stalled_file_threads.contains(&leader))
@@ -171,7 +171,9 @@ fn replaying_node_gets_no_leadership_by_transfer_or_priority() {
     assert_eq!(cluster.leader(), Some(leader));
     assert!(!cluster.node(replaying).driver.is_eligible_leader());
     cluster.stalled_file_threads.clear();
-    cluster.run_until("it leads", |cluster| cluster.leader() == Some(replaying));
+    cluster.run_until("the node becomes leader after its replay", |cluster| {
+        cluster.leader() == Some(replaying)
+    });
 }
 
 #[test]
@@ -180,7 +182,7 @@ fn a_replaying_node_is_not_ready_and_logs_its_progress() {
     let entries = cluster.applied_index(leader).0;
     restart_with_stalled_replay(&mut cluster, replaying);
     cluster.run_ms(4500);
-    let expected = format!("the node replays its log: 0 of {entries} entries are applied");
+    let expected = format!("the node is replaying its log: 0 of {entries} entries are applied");
     assert_eq!(cluster.node(replaying).driver.unready_reason(), Some(expected));
     let reasons = cluster.node(replaying).driver.status().reasons;
     assert!(reasons.iter().any(|reason| reason.code == "replaying"), "{reasons:?}");

@@ -148,8 +148,12 @@ fn retried_command_gets_original_reply_after_snapshot() {
         assert_eq!(apply(&mut loaded, &command(1, b"one")).unwrap(), (1, b"\x30one".to_vec()));
         let mut rejection = Vec::new();
         CommandRejection::NumberForgotten { lowest: 4 }.encode(&mut rejection);
-        assert_eq!(apply(&mut loaded, &command(3, b"again")).unwrap(), (3, rejection), "too long");
-        assert!(stored_notes(&loaded) == stored_notes(&state), "the chunks stay whole");
+        assert_eq!(
+            apply(&mut loaded, &command(3, b"again")).unwrap(),
+            (3, rejection),
+            "the reply was too large to cache"
+        );
+        assert!(stored_notes(&loaded) == stored_notes(&state), "chunk boundaries are preserved");
     }
 }
 
@@ -182,7 +186,7 @@ fn incompatible_snapshot_is_not_reported_as_corrupt() {
         ),
         (
             load_error(&snapshot_bytes(&state_with_notes(&[b"forgotten"]))),
-            "another hash after `restore`",
+            "a different hash after `restore`",
         ),
         (
             load_error(&[1]),
@@ -247,7 +251,7 @@ fn a_commit_writes_only_what_has_changed() {
     assert_eq!(
         commit_bookmark(&state, &previous, &mut stored),
         4,
-        "seal, head, session and answer"
+        "seal, header, session and response"
     );
 }
 

@@ -1,7 +1,7 @@
 //! Tests of whole clusters without sockets, threads or clocks. The drivers exchange real frames and
 //! write to disks in memory, one millisecond at a time.
 
-#![allow(clippy::unwrap_used, reason = "a test that can't go on fails")]
+#![allow(clippy::unwrap_used, reason = "this is test code")]
 
 mod access;
 mod apply_budget;

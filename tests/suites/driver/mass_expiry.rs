@@ -27,7 +27,11 @@ fn cluster_with_expired_keys(spec: ClusterSpec, key_count: usize) -> (Cluster, u
     }
     assert_eq!(cluster.write(leader, "z", "v"), "done");
     cluster.run_ms(300);
-    assert_eq!(stored_key_count(&cluster, leader), key_count + 1, "no entry has come since");
+    assert_eq!(
+        stored_key_count(&cluster, leader),
+        key_count + 1,
+        "no entry has deleted any key yet"
+    );
     (cluster, leader)
 }
 
@@ -86,7 +90,7 @@ fn skipping_hidden_keys_stays_within_the_database() {
     call(&mut cluster, node, redis_write("SET y v, MOVE y 1"));
     let keys = call(&mut cluster, node, execution::redis_read("KEYS *"));
     assert_eq!(keys, Reply::Array(vec![Reply::bulk("z")]));
-    assert!(stored_key_count(&cluster, node) > 10_000, "they were hidden all the time");
+    assert!(stored_key_count(&cluster, node) > 10_000, "the keys were hidden, not deleted");
 }
 
 #[test]
@@ -102,7 +106,7 @@ fn scan_over_many_hidden_keys_does_not_block_event_loop() {
     let [stream, typed] = [encoded(|out| Query::Scan(scan).encode(out)), typed]
         .map(|query| cluster.send(node, 0, RequestBody::Scan { consistency, query }));
     let [stream, typed] = [stream, typed].map(|request| wait_for_pages(&mut cluster, request));
-    assert!(stream.len() > 1 && typed.len() > 1, "a page passes a limited number of keys");
+    assert!(stream.len() > 1 && typed.len() > 1, "a page visits a limited number of keys");
     assert_eq!(Vec::from_iter(stream.iter().flat_map(page_keys)), [b"z"]);
     let records = typed.iter().flat_map(|page| TypedPage::decode(page).expect("a page").records);
     assert_eq!(Vec::from_iter(records.map(|record| record.key)), ["z"]);
@@ -142,7 +146,7 @@ fn key_read_as_expired_stays_expired_for_writes_after_election() {
     assert_eq!(deleted.map(|result| result.deleted), Some(0));
     let store = etcd.cluster.nodes[&leader].store();
     assert_eq!(store.get(b"k19997").map(|result| result.version), Some(1));
-    assert!(store.get(b"k19996").is_some(), "the keys were hidden all the time");
+    assert!(store.get(b"k19996").is_some(), "the keys were hidden, not deleted");
     etcd.cluster.run_until("all are deleted", |cluster| stored_key_count(cluster, leader) == 4);
     etcd.cluster.converge();
 }
@@ -160,5 +164,9 @@ fn etcd_range_waits_for_deletion_of_expired_key() {
     etcd.cluster.run_ms(20);
     etcd.cluster.stalled_log_threads.extend([1, 2, 3]);
     etcd.cluster.run_ms(40);
-    assert_eq!(etcd.range("other", 0, 0).unwrap(), "other=v of 1", "it needs no entry");
+    assert_eq!(
+        etcd.range("other", 0, 0).unwrap(),
+        "other=v of 1",
+        "reading a live key needs no entry"
+    );
 }

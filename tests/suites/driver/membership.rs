@@ -23,7 +23,7 @@ fn member_ids(cluster: &Cluster, node_id: u16) -> Vec<u16> {
 
 #[track_caller]
 fn wait_for_members(cluster: &mut Cluster, node_id: u16, expected: &[u16]) {
-    cluster.run_until("the change is over", |cluster| {
+    cluster.run_until("the membership change is complete", |cluster| {
         let status = cluster.nodes[&node_id].driver.raft().status();
         status.membership_change.is_none() && member_ids(cluster, node_id) == expected
     });
@@ -74,7 +74,7 @@ fn removed_leader_responds_and_is_replaced() {
     let (mut cluster, leader) = Cluster::start_and_settle(ClusterSpec::default());
     let remaining = cluster.peers(leader);
     assert!(matches!(cluster.call(leader, set_voters(1, &remaining)), ReplyBody::Members { .. }));
-    cluster.run_until("another one leads", |cluster| {
+    cluster.run_until("a new leader", |cluster| {
         let is_leader = |node_id: &u16| {
             let status = cluster.nodes[node_id].driver.raft().status();
             status.has_committed_in_term && status.membership_change.is_none()
@@ -92,10 +92,10 @@ fn the_new_address_of_a_member_is_recorded() {
     let (mut cluster, leader) = Cluster::start_and_settle(ClusterSpec::default());
     let moved = leader % 3 + 1;
     connect_peer(&mut cluster, leader, member(moved), "elsewhere:3111");
-    cluster.run_until("all know where it is", |cluster| {
+    cluster.run_until("all nodes have the new address", |cluster| {
         cluster.nodes.values().all(|node| {
             let (_, configuration) = node.driver.raft().committed_configuration();
-            let info = configuration.member(member(moved)).expect("it is a member");
+            let info = configuration.member(member(moved)).expect("the node is a member");
             info.address == "elsewhere:3111"
         })
     });
@@ -119,7 +119,7 @@ fn a_node_without_a_disk_replaces_its_old_incarnation_when_it_returns() {
         "the old incarnation is still connected: {members:?}"
     );
     cluster.kill(replaced);
-    cluster.run_until("its place is prepared", |cluster| {
+    cluster.run_until("the replacement is prepared", |cluster| {
         let (members, is_prepared) = target_config(cluster);
         is_prepared && members.iter().any(|info| info.identity() == Some(new_incarnation))
     });
@@ -178,16 +178,20 @@ fn new_command_is_rejected_until_older_member_is_upgraded() {
     cluster.run_ms(5000);
     let mut builder = TransactionBuilder::default();
     builder.then_do(&Action::Replace { key: b"stock", value: b"10" });
-    assert_eq!(cluster.feature_level(leader), 2, "all support that");
+    assert_eq!(cluster.feature_level(leader), 2, "the highest level that all members support");
     let last = cluster.node(leader).driver.raft().last_log_id();
     assert_eq!(cluster.request(leader, transaction(&builder)), "unsupported");
     assert_eq!(cluster.request(follower, transaction(&builder)), "not_leader");
-    assert_eq!(cluster.node(leader).driver.raft().last_log_id(), last, "nobody gets to see it");
+    assert_eq!(
+        cluster.node(leader).driver.raft().last_log_id(),
+        last,
+        "the command must not reach the log"
+    );
     cluster.handle(leader, DriverInput::PeerDisconnected(peer));
     assert_eq!(
         cluster.request(leader, transaction(&builder)),
         "unsupported",
-        "it may be of any version"
+        "a disconnected member may run any version"
     );
     cluster.start(3);
     cluster.wait_for_upgrade(leader);
@@ -205,6 +209,6 @@ fn cluster_starts_at_feature_level_of_initial_members_even_if_one_is_down() {
         cluster.run_ms(20);
         assert_eq!(cluster.feature_level(leader), level);
         cluster.run_ms(5000);
-        assert_eq!(cluster.feature_level(leader), level, "and no higher");
+        assert_eq!(cluster.feature_level(leader), level, "the level must not rise further");
     }
 }

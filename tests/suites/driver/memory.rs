@@ -33,7 +33,7 @@ fn fill_memory(cluster: &mut Cluster, leader: u16) -> (u32, String) {
             return (index, text.clone());
         }
     }
-    panic!("there is no limit");
+    panic!("the limit was never reached");
 }
 
 fn health_codes(cluster: &mut Cluster, node_id: u16) -> Vec<String> {
@@ -105,7 +105,11 @@ fn lowest_member_limit_applies_even_while_that_member_is_disconnected() {
     let (written, rejection) = fill_memory(&mut cluster, leader);
     assert!((45..60).contains(&written), "{written}");
     assert!(rejection.contains(&format!("node {small_node} may take 28 MiB")), "{rejection}");
-    assert_eq!(health_codes(&mut cluster, leader), Vec::<String>::new(), "it has memory itself");
+    assert_eq!(
+        health_codes(&mut cluster, leader),
+        Vec::<String>::new(),
+        "the leader itself has enough memory"
+    );
     cluster.advertised_memory.insert(small_node, 1 << 30);
     cluster.heal();
     assert_eq!(cluster.write(leader, "k", "v"), "done");
@@ -135,14 +139,18 @@ fn writes_are_rejected_while_a_member_process_exceeds_its_limit() {
     cluster.isolate(follower);
     cluster.advertised_memory.insert(follower, 0);
     cluster.heal();
-    assert_eq!(cluster.write(leader, "other", "v"), "disk_full", "the other one can't take it");
-    assert_eq!(cluster.write(leader, "k", "w"), "done", "it takes the place of the value before");
+    assert_eq!(
+        cluster.write(leader, "other", "v"),
+        "disk_full",
+        "the follower has no memory for a new key"
+    );
+    assert_eq!(cluster.write(leader, "k", "w"), "done", "the value replaces an existing one");
     cluster.isolate(follower);
     let put = cluster.send_put(leader, "other", "v");
     assert_eq!(
         cluster.wait_for_outcome(put),
         "done",
-        "its process may have ended, and takes nothing then"
+        "the follower may have exited, which frees its memory"
     );
 }
 
@@ -173,7 +181,7 @@ fn locks_leases_and_counters_have_a_reserve_that_other_small_writes_cannot_use_u
     assert_eq!(cluster.request(leader, increment.clone()), "done");
     assert_eq!(cluster.write(leader, "state", "a leads"), "done");
     fill_memory(&mut cluster, leader);
-    assert_eq!(cluster.request(leader, increment.clone()), "done", "the number becomes longer");
+    assert_eq!(cluster.request(leader, increment.clone()), "done", "the counter may gain a digit");
     for (key, value, expected) in [
         ("small", "v", "disk_full"),
         ("state", "b leads, and a follows", "done"),
@@ -198,13 +206,13 @@ fn locks_leases_and_counters_have_a_reserve_that_other_small_writes_cannot_use_u
         let put = Action::Change(Operation::PutFor { key, value, lifetime });
         write_if(&mut cluster, leader, &Condition::absent(key), &put)
     };
-    assert_eq!(lock("cached", 10, 24 * 3600), "disk_full", "it would stay for a day");
+    assert_eq!(lock("cached", 10, 24 * 3600), "disk_full", "a TTL of a day is too long for a lock");
     assert_eq!(lock("long", 5000, 10), "disk_full");
     assert_eq!(lock("lock", 10, 10), "done");
     // The reserve is (4 MiB + 28 MiB / 64) / 1.25.
     let written = (0..1000).find(|index| lock(&format!("lock{index}"), 3900, 3600) != "done");
     assert!(written.is_some_and(|written| (900..920).contains(&written)), "{written:?}");
-    assert_eq!(lock("lock", 10, 10), "done", "it can be renewed");
+    assert_eq!(lock("lock", 10, 10), "done", "an existing lock can be renewed");
 }
 
 #[test]
@@ -218,7 +226,7 @@ fn leases_use_memory_and_can_be_renewed_when_it_is_full() {
         cluster.request(leader, command(Command::OpenSession { id, timeout: None }))
     };
     let granted = (0..6000).find(|index| open(*index) != "done");
-    assert!(granted.is_some_and(|granted| granted > 4000), "they use the reserve: {granted:?}");
+    assert!(granted.is_some_and(|granted| granted > 4000), "leases use the reserve: {granted:?}");
     assert_eq!([open(6000), open(0)], ["disk_full", "done"]);
 }
 
@@ -232,15 +240,15 @@ fn values_are_defragmented_if_process_memory_far_exceeds_estimate() {
     let is_due = |cluster: &mut Cluster| cluster.node(1).driver.deadline() == Some(now);
     assert!(!is_due(&mut cluster));
     cluster.node(1).driver.record_memory_usage(SMALL_MEMORY_LIMIT);
-    assert!(is_due(&mut cluster), "it begins at once");
+    assert!(is_due(&mut cluster), "defragmentation starts immediately");
     cluster.run_ms(3);
     let now = cluster.now;
-    assert!(cluster.node(1).driver.deadline() > Some(now), "it has ended");
+    assert!(cluster.node(1).driver.deadline() > Some(now), "defragmentation has finished");
     assert_eq!(cluster.read(1, "k", Consistency::Linearizable).len(), VALUE_LEN);
     for (expected, reason) in [
-        (true, "the process still takes as much"),
-        (false, "it didn't help the last time either, so the pause is longer"),
-        (true, "the pause is over"),
+        (true, "the process still uses as much memory"),
+        (false, "the last pass didn't help either, so the backoff is longer"),
+        (true, "the backoff has elapsed"),
     ] {
         cluster.run_ms(5000);
         cluster.node(1).driver.record_memory_usage(SMALL_MEMORY_LIMIT);
@@ -405,7 +413,7 @@ fn cluster_needing_snapshot(storage: StorageKind) -> (Cluster, u16) {
 /// is stalled.
 fn cluster_loading_in_place(storage: StorageKind) -> (Cluster, u16) {
     let (mut cluster, lagging) = cluster_needing_snapshot(storage);
-    cluster.run_until("it to drop its data", |cluster| {
+    cluster.run_until("the node drops its data", |cluster| {
         cluster.nodes[&lagging].driver.is_loading_in_place()
     });
     cluster.stalled_file_threads.insert(lagging);
@@ -420,11 +428,14 @@ fn snapshot_too_large_to_coexist_with_state_is_loaded_in_place() {
         assert_eq!(cluster.read(lagging, "k000", Consistency::Stale), "no_leader");
         assert_eq!(cluster.read(lagging, "k000", Consistency::Linearizable), "no_leader");
         let snapshots = cluster.request(lagging, RequestBody::Snapshots);
-        assert_eq!(snapshots, "no_leader", "the snapshot may have users that forbid it");
+        assert_eq!(
+            snapshots, "no_leader",
+            "the snapshot may contain permissions that forbid the request"
+        );
         let status = cluster.node(lagging).driver.status();
         assert!(status.applied < status.snapshot, "{status:?}");
         let unready = cluster.node(lagging).driver.unready_reason();
-        assert_eq!(unready.as_deref(), Some("the node loads a snapshot in place of its data"));
+        assert_eq!(unready.as_deref(), Some("the node is loading a snapshot in place of its data"));
 
         cluster.stalled_file_threads.clear();
         cluster.converge();

@@ -75,7 +75,7 @@ fn a_node_is_ready_while_it_has_a_leader_and_keeps_up() {
     cluster.run_ms(6000);
     assert_eq!(unready_reason(&mut cluster, lagging), "the node knows no leader");
     let peers = &cluster.node(leader).driver.metrics().peers;
-    assert!(peers[&id(lagging)].dropped_messages > 100, "heartbeats");
+    assert!(peers[&id(lagging)].dropped_messages > 100, "undelivered heartbeats are counted");
     assert_eq!(peers.values().filter(|peer| peer.dropped_messages > 0).count(), 1);
     cluster.heal();
     cluster.run_until("the node learns how far it is behind", |cluster| {

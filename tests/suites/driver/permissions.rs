@@ -363,12 +363,9 @@ fn required_permissions_match_the_documentation() {
         let (required, name) = (required_permission(&request, &machine), doc_name(&request));
         let row =
             PERMISSIONS_DOC.lines().find(|line| line.starts_with(&format!("| {required} | ")));
-        let row = row.unwrap_or_else(|| panic!("the page has no row for `{required}`"));
+        let row = row.unwrap_or_else(|| panic!("docs/permissions.md has no row for `{required}`"));
         let is_documented = row.contains(name) || row.contains(&format!("`{name}`"));
-        assert!(
-            is_documented,
-            "`{name}` needs {required}, which the page doesn't say: {request:?}"
-        );
+        assert!(is_documented, "`{name}` needs {required}, which isn't documented: {request:?}");
     }
 }
 

@@ -27,7 +27,7 @@ fn cluster_with_preferred_follower(spec: ClusterSpec) -> (Cluster, u16, u16) {
 #[track_caller]
 fn seconds_until_leading(cluster: &mut Cluster, node: u16) -> u64 {
     let started_at = cluster.now;
-    cluster.run_until("it leads", |cluster| cluster.leader() == Some(node));
+    cluster.run_until("the node becomes leader", |cluster| cluster.leader() == Some(node));
     cluster.now.since(started_at).as_secs()
 }
 
@@ -37,7 +37,8 @@ fn assert_keeps_leadership(
     leader: u16,
     mut between_runs: impl FnMut(&mut Cluster),
 ) {
-    let term = cluster.node(leader).driver.raft().leadership_term().expect("it leads");
+    let term =
+        cluster.node(leader).driver.raft().leadership_term().expect("the node is the leader");
     for _ in 0..6 {
         cluster.run_ms(700);
         between_runs(cluster);
@@ -64,7 +65,7 @@ fn transfer_to_node_ahead_of_quorum_leaves_no_write_unknown() {
     cluster.run_ms(980);
     cluster.stalled_log_threads.extend((1..=5).filter(|node| ![leader, preferred].contains(node)));
     let write = cluster.send_put(leader, "key", "value");
-    cluster.run_until("the transfer begins", |cluster| {
+    cluster.run_until("the transfer starts", |cluster| {
         cluster.node(leader).driver.raft().status().transfer_target.is_some()
     });
     cluster.run_ms(10);
@@ -136,7 +137,7 @@ fn failed_transfers_back_off_exponentially() {
         cluster.send_put(leader, "key", "value");
         cluster.run_until("a transfer", is_transferring);
         assert_eq!(cluster.now.since(started_at).as_secs(), u64::from(expected_secs));
-        cluster.run_until("its failure", |cluster| !is_transferring(cluster));
+        cluster.run_until("the transfer fails", |cluster| !is_transferring(cluster));
         cluster.stalled_log_threads.clear();
     }
     assert_eq!(cluster.write(leader, "key", "value"), "done");
@@ -153,7 +154,7 @@ fn leadership_returns_after_manual_transfer_but_not_after_shutdown() {
     assert_eq!(seconds_until_leading(&mut cluster, preferred), 1);
     cluster.run_ms(20);
     cluster.stop(preferred, Duration::from_secs(1));
-    cluster.run_until("it has stopped", |cluster| cluster.stopped.contains(&preferred));
+    cluster.run_until("the node has stopped", |cluster| cluster.stopped.contains(&preferred));
     cluster.kill(preferred);
     let leader = cluster.wait_for_leader();
     assert_keeps_leadership(&mut cluster, leader, |_| {});

@@ -13,7 +13,7 @@ fn read_log_time(cluster: &mut Cluster, node_id: u16) -> LogTime {
     let get = cluster.send_get(node_id, "k", LINEARIZABLE);
     match cluster.wait_for_reply(get) {
         ReplyBody::Answer { log_time, .. } => log_time,
-        other => panic!("not an answer: {other:?}"),
+        other => panic!("not a read response: {other:?}"),
     }
 }
 
@@ -52,7 +52,7 @@ fn disconnected_follower_rejects_reads_immediately() {
     assert_eq!(cluster.outcome(pending).as_deref(), Some("leadership_lost"));
     assert_eq!(cluster.outcome(later).as_deref(), Some("not_leader"));
     let ReplyBody::Refused { leader: Some(hint), .. } = &cluster.replies[&later].body else {
-        panic!("the leader is named");
+        panic!("expected a leader hint");
     };
     assert_eq!(hint.id, id(leader));
 }
@@ -102,7 +102,7 @@ fn lease_expires_before_another_node_can_lead() {
         let is_served = cluster.outcome(get).is_some_and(|outcome| outcome == "absent");
         assert!(
             !is_served || cluster.leader() == Some(old_leader),
-            "answered beside another leader"
+            "a lease read was served although there is a new leader"
         );
         cluster.leader() != Some(old_leader)
     });
@@ -114,7 +114,7 @@ fn follower_redirects_lease_reads_to_leader() {
     let get = cluster.send_get(follower, "k", Consistency::Lease);
     assert_eq!(cluster.wait_for_outcome(get), "not_leader");
     let ReplyBody::Refused { leader: Some(hint), .. } = &cluster.replies[&get].body else {
-        panic!("the leader is named");
+        panic!("expected a leader hint");
     };
     assert_eq!(hint.id, id(leader));
 }
@@ -133,5 +133,5 @@ fn large_queries_are_spread_over_several_iterations() {
         requests.iter().filter(|request| cluster.replies.contains_key(*request)).count()
     };
     assert!((1..50).contains(&response_count(&cluster)), "{}", response_count(&cluster));
-    cluster.run_until("all to be answered", |cluster| response_count(cluster) == 100);
+    cluster.run_until("all responses", |cluster| response_count(cluster) == 100);
 }

@@ -214,7 +214,7 @@ fn subscribed_client_is_notified_when_its_job_is_slow_and_when_it_ends() {
         request
     };
     run_job(&mut cluster, 550);
-    assert!(suspect_notifications(&cluster).is_empty(), "the client doesn't listen yet");
+    assert!(suspect_notifications(&cluster).is_empty(), "the client hasn't subscribed yet");
 
     let request = Request { id: SLOW_REQUESTS_PING_ID, timeout_ms: 0, body: RequestBody::Ping };
     cluster.handle(node, DriverInput::Request { client: CLIENT, request });

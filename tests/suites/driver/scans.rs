@@ -108,8 +108,12 @@ fn no_pages_are_produced_for_a_client_that_does_not_read_them() {
     cluster.stalled_clients.insert(SLOW_CLIENT);
     let scan = cluster.send_as(SLOW_CLIENT, 1, 0, scan_request(&Scan::ALL));
     cluster.run_ms(200);
-    assert!(cluster.unread_bytes() < 600 << 10, "{} bytes wait for it", cluster.unread_bytes());
-    assert_eq!(cluster.write(1, "other", "value"), "done", "others go on meanwhile");
+    assert!(
+        cluster.unread_bytes() < 600 << 10,
+        "{} bytes are queued for the client",
+        cluster.unread_bytes()
+    );
+    assert_eq!(cluster.write(1, "other", "value"), "done", "other clients aren't blocked");
     cluster.resume_client(SLOW_CLIENT);
     cluster.run_until("the last page", |cluster| scan_progress(cluster, scan).2);
     assert_eq!(scan_progress(&cluster, scan).0.len(), 3000);
@@ -128,7 +132,7 @@ fn expired_scan_reports_the_key_to_resume_from() {
     let replies = cluster.received_replies(scan);
     let Some(ReplyBody::Refused { code, text, .. }) = replies.last().map(|reply| &reply.body)
     else {
-        panic!("it isn't over")
+        panic!("the scan didn't expire")
     };
     assert_eq!(*code, RejectionCode::ScanExpired);
     let pages = replies[..replies.len() - 1].iter().map(|reply| match &reply.body {
@@ -149,7 +153,7 @@ fn scans_per_client_are_limited() {
     let scans: Vec<u64> = (0..9).map(|_| cluster.send(1, 0, scan_request(&SMALL_PAGES))).collect();
     cluster.run_ms(5);
     cluster.resume_client(CLIENT);
-    cluster.run_until("the end of all", |cluster| {
+    cluster.run_until("all scans finish", |cluster| {
         scans.iter().all(|scan| cluster.replies.contains_key(scan))
     });
     let is_rejected = |scan: &&u64| matches!(cluster.replies[scan].body, ReplyBody::Refused { .. });

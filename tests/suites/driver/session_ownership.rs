@@ -56,7 +56,7 @@ fn second_user_to_open_same_session_name_is_rejected() {
         "done"
     );
     let received = |cluster: &Cluster| format!("{:?}", cluster.received_replies(watch_id));
-    cluster.run_until("the watch tells it", |cluster| received(cluster).contains("third"));
+    cluster.run_until("the watch reports the write", |cluster| received(cluster).contains("third"));
     assert!(received(&cluster).contains("first") && !received(&cluster).contains("second"));
     cluster.converge();
 }
@@ -114,7 +114,7 @@ fn restarted_leader_enforces_session_ownership() {
     assert_eq!(
         request_as(&mut cluster, ROOT, leader, put_in_session(b"earlier", 2, b"v")),
         "done",
-        "it goes on"
+        "a session from before the upgrade stays usable"
     );
     cluster.converge();
     (1..=3).for_each(|node_id| cluster.kill(node_id));

@@ -126,11 +126,16 @@ fn requested_snapshot_includes_writes_acknowledged_by_previous_leader() {
     cluster.run_ms(5);
     cluster.stalled_log_threads.clear();
     assert_eq!(cluster.wait_for_outcome(put), "done");
-    let ReplyBody::Done { at, .. } = cluster.replies[&put].body else { panic!("it is done") };
+    let ReplyBody::Done { at, .. } = cluster.replies[&put].body else {
+        panic!("expected an acknowledgement")
+    };
     cluster.kill(old_leader);
     cluster.run_until("another leader", |cluster| cluster.leader().is_some());
     let new_leader = cluster.leader().unwrap();
-    assert!(cluster.applied_index(new_leader) < at.index, "it doesn't know yet what is committed");
+    assert!(
+        cluster.applied_index(new_leader) < at.index,
+        "the new leader doesn't know the commit index yet"
+    );
     assert!(request_snapshot(&mut cluster, new_leader).last.index > at.index);
 }
 
@@ -230,7 +235,7 @@ fn snapshots_compact_the_log_and_nodes_restart_from_them() {
         cluster.start(node_id);
         cluster.wait_for_leader();
         cluster.converge();
-        assert_eq!(install_count(&cluster, node_id), 0, "it has its own");
+        assert_eq!(install_count(&cluster, node_id), 0, "the node starts from its local snapshot");
     }
     let leader = cluster.wait_for_leader();
     assert_eq!(cluster.read(leader, "key199", Consistency::Linearizable), "v".repeat(400));
@@ -247,7 +252,7 @@ fn a_member_that_needs_removed_entries_gets_a_snapshot() {
     cluster.converge();
     assert_eq!(install_count(&cluster, lagging), 1);
     let log_start = first_index(&mut cluster, lagging);
-    cluster.run_until("what was before is off its disk", |cluster| {
+    cluster.run_until("the segments before the snapshot are deleted", |cluster| {
         let names = cluster.disks[&lagging].list(Path::new("/data/log")).unwrap();
         // A segment's name contains the index of its first entry.
         let segment_start = |name: &String| name.get(17..37)?.parse().ok().map(Index);
@@ -350,7 +355,10 @@ fn an_interrupted_snapshot_transfer_continues_where_it_stopped() {
                 }) if *node_id == lagging => Some(*received_bytes),
                 _ => None,
             });
-        assert!(received_bytes.unwrap_or(0) >= progress, "it began again");
+        assert!(
+            received_bytes.unwrap_or(0) >= progress,
+            "the transfer restarted from the beginning"
+        );
         progress = received_bytes.unwrap_or(0);
         if install_count(&cluster, lagging) > 0 {
             break;
@@ -373,13 +381,15 @@ fn a_partly_received_snapshot_is_deleted_when_the_entries_arrive_first() {
     cluster.no_space_for_snapshots.insert(6 - leader - lagging);
     request_snapshot(&mut cluster, leader);
     request_snapshot(&mut cluster, leader);
-    cluster.run_until("a log that begins late", |cluster| first_index(cluster, leader) > Index(2));
+    cluster.run_until("the leader compacts its log", |cluster| {
+        first_index(cluster, leader) > Index(2)
+    });
     cluster.heal();
     let partial_file_count = |cluster: &Cluster| {
         let names = cluster.disks[&lagging].list(Path::new("/data/snapshots")).unwrap_or_default();
         names.iter().filter(|name| name.ends_with(".part") || *name == "receipt").count()
     };
-    cluster.run_until("a part of it", |cluster| partial_file_count(cluster) == 2);
+    cluster.run_until("a partial snapshot", |cluster| partial_file_count(cluster) == 2);
     cluster.kill(leader);
     cluster.run_until("all entries", |cluster| {
         cluster
@@ -387,7 +397,8 @@ fn a_partly_received_snapshot_is_deleted_when_the_entries_arrive_first() {
             .is_some_and(|leader| cluster.applied_index(lagging) == cluster.applied_index(leader))
     });
     assert_eq!(install_count(&cluster, lagging), 0);
-    cluster.run_until("nothing is left of it", |cluster| partial_file_count(cluster) == 0);
+    cluster
+        .run_until("the partial snapshot is deleted", |cluster| partial_file_count(cluster) == 0);
 }
 
 #[test]

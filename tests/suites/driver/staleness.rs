@@ -11,20 +11,20 @@ fn deposed_leader_reports_staleness_since_its_isolation() {
     let (mut cluster, leader) = Cluster::start_and_settle(ClusterSpec::default());
     let isolated_at = cluster.now;
     cluster.isolate(leader);
-    cluster.run_until("it leads no more", |cluster| {
+    cluster.run_until("the leader steps down", |cluster| {
         cluster.nodes[&leader].driver.raft().leadership_term().is_none()
     });
     cluster.run_ms(500);
     let stale_read = cluster.send_get(leader, "k", Consistency::Stale);
     let ReplyBody::Answer { heard_ago: Some(staleness), .. } = cluster.wait_for_reply(stale_read)
     else {
-        panic!("it has led since it was started");
+        panic!("a former leader must report its staleness");
     };
     let isolated_for = cluster.now.since(isolated_at);
     let tolerance = Duration::from_millis(50);
     assert!(
         staleness <= isolated_for + tolerance && isolated_for <= staleness + tolerance,
-        "{staleness:?} of {isolated_for:?}"
+        "reported {staleness:?}, isolated for {isolated_for:?}"
     );
 }
 
@@ -35,7 +35,7 @@ fn messages_queued_during_pause_do_not_reset_staleness() {
         let ReplyBody::Answer { heard_ago, .. } = cluster.wait_for_reply(stale_read) else {
             panic!()
         };
-        heard_ago.expect("it has heard a leader")
+        heard_ago.expect("the node has had contact with a leader")
     };
     for is_leader in [true, false] {
         let (mut cluster, leader) = Cluster::start_and_settle(ClusterSpec::default());
@@ -58,7 +58,7 @@ fn messages_queued_during_pause_do_not_reset_staleness() {
         cluster.run_ms(2000);
         assert!(
             staleness(&mut cluster, paused) < Duration::from_millis(50),
-            "it hears a leader again"
+            "the node has a leader again"
         );
     }
 }

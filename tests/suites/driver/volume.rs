@@ -105,7 +105,7 @@ fn writes_are_throttled_for_slow_snapshot_but_not_for_stalled_one() {
         cluster.run_ms(3);
         cluster.outcome(put).is_none().then_some(put)
     });
-    let throttled = throttled.expect("a write waits before the allowance is used up");
+    let throttled = throttled.expect("a write is throttled before the log reaches its limit");
     cluster.run_ms(50);
     assert_eq!(cluster.outcome(throttled), None);
     assert_eq!(cluster.wait_for_outcome(throttled), "done");
@@ -143,7 +143,7 @@ fn node_with_full_volume_is_unfit_and_gives_up_leadership_at_once() {
     cluster.run_ms(1000);
     let new_leader = cluster.wait_for_leader();
     assert_ne!(new_leader, small_node);
-    assert_eq!(current_term(&cluster, new_leader), term + 2, "it has led in between");
+    assert_eq!(current_term(&cluster, new_leader), term + 2, "the full node led for one term");
 }
 
 #[test]

@@ -50,8 +50,12 @@ fn watch_progress(cluster: &Cluster, request: u64) -> WatchProgress {
             progress.final_reply = Some(reply.body);
             break;
         };
-        assert!(through >= progress.through, "it goes back from {} to {through}", progress.through);
-        for Event { index, key, kind } in Event::decode_all(&events).expect("nodes tell events") {
+        assert!(
+            through >= progress.through,
+            "progress went back from {} to {through}",
+            progress.through
+        );
+        for Event { index, key, kind } in Event::decode_all(&events).expect("invalid events") {
             assert!(
                 progress.events.last().is_none_or(|(last, ..)| *last <= index.0),
                 "out of order"
@@ -140,7 +144,7 @@ fn a_watch_that_is_ahead_of_the_node_waits() {
     let applied = cluster.applied_index(leader).0;
     let future_watch = start_watch(&mut cluster, leader, Some(applied + 3), &KeyRange::all());
     put_many(&mut cluster, leader, 4, 1);
-    cluster.run_until("the last one", |cluster| {
+    cluster.run_until("the last two puts", |cluster| {
         watch_progress(cluster, future_watch).events.len() == 2
     });
     let indexes: Vec<u64> =
@@ -162,7 +166,10 @@ fn idle_watch_gets_progress_notifications() {
     let started_at = cluster.now;
     put_many(&mut cluster, leader, 700, 1000);
     let through = watch_progress(&cluster, idle_watch).through;
-    assert!(cluster.now.since(started_at) < Duration::from_millis(500), "it is soon");
+    assert!(
+        cluster.now.since(started_at) < Duration::from_millis(500),
+        "the periodic notification isn't due yet"
+    );
     assert!(through.0 + 650 > cluster.applied_index(leader).0, "only {through}");
     assert_eq!(watch_progress(&cluster, idle_watch).events, []);
 }
@@ -176,10 +183,14 @@ fn slow_watch_is_closed_with_first_retained_index_and_delays_no_others() {
     for _ in 0..50 {
         put_many(&mut cluster, leader, 100, 1000);
     }
-    assert!(cluster.unread_bytes() < 400 << 10, "{} bytes wait for it", cluster.unread_bytes());
+    assert!(
+        cluster.unread_bytes() < 400 << 10,
+        "{} bytes are queued for the client",
+        cluster.unread_bytes()
+    );
     assert_eq!(watch_progress(&cluster, fast_watch).events.len(), 5000);
     cluster.resume_client(OTHER_CLIENT);
-    cluster.run_until("the end of the slow one", |cluster| {
+    cluster.run_until("the slow watch is closed", |cluster| {
         watch_progress(cluster, slow_watch).final_reply.is_some()
     });
     let progress = watch_progress(&cluster, slow_watch);
@@ -189,7 +200,7 @@ fn slow_watch_is_closed_with_first_retained_index_and_delays_no_others() {
     };
     assert!(first > progress.through.next());
     let new_watch = start_watch(&mut cluster, leader, Some(first.0), &KeyRange::all());
-    cluster.run_until("its events", |cluster| {
+    cluster.run_until("the new watch gets events", |cluster| {
         !self::watch_progress(cluster, new_watch).events.is_empty()
     });
     assert_eq!(self::watch_progress(&cluster, new_watch).events[0].0, first.0);
@@ -252,7 +263,7 @@ fn installing_snapshot_closes_watches_as_compacted() {
     });
     assert_eq!(install_count(&cluster, lagging), 1);
     let Some(ReplyBody::Gone { first }) = watch_progress(&cluster, watch).final_reply else {
-        panic!("it is over")
+        panic!("expected the history to be gone")
     };
     assert!(first > Index(50), "{first}");
 }
@@ -269,12 +280,12 @@ fn fan_out_to_many_watchers_is_spread_over_iterations() {
     cluster.stalled_clients.extend(clients.clone());
     let put = cluster.send_put(leader, "k", &"v".repeat(60_000));
     let (mut queued_bytes, mut max_growth) = (0, 0);
-    cluster.run_until("all are told", |cluster| {
+    cluster.run_until("all watchers are notified", |cluster| {
         max_growth = max_growth.max(cluster.unread_bytes() - queued_bytes);
         queued_bytes = cluster.unread_bytes();
         queued_bytes >= 400 * 60_000
     });
-    assert!(max_growth < 5 << 20, "{max_growth} bytes in one turn");
+    assert!(max_growth < 5 << 20, "{max_growth} bytes in one iteration");
     assert_eq!(cluster.outcome(put).as_deref(), Some("done"));
     clients.for_each(|client| cluster.resume_client(client));
     assert!(watches.iter().all(|watch| watch_progress(&cluster, *watch).events.len() == 1));
@@ -290,7 +301,7 @@ fn changes_exceeding_one_dispatch_batch_arrive_in_order() {
         .collect();
     cluster.run_ms(5);
     put_many(&mut cluster, leader, 200, 1);
-    cluster.run_until("all are told", |cluster| {
+    cluster.run_until("all watchers are notified", |cluster| {
         watches.iter().all(|watch| watch_progress(cluster, *watch).events.len() == 200)
     });
 }
@@ -312,12 +323,12 @@ fn historical_watches_catch_up_over_several_iterations() {
         }
     }
     let mut iterations = 0;
-    cluster.run_until("all to have caught up", |cluster| {
+    cluster.run_until("all watches have caught up", |cluster| {
         iterations += 1;
         let now = cluster.now;
         cluster.node(leader).driver.deadline().is_none_or(|deadline| deadline > now)
     });
-    assert!(iterations > 10, "{iterations} turns for 1.6 million comparisons");
+    assert!(iterations > 10, "{iterations} iterations for 1.6 million comparisons");
 }
 
 #[test]
@@ -331,8 +342,9 @@ fn watches_per_client_are_limited() {
     assert_eq!(cluster.wait_for_outcome(excess_watch), "busy");
     let other_watch = start_watch(&mut cluster, leader, None, &KeyRange::key(b"k1"));
     put_many(&mut cluster, leader, 2, 1);
-    cluster
-        .run_until("its event", |cluster| watch_progress(cluster, other_watch).events.len() == 1);
+    cluster.run_until("the other client gets its event", |cluster| {
+        watch_progress(cluster, other_watch).events.len() == 1
+    });
     cluster.disconnect_client(leader, OTHER_CLIENT);
     let new_watch =
         start_watch_as(&mut cluster, OTHER_CLIENT, leader, (None, &KeyRange::key(b"k1")));

@@ -15,11 +15,11 @@ pub(crate) struct CallLog(Arc<Mutex<Vec<&'static str>>>);
 
 impl CallLog {
     fn record(&self, method: &'static str) {
-        self.0.lock().expect("no holder panics").push(method);
+        self.0.lock().expect("the mutex is poisoned").push(method);
     }
 
     pub(crate) fn count(&self, method: &str) -> usize {
-        self.0.lock().expect("no holder panics").iter().filter(|call| **call == method).count()
+        self.0.lock().expect("the mutex is poisoned").iter().filter(|call| **call == method).count()
     }
 }
 

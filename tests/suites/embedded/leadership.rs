@@ -18,7 +18,7 @@ async fn slow_commands_and_a_slow_query_cause_no_election() {
     let term = client.propose_bytes("counter", b"0").unwrap().id.term;
 
     assert_eq!(nodes[0].client().query_bytes("counter", b"2500").unwrap().answer, b"1");
-    assert_eq!(calls.count("query"), 1, "only one node was asked");
+    assert_eq!(calls.count("query"), 1, "only one node was queried");
 
     let mut options = client.options().clone();
     options.timeout = Duration::from_secs(60);
@@ -43,7 +43,7 @@ fn a_panic_in_a_query_stops_only_the_node() {
     read_counter(&hosts, 1);
     nodes[0].client().query_bytes("counter", b"panic").unwrap_err();
     let error = nodes[0].wait().unwrap_err();
-    assert!(error.text.contains("panicked when it was to answer a query"), "{error}");
+    assert!(error.text.contains("panicked while trying to answer a query"), "{error}");
 }
 
 #[tokio::test]

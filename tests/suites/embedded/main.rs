@@ -29,7 +29,10 @@ impl TestHosts {
     fn new(node_count: u16) -> TestHosts {
         lone_node::deadline::start();
         let addresses = (0..node_count).map(|_| free_address()).collect();
-        TestHosts { addresses, root: TempDir::new().expect("there is room") }
+        TestHosts {
+            addresses,
+            root: TempDir::new().expect("failed to create a temporary directory"),
+        }
     }
 
     fn data_dir(&self, node: u16) -> PathBuf {
@@ -46,7 +49,7 @@ impl TestHosts {
     }
 
     fn open_counter(&self, node: u16) -> Counter {
-        Counter::open(&self.data_dir(node).join("machine")).expect("it can be read")
+        Counter::open(&self.data_dir(node).join("machine")).expect("failed to open the counter")
     }
 
     /// Starts a counter on each host. All counters share one call log.
@@ -55,7 +58,7 @@ impl TestHosts {
         let start = |node| {
             let mut counter = self.open_counter(node);
             counter.calls = calls.clone();
-            Node::start_with(self.options(node), counter).expect("it starts")
+            Node::start_with(self.options(node), counter).expect("the node failed to start")
         };
         ((1..=self.addresses.len() as u16).map(start).collect(), calls)
     }
@@ -68,19 +71,19 @@ fn session_client<M>(node: &Node<M>) -> Client {
 }
 
 fn increment(client: &mut Client) -> u64 {
-    parse_counter(&client.propose_bytes("counter", b"0").expect("it is applied").answer)
+    parse_counter(&client.propose_bytes("counter", b"0").expect("the increment failed").answer)
 }
 
 /// Reads the counter of one specific node, once that node is up to date.
 fn read_counter(hosts: &TestHosts, node: usize) -> u64 {
-    let endpoint = Endpoint::parse(&hosts.addresses[node - 1]).expect("it is an address");
+    let endpoint = Endpoint::parse(&hosts.addresses[node - 1]).expect("invalid address");
     let mut client =
         Client::new(client::Options { fixed: true, ..client::Options::new(vec![endpoint]) });
     parse_counter(&eventually(|| client.query_bytes("counter", b"0")).answer)
 }
 
 fn parse_counter(reply: &[u8]) -> u64 {
-    String::from_utf8_lossy(reply).parse().expect("it is a number")
+    String::from_utf8_lossy(reply).parse().expect("the reply isn't a number")
 }
 
 /// A state machine whose snapshot iterator yields endless errors once any command has been applied.
@@ -117,11 +120,11 @@ impl<const ONLY_FILES: bool> StateMachine for FailingSnapshotMachine<ONLY_FILES>
 
 fn start_single_node<M: StateMachine>() -> (Node<M>, TempDir) {
     lone_node::deadline::start();
-    let directory = TempDir::new().expect("there is room");
+    let directory = TempDir::new().expect("failed to create a temporary directory");
     let path = directory.path().join("raft.ini");
     std::fs::write(&path, lone_node::config_text(lone_node::free_port(), "", ""))
-        .expect("there is room");
-    let node = Node::start(Options::new(path, "1")).expect("it starts");
+        .expect("failed to write raft.ini");
+    let node = Node::start(Options::new(path, "1")).expect("the node failed to start");
     (node, directory)
 }
 
@@ -135,10 +138,10 @@ fn assert_stops_with_its_error<M: StateMachine>() {
         });
         assert!(snapshot.is_err());
     }
-    let error = node.wait().expect_err("it has failed");
+    let error = node.wait().expect_err("the node must fail");
     assert!(error.text.contains("can't encode its state: no ink"), "{error}");
     assert!(!error.text.contains("panicked"), "{error}");
-    assert_eq!(node.shut_down().expect_err("it has failed").code, 134);
+    assert_eq!(node.shut_down().expect_err("the node must fail").code, 134);
 }
 
 #[test]
@@ -173,7 +176,7 @@ fn free_address() -> String {
 /// Starts the node with the last of `addresses`. It joins the cluster, unless it is the only node.
 fn start_last_node(addresses: &[String]) -> (Node<FailingSnapshotMachine<true>>, TempDir) {
     lone_node::deadline::start();
-    let directory = TempDir::new().expect("there is room");
+    let directory = TempDir::new().expect("failed to create a temporary directory");
     let mut options = Options::without_file(
         addresses.len() as u16,
         (1..).zip(addresses),
@@ -181,14 +184,14 @@ fn start_last_node(addresses: &[String]) -> (Node<FailingSnapshotMachine<true>>,
     );
     options.join = addresses.len() > 1;
     options.set.push("Cluster.Name=coded".to_owned());
-    (Node::start(options).expect("it starts"), directory)
+    (Node::start(options).expect("the node failed to start"), directory)
 }
 
 /// Retries a request that may time out on a busy host.
 fn eventually<T>(mut call: impl FnMut() -> Result<T, ClientError>) -> T {
     const RETRIES: usize = 10;
     let result = (0..RETRIES).find_map(|_| call().ok());
-    result.unwrap_or_else(|| call().expect("it works in the end"))
+    result.unwrap_or_else(|| call().expect("the request failed after all retries"))
 }
 
 #[test]

@@ -34,11 +34,12 @@ fn after_a_restart_of_all_nodes_no_command_is_applied_again() {
 /// One stopped node, whose counter is at 2.
 fn stopped_node_at_two() -> TestHosts {
     let hosts = TestHosts::new(1);
-    let node = Node::start_with(hosts.options(1), hosts.open_counter(1)).expect("it starts");
+    let node = Node::start_with(hosts.options(1), hosts.open_counter(1))
+        .expect("the node failed to start");
     let mut client = session_client(&node);
     increment(&mut client);
     increment(&mut client);
-    node.shut_down().expect("it stops");
+    node.shut_down().expect("the node failed to shut down");
     hosts
 }
 

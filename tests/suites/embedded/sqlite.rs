@@ -23,7 +23,7 @@ const ENDLESS_QUERY: &str =
     "WITH c(x) AS (SELECT 1 UNION ALL SELECT x FROM c) SELECT count(*) FROM c";
 
 fn encode_statement(statement: &str) -> Vec<u8> {
-    serde_json::to_vec(&[statement]).expect("it is text")
+    serde_json::to_vec(&[statement]).expect("a string serializes to JSON")
 }
 
 fn workload(rng: &mut Random) -> Request {
@@ -143,8 +143,8 @@ fn execute(sqlite: &mut Sqlite, statement: &str) -> bool {
 }
 
 fn create_database(statements: &[&str]) -> (Sqlite, TempDir) {
-    let directory = TempDir::new().expect("there is room");
-    let mut sqlite = Sqlite::open(directory.path()).expect("it opens");
+    let directory = TempDir::new().expect("failed to create a temporary directory");
+    let mut sqlite = Sqlite::open(directory.path()).expect("failed to open the database");
     for statement in statements {
         assert!(execute(&mut sqlite, statement), "{statement}");
     }
@@ -154,9 +154,11 @@ fn create_database(statements: &[&str]) -> (Sqlite, TempDir) {
 /// Opens a read transaction, as another program would.
 fn open_reader(directory: &TempDir) -> Connection {
     let path = directory.path().join("db.sqlite");
-    let reader =
-        Connection::open_with_flags(path, OpenFlags::SQLITE_OPEN_READ_ONLY).expect("it opens");
-    reader.execute_batch("BEGIN; SELECT count(*) FROM sqlite_schema").expect("it reads");
+    let reader = Connection::open_with_flags(path, OpenFlags::SQLITE_OPEN_READ_ONLY)
+        .expect("failed to open the database");
+    reader
+        .execute_batch("BEGIN; SELECT count(*) FROM sqlite_schema")
+        .expect("failed to start a read transaction");
     reader
 }
 

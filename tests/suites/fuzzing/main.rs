@@ -22,7 +22,7 @@ static HAS_PANICKED: AtomicBool = AtomicBool::new(false);
 
 /// Reads a number from the environment.
 fn env_number(name: &str) -> Option<u64> {
-    env::var(name).ok().map(|text| text.parse().expect("it is a number"))
+    env::var(name).ok().map(|text| text.parse().expect("the variable must be a number"))
 }
 
 fn selected_targets() -> Vec<FuzzTarget> {
@@ -40,7 +40,8 @@ fn fuzz_dir() -> PathBuf {
 fn load_corpus(name: &str) -> Vec<(PathBuf, Vec<u8>)> {
     let directory = fuzz_dir().join("corpus").join(name);
     let entries = fs::read_dir(&directory).expect("each target has a corpus");
-    let mut paths: Vec<PathBuf> = entries.map(|entry| entry.expect("readable").path()).collect();
+    let mut paths: Vec<PathBuf> =
+        entries.map(|entry| entry.expect("failed to list the corpus").path()).collect();
     paths.sort();
     let read = |path: PathBuf| {
         let bytes = fs::read(&path).expect("an input is readable");
@@ -63,16 +64,19 @@ fn run_input((name, target): FuzzTarget, input: &[u8], description: &str) {
     let result = panic::catch_unwind(|| target(input));
     if result.is_err() || HAS_PANICKED.load(Ordering::SeqCst) {
         let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{name}-input"));
-        fs::write(&path, input).expect("the folder for tests takes a file");
-        panic!("{name}: {description} fails; it is kept as {}", path.display());
+        fs::write(&path, input).expect("failed to save the input");
+        panic!("{name}: {description} failed; the input is saved as {}", path.display());
     }
 }
 
 fn assert_each_target_has_a_binary() {
-    let entries = fs::read_dir(fuzz_dir().join("fuzz_targets")).expect("there are programs");
+    let entries =
+        fs::read_dir(fuzz_dir().join("fuzz_targets")).expect("failed to list the fuzz targets");
     let mut binaries: Vec<String> = entries
-        .map(|entry| entry.expect("readable").path().with_extension(""))
-        .map(|path| path.file_name().expect("it has a name").display().to_string())
+        .map(|entry| entry.expect("failed to list the fuzz targets").path().with_extension(""))
+        .map(|path| {
+            path.file_name().expect("a directory entry has a file name").display().to_string()
+        })
         .collect();
     binaries.sort();
     assert_eq!(binaries, TARGETS.iter().map(|(name, _)| *name).collect::<Vec<_>>());

@@ -24,7 +24,7 @@ fn port_in_use_error_includes_address() {
     let mut cluster = Cluster::new(&ClusterSpec::default());
     let listener = TcpListener::bind(cluster.address(1)).expect("the port is free");
     cluster.start_node(1);
-    let address = listener.local_addr().expect("it is bound").to_string();
+    let address = listener.local_addr().expect("failed to get the local address").to_string();
     cluster.node(1).expect_exit(75, &[&address, "nothing was changed"]);
     assert!(!cluster.data_directory(1).exists());
 }
@@ -66,14 +66,14 @@ fn wiped_node_is_rejected_with_recovery_advice() {
     cluster.wait_for_convergence();
     cluster.node(2).kill();
     let saved_dir = cluster.directory().join("kept");
-    fs::rename(cluster.data_directory(2), &saved_dir).expect("the directory can be moved");
+    fs::rename(cluster.data_directory(2), &saved_dir).expect("failed to move the directory");
     cluster.start_node(2);
     cluster
         .node(2)
-        .expect_exit(6, &["refuses this node", "a different data directory", "Put the old"]);
+        .expect_exit(6, &["rejected this node", "a different data directory", "Put the old"]);
     client.put_until_acked("greeting", "hello again");
-    fs::remove_dir_all(cluster.data_directory(2)).expect("the new directory can be removed");
-    fs::rename(&saved_dir, cluster.data_directory(2)).expect("the directory can be put back");
+    fs::remove_dir_all(cluster.data_directory(2)).expect("failed to remove the directory");
+    fs::rename(&saved_dir, cluster.data_directory(2)).expect("failed to move the directory");
     cluster.start_node(2);
     cluster.wait_for_convergence();
 }
@@ -94,7 +94,7 @@ fn node_running_on_copied_directory_is_detected() {
     // A copy that is as new as the original is reported as a clone, any other as an older copy.
     second.expect_exit(6, &["copy of its directory"]);
     client.put_until_acked("greeting", "hello again");
-    assert!(cluster.is_running(3), "the original goes on");
+    assert!(cluster.is_running(3), "the original should keep running");
     cluster.wait_for_convergence();
 }
 
@@ -132,7 +132,7 @@ fn foreign_protocol_closes_only_its_own_connection() {
     assert_eq!(client.get("greeting").as_deref(), Some("hello"));
     client.put_until_acked("greeting", "hello again");
     assert!(cluster.ids().all(|id| cluster.is_running(id)));
-    assert_eq!(cluster.wait_for_leader(), leader, "nobody else was elected meanwhile");
+    assert_eq!(cluster.wait_for_leader(), leader, "the leader changed");
 }
 
 #[test]
@@ -147,10 +147,11 @@ fn rejected_client_that_keeps_sending_does_not_block_others() {
     for id in cluster.ids() {
         // The hello reply must arrive regardless of what the client sends after its hello.
         let mut stream = raw::connect(&cluster, id);
-        stream.write_all(&requests).expect("the node goes on reading");
-        let rejection = raw::read_hello_reply(&mut stream).expect_err("it is refused");
+        stream.write_all(&requests).expect("the node should keep reading");
+        let rejection =
+            raw::read_hello_reply(&mut stream).expect_err("the request should be rejected");
         assert!(rejection.contains("versions"), "{rejection}");
     }
     assert_eq!(client.get("greeting").as_deref(), Some("hello"));
-    assert_eq!(cluster.wait_for_leader(), leader, "nobody else was elected meanwhile");
+    assert_eq!(cluster.wait_for_leader(), leader, "the leader changed");
 }

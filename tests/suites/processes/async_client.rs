@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 
 async fn client_with_session(cluster: &Cluster) -> AsyncClient {
     let client = AsyncClient::new(cluster.retrying_options());
-    client.open_session(b"async").await.expect("there is a leader");
+    client.open_session(b"async").await.expect("failed to open the session");
     client
 }
 
@@ -60,8 +60,16 @@ async fn concurrent_writes_apply_once_despite_cancellation_and_leader_kills() {
                 let increment = client.increment(key.as_bytes(), 1);
                 let _ = tokio::time::timeout(Duration::from_millis(1), increment).await;
                 cancelled_keys.push(key);
-                let sum = client.increment(&[task], 1).await.expect("it is retried").answer;
-                assert_eq!(sum.value, cancelled_keys.len() as i64, "none is lost or doubled");
+                let sum = client
+                    .increment(&[task], 1)
+                    .await
+                    .expect("the increment should succeed")
+                    .answer;
+                assert_eq!(
+                    sum.value,
+                    cancelled_keys.len() as i64,
+                    "an increment was lost or applied twice"
+                );
                 completed.fetch_add(1, Ordering::Relaxed);
             }
             cancelled_keys

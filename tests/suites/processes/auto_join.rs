@@ -18,7 +18,7 @@ pub(crate) const AUTO_JOIN: ClusterSpec =
 
 pub(crate) fn kill_and_wipe(cluster: &mut Cluster, id: u16) {
     cluster.node(id).kill();
-    fs::remove_dir_all(cluster.data_directory(id)).expect("it can be removed");
+    fs::remove_dir_all(cluster.data_directory(id)).expect("failed to remove the directory");
 }
 
 /// Waits until the running node `id` has `role` and knows that the membership change is committed.
@@ -109,7 +109,7 @@ fn two_wiped_nodes_of_three_wait_until_one_directory_is_restored() {
         missing.iter().map(|node| node.id.number()).eq([3])
     });
     cluster.start_node(3);
-    wait_for_pending_reason(&cluster, 1, "this node doesn't lead");
+    wait_for_pending_reason(&cluster, 1, "this node isn't the leader");
 
     kill_and_wipe(&mut cluster, 2);
     fs::rename(&unmounted, cluster.data_directory(2)).unwrap();
@@ -160,7 +160,7 @@ fn auto_join_with_tls_requires_the_nodes_own_certificate() {
 
     // The other nodes accept plaintext connections, but a plaintext connection proves no identity.
     cluster.start_node_with(3, &["--set", "Tls.Mode=off"]);
-    cluster.node(3).wait_for_output("it must show its certificate");
+    cluster.node(3).wait_for_output("it must present its certificate");
     cluster.node(3).kill();
 
     // Configure node 3 to treat the certificate of node 4 as its own.
@@ -172,7 +172,7 @@ fn auto_join_with_tls_requires_the_nodes_own_certificate() {
          3=DNS:node-4.test.raft.internal",
     ];
     cluster.start_node_with(3, &settings);
-    cluster.node(3).wait_for_output("the sender says that it is node 3");
+    cluster.node(3).wait_for_output("the sender claims to be node 3");
     cluster.node(3).kill();
     assert_eq!(member_infos(&cluster), members);
 
@@ -191,7 +191,7 @@ fn replacement_is_aborted_if_lost_directory_returns_first() {
     cluster.start_node_with(3, &["--join", "--set", &format!("Cluster.ClusterId={:032x}", 7)]);
     let successor = node_identity(&cluster, 3);
     let command = cluster.start_ctl("members replace 3");
-    wait_until("the replacement to begin", || {
+    wait_until("the replacement to start", || {
         member_infos(&cluster).iter().any(|info| info.identity() == Some(successor))
     });
     drop(command);
@@ -199,7 +199,7 @@ fn replacement_is_aborted_if_lost_directory_returns_first() {
     kill_and_wipe(&mut cluster, 3);
     fs::rename(&unmounted, cluster.data_directory(3)).unwrap();
     cluster.start_node(3);
-    wait_until("the replacement to be taken back", || member_infos(&cluster) == members);
+    wait_until("the replacement to be aborted", || member_infos(&cluster) == members);
     assert_healthy(&cluster);
 }
 

@@ -27,18 +27,18 @@ fn run_bench(cluster: &Cluster, args: &str) -> Value {
 
 #[track_caller]
 fn assert_has_fields(report: &Value, expected: &Value) {
-    for (name, value) in expected.as_object().expect("it is an object") {
+    for (name, value) in expected.as_object().expect("a JSON object") {
         assert_eq!(&report[name], value, "{name} in {report}");
     }
 }
 
 fn column(list: &Value, name: &str) -> Vec<Value> {
-    list.as_array().expect("it is a list").iter().map(|item| item[name].clone()).collect()
+    list.as_array().expect("a JSON array").iter().map(|item| item[name].clone()).collect()
 }
 
 /// Returns how many times [`KEY`] has been written.
 fn write_count(cluster: &Cluster) -> u64 {
-    let response = cluster.retrying_client().get_one(KEY).expect("the cluster answers");
+    let response = cluster.retrying_client().get_one(KEY).expect("the read should succeed");
     response.answer.map_or(0, |value| value.version)
 }
 
@@ -67,9 +67,10 @@ fn interrupt(mut process: Process) -> Value {
 
 /// Returns the number of latency samples in the file written by `--histogram all.hgrm`.
 fn latency_count(cluster: &Cluster) -> u64 {
-    let text = fs::read_to_string(cluster.directory().join("all.hgrm")).expect("it was written");
-    let (_, total) = text.rsplit_once(' ').expect("it ends with the total count");
-    total.trim_end_matches("]\n").parse().expect("that is a number")
+    let text =
+        fs::read_to_string(cluster.directory().join("all.hgrm")).expect("failed to read the file");
+    let (_, total) = text.rsplit_once(' ').expect("the histogram should end with the total count");
+    total.trim_end_matches("]\n").parse().expect("a number")
 }
 
 #[test]
@@ -127,7 +128,7 @@ fn bench_fails_over_from_paused_leader_and_session_writes_apply_once() {
     let (host, port) = cluster.address(old_leader);
     let args = format!("put --session --check --histogram all.hgrm -e {host}:{port}");
     let benchmark = start_bench(&cluster, &args);
-    cluster.retrying_client().take_snapshot().expect("it is taken");
+    cluster.retrying_client().take_snapshot().expect("failed to take a snapshot");
     cluster.node(old_leader).freeze();
     let successor = cluster.wait_for_successor(old_leader);
     wait_for_writes(&cluster);
@@ -137,7 +138,7 @@ fn bench_fails_over_from_paused_leader_and_session_writes_apply_once() {
     assert_eq!(
         write_count(&cluster),
         latency_count(&cluster),
-        "each request has one effect and one latency"
+        "each request should cause one write and one latency sample"
     );
     let (new_leader, term) = (successor.node.id, successor.term);
     let election_event = format!(r#""event":"election","node":{new_leader},"term":{term}"#);
@@ -153,7 +154,7 @@ fn txn_scan_and_watch_workloads_report_expected_counts() {
     assert_eq!(cluster.ctl("bench clean"), "deleted 5 keys\n");
 
     let report = run_bench(&cluster, "scan --keys 30 --scan-keys 20 --requests 200");
-    let number = |name: &str| report[name].as_f64().expect("it is a number");
+    let number = |name: &str| report[name].as_f64().expect("a number");
     assert_eq!((number("keys_per_second") / number("ops_per_second")).round(), 20.0);
 
     let report = run_bench(&cluster, "watch --watchers 4 --requests 200 --histogram all.hgrm");

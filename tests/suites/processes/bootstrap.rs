@@ -114,7 +114,7 @@ pub(crate) fn bootstrap_and_lose_third(cluster: &mut Cluster, flags: &[&str]) {
     let offer_thread = thread::spawn(|| fake_node.wait_for_offer());
     cluster.start_node_with(1, flags);
     // The fake node serves one connection at a time, which must be that of the bootstrapping node.
-    wait_for("node 1 to meet node 3", || {
+    wait_for("node 1 to connect to node 3", || {
         cluster.status(1).filter(|status| status.waits_for.iter().all(|node| node.id.number() != 3))
     });
     cluster.start_node_with(2, flags);
@@ -226,8 +226,8 @@ fn renumbered_node_reports_where_its_data_is() {
     cluster.node(2).kill();
     // The disk of the host that was node 1.
     let disk = cluster.directory().join("disk");
-    fs::create_dir(&disk).expect("a directory can be made");
-    fs::rename(cluster.data_directory(1), disk.join("1")).expect("the node has ended");
+    fs::create_dir(&disk).expect("failed to create the directory");
+    fs::rename(cluster.data_directory(1), disk.join("1")).expect("failed to move the directory");
     let (host, _) = cluster.address(2);
     let mut swapped = cluster.config();
     for (from, to) in [
@@ -239,22 +239,23 @@ fn renumbered_node_reports_where_its_data_is() {
         assert!(swapped.contains(from), "{from}");
         swapped = swapped.replacen(from, &to, 1);
     }
-    fs::write(cluster.directory().join("swapped.ini"), &swapped).expect("a file can be written");
+    fs::write(cluster.directory().join("swapped.ini"), &swapped).expect("failed to write the file");
     cluster.start_node_with_config(2, "swapped.ini", &[]);
     assert_eq!(cluster.node(2).wait(), 6);
     let output = cluster.node(2).output();
     let hint = format!(
         "{} holds the data of node 1, and no process uses it. If this host was node 1, raft.ini \
-         now gives it another number (Node2 = A): correct [Nodes], and the node continues with its \
+         now gives it another id (Node2 = A): correct [Nodes], and the node continues with its \
          data",
         disk.join("1").display()
     );
     assert!(output.contains(&format!("data_elsewhere detail=\"{hint}\"")), "{output}");
-    assert!(output.contains("node 3 refuses this node: node 2 is"), "{output}");
+    assert!(output.contains("node 3 rejected this node: node 2 is"), "{output}");
     assert!(output.contains(&format!(". But {hint}")), "{output}");
     // Follow the advice in the message.
     let corrected = swapped.replace("Node1 = B", "Node1 = A").replace("Node2 = A", "Node2 = B");
-    fs::write(cluster.directory().join("corrected.ini"), corrected).expect("it can be written");
+    fs::write(cluster.directory().join("corrected.ini"), corrected)
+        .expect("failed to write the file");
     cluster.start_node_with_config(1, "corrected.ini", &[]);
     cluster.client().put_until_acked("greeting", "hello again");
 }

@@ -35,7 +35,7 @@ pub(crate) fn start_single_node() -> Cluster {
 }
 
 pub(crate) fn import(cluster: &Cluster, lines: &str) -> ProcessOutput {
-    fs::write(cluster.directory().join("lines"), lines).expect("a file can be written");
+    fs::write(cluster.directory().join("lines"), lines).expect("failed to write the file");
     cluster.try_ctl("import lines")
 }
 
@@ -103,7 +103,10 @@ fn commands_that_print_keys_include_their_types() {
     let log = cluster.ctl(&format!("log dump {data_dir}"));
     assert_contains(&log, &["exec  list put list b at 0; ", "list \"\\u{1b}[2J\" at 2"]);
     let log = cluster.ctl(&format!("log dump {data_dir} --json"));
-    let line = log.lines().find(|line| line.contains("\"key\":\"list\"")).expect("it was written");
+    let line = log
+        .lines()
+        .find(|line| line.contains("\"key\":\"list\""))
+        .expect("the log should have the line");
     assert_contains(line, &["\"type\":\"exec\"", "\"type\":\"set_field\"", "\"replies\":[[0,3]]"]);
     let index = number_after(line, "\"index\":");
     let entry = cluster.ctl(&format!("log show {data_dir} {index}"));
@@ -115,7 +118,7 @@ fn commands_that_print_keys_include_their_types() {
     let args = ["LRANGE", "list", "0", "0"].map(Into::into).to_vec();
     let calls = vec![Call::single(Database::default(), args)];
     pipeline.execute(&Batch { calls, ..Batch::default() }.encode());
-    pipeline.receive_encoded().expect("the node answers");
+    pipeline.receive_encoded().expect("the node should respond");
     let outcome = cluster.ctl("outcome --client-id job --seq 1 --json");
     assert_contains(&outcome, &[r#""answer":{"replies":[["b"]]}"#, r#""state":"done""#]);
 
@@ -127,8 +130,8 @@ fn commands_that_print_keys_include_their_types() {
 fn import_rejects_incomplete_or_malformed_collections() {
     let cluster = start_single_node();
     let exported = list_export("a", 3, 0);
-    let [first, second, third] =
-        [0, 1, 2].map(|index| exported.lines().nth(index).expect("it has three"));
+    let [first, second, third] = [0, 1, 2]
+        .map(|index| exported.lines().nth(index).expect("the export should have three lines"));
     for (lines, reason) in [
         (&[second][..], "line 1: it continues a collection, but not the line before it"),
         (&[first, third], "line 2: it continues"),
@@ -160,21 +163,22 @@ fn export_resumes_collection_after_failure_unless_it_changed() {
     import(&cluster, &large_list).expect_code(0);
     for replacement in [None, Some(list_export("a", 1, 0))] {
         let mut export = cluster.ctl_command("export --timeout 50s");
-        let mut export = export.stdout(Stdio::piped()).spawn().expect("raft-ctl starts");
-        let mut output = BufReader::new(export.stdout.take().expect("it is piped"));
+        let mut export =
+            export.stdout(Stdio::piped()).spawn().expect("failed to start the process");
+        let mut output = BufReader::new(export.stdout.take().expect("the stream should be piped"));
         let mut lines = String::new();
-        output.read_line(&mut lines).expect("it prints");
+        output.read_line(&mut lines).expect("failed to read the export");
         cluster.node(1).kill();
         cluster.start_node(1);
         replacement.iter().for_each(|lines| drop(import(&cluster, lines).expect_code(0)));
-        output.read_to_string(&mut lines).expect("it prints");
-        assert!(export.wait().expect("it ends").success());
+        output.read_to_string(&mut lines).expect("failed to read the export");
+        assert!(export.wait().expect("failed to wait for the process").success());
         let lines = strip_versions(&lines);
         let Some(replacement) = replacement else {
-            assert!(lines == large_list, "it isn't what was imported");
+            assert!(lines == large_list, "the export differs from the import");
             continue;
         };
-        assert!(lines.ends_with(&replacement), "it hasn't begun again");
+        assert!(lines.ends_with(&replacement), "the export didn't restart the collection");
         import(&cluster, &lines).expect_code(0);
         assert_eq!(self::export(&cluster), replacement);
     }

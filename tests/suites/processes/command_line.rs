@@ -95,7 +95,7 @@ fn unreadable_config_error_includes_path() {
 #[test]
 fn troubleshooting_page_lists_all_exit_codes() {
     let help = run(raft_command().arg("--help")).stdout;
-    let (_, codes) = help.split_once("Exit codes:\n").expect("help lists them");
+    let (_, codes) = help.split_once("Exit codes:\n").expect("the help should list the exit codes");
     let codes: Vec<(&str, &str)> =
         codes.lines().filter_map(|line| line.trim().split_once("  ")).collect();
     assert!(codes.len() >= 10, "{codes:?}");
@@ -123,9 +123,11 @@ fn log_level_can_be_set_per_module() {
 
 #[test]
 fn man_page_and_completions_are_generated_from_help() {
-    let directory = tempfile::tempdir().expect("a directory can be made");
+    let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     run(raft_command().arg("--pages").arg(directory.path())).expect_code(0);
-    let read = |name| std::fs::read_to_string(directory.path().join(name)).expect("it was written");
+    let read = |name| {
+        std::fs::read_to_string(directory.path().join(name)).expect("failed to read the file")
+    };
     assert!(read("raft.1").contains("\n  134  a bug\n"));
     for name in ["raft.bash", "raft.fish", "_raft"] {
         assert!(read(name).contains("check-config"), "{name}");

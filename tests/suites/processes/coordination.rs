@@ -81,7 +81,7 @@ fn format_client_results(results: &[WriteResult]) -> Vec<String> {
         WriteResult::Found(StepResult::Value(item)) => {
             format!("{:?} v{} @{}", item.value, item.version, item.mod_index)
         }
-        other => panic!("no step is answered so: {other:?}"),
+        other => panic!("unexpected step result: {other:?}"),
     };
     results.iter().map(format_result).collect()
 }
@@ -93,7 +93,7 @@ fn format_replay_results(results: &[Response<'_>]) -> Vec<String> {
         Response::Found(kv::PreviousState::Value(item)) => {
             format!("{:?} v{} @{}", item.value, item.version, item.mod_index)
         }
-        other => panic!("no step is answered so: {other:?}"),
+        other => panic!("unexpected step result: {other:?}"),
     };
     results.iter().map(format_result).collect()
 }
@@ -118,8 +118,8 @@ impl Replay {
         let mut entry = BytesMut::new();
         EntryHeader { kind, id, time: LogTime(0) }.encode(payload, &mut entry);
         let mut response = BytesMut::new();
-        let entry = EntryRef::read(&entry).expect("it was just made");
-        self.machine.apply(entry, &mut response).expect("it can be applied");
+        let entry = EntryRef::read(&entry).expect("the encoded entry should decode");
+        self.machine.apply(entry, &mut response).expect("the entry should apply");
         response.to_vec()
     }
 }
@@ -128,10 +128,10 @@ impl Replay {
 fn transactions_are_strictly_serializable_across_leader_failures() {
     let mut cluster = Cluster::start(&ClusterSpec::default());
     let mut client = cluster.retrying_client();
-    client.open_session(b"bank").expect("a cluster is there");
+    client.open_session(b"bank").expect("failed to open the session");
     let mut deposits = Vec::new();
     for key in ACCOUNTS {
-        deposits.push((client.put(key, b"100").expect("it is done").id.index, key));
+        deposits.push((client.put(key, b"100").expect("the write should succeed").id.index, key));
     }
     let (stop, count) = (Arc::new(AtomicBool::default()), Arc::new(AtomicU64::default()));
     let clients: Vec<_> = (0..4_u32)
@@ -141,13 +141,15 @@ fn transactions_are_strictly_serializable_across_leader_failures() {
             thread::spawn(move || {
                 let mut client = Client::new(options);
                 let name = format!("payer-{client_id}");
-                client.open_session(name.as_bytes()).expect("the cluster comes back");
+                client.open_session(name.as_bytes()).expect("failed to open the session");
                 let mut observed = Vec::new();
                 while !stop.load(Ordering::Relaxed) {
                     let request = payment(count.fetch_add(1, Ordering::Relaxed) as u32);
-                    let transaction = request.transaction().expect("it is well-formed");
+                    let transaction =
+                        request.transaction().expect("the transaction should be valid");
                     let called_at = Instant::now();
-                    let response = client.transact(&transaction).expect("the cluster comes back");
+                    let response =
+                        client.transact(&transaction).expect("the transaction should succeed");
                     let (index, result) = (response.id.index, response.answer);
                     observed.push(ObservedTransaction {
                         called_at,
@@ -163,8 +165,10 @@ fn transactions_are_strictly_serializable_across_leader_failures() {
         .collect();
     disrupt_leaders(&mut cluster, 6, || wait_for_more_successes(&count, 50));
     stop.store(true, Ordering::Relaxed);
-    let mut observed: Vec<ObservedTransaction> =
-        clients.into_iter().flat_map(|client| client.join().expect("it doesn't fail")).collect();
+    let mut observed: Vec<ObservedTransaction> = clients
+        .into_iter()
+        .flat_map(|client| client.join().expect("the client thread panicked"))
+        .collect();
     observed.sort_by_key(|observed| observed.index);
 
     let mut replay = Replay { machine: Machine::new() };
@@ -179,14 +183,14 @@ fn transactions_are_strictly_serializable_across_leader_failures() {
         // A transaction that returned before another was called must precede it in the log.
         assert!(
             latest_call.is_none_or(|latest| *returned_at >= latest),
-            "entry {index} is too late"
+            "entry {index} violates real-time order"
         );
         latest_call = latest_call.max(Some(*called_at));
-        let transaction = request.transaction().expect("it was sent");
+        let transaction = request.transaction().expect("the transaction should be valid");
         let command = kv::Command::Transact { session: None, transaction };
         let bytes = replay.apply(*index, &command);
         let Ok(Response::Transacted { matched, answers }) = Response::decode(&bytes) else {
-            panic!("entry {index} is no transaction that is carried out")
+            panic!("entry {index} isn't an executed transaction")
         };
         assert_eq!(
             (client_result.matched, format_client_results(&client_result.answers)),
@@ -194,8 +198,10 @@ fn transactions_are_strictly_serializable_across_leader_failures() {
         );
     }
     let mut sum = 0;
-    for (key, balance) in ACCOUNTS.iter().zip(client.get(&ACCOUNTS).expect("all are up").answer) {
-        let balance = balance.expect("it is there").value;
+    for (key, balance) in
+        ACCOUNTS.iter().zip(client.get(&ACCOUNTS).expect("the read should succeed").answer)
+    {
+        let balance = balance.expect("the account should exist").value;
         assert_eq!(Some(&balance[..]), replay.machine.view().get(key).map(|item| item.value));
         sum += String::from_utf8(balance).expect("a number").parse::<i64>().expect("a number");
     }
@@ -207,14 +213,16 @@ fn transactions_are_strictly_serializable_across_leader_failures() {
 /// third response, the proxy closes the connection.
 fn start_lossy_proxy(target: (std::net::IpAddr, u16)) -> Address {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
-    let port = listener.local_addr().expect("it is bound").port();
+    let port = listener.local_addr().expect("failed to get the local address").port();
     thread::spawn(move || {
         let response_count = Arc::new(AtomicU32::default());
         while let Ok((client, _)) = listener.accept() {
             let Ok(node) = TcpStream::connect(target) else { continue };
             let directions = [(&client, &node, false), (&node, &client, true)];
             for (from, to, is_lossy) in directions {
-                let clone = |stream: &TcpStream| stream.try_clone().expect("a file descriptor");
+                let clone = |stream: &TcpStream| {
+                    stream.try_clone().expect("failed to clone the descriptor")
+                };
                 let (mut from, mut to, response_count) =
                     (clone(from), clone(to), Arc::clone(&response_count));
                 thread::spawn(move || {
@@ -254,17 +262,24 @@ fn increments_apply_exactly_once_when_responses_are_lost() {
             let options = Options { timeout: WAIT_TIMEOUT, ..options.clone() };
             thread::spawn(move || {
                 let mut client = Client::new(options);
-                client.open_session(format!("{number}").as_bytes()).expect("it is tried again");
+                client
+                    .open_session(format!("{number}").as_bytes())
+                    .expect("failed to open the session");
                 for _ in 0..INCREMENTS {
-                    client.increment(b"all", 1).expect("it is tried again");
+                    client.increment(b"all", 1).expect("the increment should succeed");
                 }
             })
         })
         .collect();
     for client in clients {
-        client.join().expect("it doesn't fail");
+        client.join().expect("the client thread panicked");
     }
-    let sum = cluster.retrying_client().increment(b"all", 0).expect("the node is up").answer.value;
+    let sum = cluster
+        .retrying_client()
+        .increment(b"all", 0)
+        .expect("the increment should succeed")
+        .answer
+        .value;
     assert_eq!(sum, CLIENTS * INCREMENTS);
 }
 
@@ -283,7 +298,7 @@ fn kept_alive_session_survives_pause_of_leader_and_of_all_nodes() {
     cluster.node(leader).signal(Signal::STOP);
     let paused_at = Instant::now();
     let mut keep_alive = || {
-        wait_for("the session to be kept", || match client.keep_session_alive() {
+        wait_for("a keep-alive to succeed", || match client.keep_session_alive() {
             Ok(()) => Some(()),
             Err(error) => {
                 assert!(!error.is_session_ended(), "{error}");
@@ -305,7 +320,7 @@ fn kept_alive_session_survives_pause_of_leader_and_of_all_nodes() {
     keep_alive();
     assert!(cluster.client().get("mine").is_some());
     drop(client);
-    wait_until("the session to end", || cluster.client().get("mine").is_none());
+    wait_until("the session to expire", || cluster.client().get("mine").is_none());
     cluster.wait_for_convergence();
 }
 
@@ -321,11 +336,11 @@ fn lock_is_exclusive_and_fencing_tokens_increase_across_leader_failures() {
                 for _ in 0..10 {
                     let ttl = Duration::from_secs(20);
                     let lock = Lock::enqueue(options.clone(), b"lock", b"", ttl);
-                    let mut lock = lock.expect("the cluster comes back");
-                    assert!(lock.acquire(WAIT_TIMEOUT).expect("it is kept alive"));
+                    let mut lock = lock.expect("failed to queue for the lock");
+                    assert!(lock.acquire(WAIT_TIMEOUT).expect("the lock request should succeed"));
                     let mut client = Client::new(options.clone());
                     // Only the lock makes this read and the following write atomic.
-                    let count = client.get(&[b"count"]).expect("the cluster comes back").answer;
+                    let count = client.get(&[b"count"]).expect("the read should succeed").answer;
                     let count = count[0].as_ref().map_or(0, |count| {
                         String::from_utf8_lossy(&count.value).parse::<u32>().expect("a number")
                     });
@@ -334,11 +349,11 @@ fn lock_is_exclusive_and_fencing_tokens_increase_across_leader_failures() {
                     // Whether or not the first attempt took effect, putting the same value again is
                     // harmless.
                     if put.is_err() {
-                        client.put(b"count", next.as_bytes()).expect("the cluster comes back");
+                        client.put(b"count", next.as_bytes()).expect("the write should succeed");
                     }
                     tokens.push((lock.token(), count));
                     rounds.fetch_add(1, Ordering::Relaxed);
-                    lock.release().expect("the cluster comes back");
+                    lock.release().expect("failed to release the lock");
                 }
                 tokens
             })
@@ -346,9 +361,10 @@ fn lock_is_exclusive_and_fencing_tokens_increase_across_leader_failures() {
         .collect();
     disrupt_leaders(&mut cluster, 2, || {
         let goal = (rounds.load(Ordering::Relaxed) + 5).min(30);
-        wait_until("the lock to go on", || rounds.load(Ordering::Relaxed) >= goal);
+        wait_until("more lock acquisitions", || rounds.load(Ordering::Relaxed) >= goal);
     });
-    let tokens = holders.into_iter().flat_map(|holder| holder.join().expect("it doesn't fail"));
+    let tokens =
+        holders.into_iter().flat_map(|holder| holder.join().expect("the client thread panicked"));
     let counts: BTreeMap<u64, u32> = tokens.collect();
     assert_eq!(counts.into_values().collect::<Vec<_>>(), (0..30).collect::<Vec<_>>());
 }
@@ -360,14 +376,14 @@ fn lock_keep_alive_fails_before_lock_expires_if_cluster_is_unresponsive() {
     // must outlast a pause on a busy host.
     let ttl = Duration::from_secs(16);
     let lock = Lock::enqueue(cluster.retrying_options(), b"lock", b"", ttl);
-    let mut lock = lock.expect("the cluster is there");
-    assert!(lock.acquire(WAIT_TIMEOUT).expect("it is there"));
+    let mut lock = lock.expect("failed to queue for the lock");
+    assert!(lock.acquire(WAIT_TIMEOUT).expect("the lock request should succeed"));
     cluster.node(1).signal(Signal::STOP);
     // Wait until the remaining TTL is shorter than the usual request timeout.
     let remaining = |lock: &Lock| lock.alive_until().saturating_duration_since(Instant::now());
-    wait_until("the last moments", || remaining(&lock) < ttl / 4);
-    lock.renew().expect_err("the node stands still");
-    assert!(remaining(&lock) > Duration::ZERO, "there is no time to stop");
+    wait_until("the last quarter of the TTL", || remaining(&lock) < ttl / 4);
+    lock.renew().expect_err("the keep-alive should fail while the node is paused");
+    assert!(remaining(&lock) > Duration::ZERO, "the holder has no time left to stop");
     cluster.node(1).signal(Signal::CONT);
 }
 
@@ -376,7 +392,7 @@ fn lock_deadline_is_capped_by_max_session_ttl() {
     let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
     let hour = Duration::from_secs(3600);
     let lock = Lock::enqueue(cluster.retrying_options(), b"lock", b"", hour * 24);
-    let lock = lock.expect("the cluster is there");
+    let lock = lock.expect("failed to queue for the lock");
     assert!(lock.alive_until() < Instant::now() + hour);
 }
 
@@ -385,16 +401,18 @@ fn holder_is_notified_immediately_when_its_key_is_deleted() {
     let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
     let hour = Duration::from_secs(3600);
     let enqueue = || Lock::enqueue(cluster.retrying_options(), b"lock", b"", hour);
-    let mut lock = enqueue().expect("the cluster is there");
-    assert!(lock.acquire(WAIT_TIMEOUT).expect("it is there"));
+    let mut lock = enqueue().expect("failed to queue for the lock");
+    assert!(lock.acquire(WAIT_TIMEOUT).expect("the lock request should succeed"));
     let mut waiter = lock.waiter();
     assert!(!waiter.is_gone_within(Duration::ZERO));
     let watcher = thread::spawn(move || waiter.is_gone_within(WAIT_TIMEOUT));
-    cluster.retrying_client().delete(lock.key()).expect("the cluster is there");
-    assert!(watcher.join().expect("it doesn't fail"));
-    assert!(lock.renew().expect_err("the key is gone").is_session_ended());
-    let mut next_lock = enqueue().expect("the cluster is there");
-    assert!(next_lock.acquire(Duration::ZERO).expect("it is there"));
+    cluster.retrying_client().delete(lock.key()).expect("the delete should succeed");
+    assert!(watcher.join().expect("the client thread panicked"));
+    assert!(
+        lock.renew().expect_err("the keep-alive should fail without the key").is_session_ended()
+    );
+    let mut next_lock = enqueue().expect("failed to queue for the lock");
+    assert!(next_lock.acquire(Duration::ZERO).expect("the lock request should succeed"));
 }
 
 #[test]
@@ -403,27 +421,28 @@ fn queue_key_blocks_lock_only_while_its_session_is_open() {
     // Every version writes keys of this form, and respects them.
     let (key, session) = (b"lock/lock-00000000000000aa", b"lock-00000000000000aa");
     let mut first = cluster.retrying_client();
-    first.open_session(session).expect("the cluster is there");
-    first.put_with_expiry(key, b"", ExpiryPolicy::Session).expect("it is there");
+    first.open_session(session).expect("failed to open the session");
+    first.put_with_expiry(key, b"", ExpiryPolicy::Session).expect("the write should succeed");
     let second = Lock::enqueue(cluster.retrying_options(), b"lock", b"", Duration::from_secs(3));
-    let mut second = second.expect("it is there");
-    assert!(!second.acquire(Duration::ZERO).expect("it is there"));
+    let mut second = second.expect("failed to queue for the lock");
+    assert!(!second.acquire(Duration::ZERO).expect("the lock request should succeed"));
     // Make the key outlive its session.
-    first.set_expiry(key, ExpiryPolicy::Permanent).expect("it is there");
-    assert!(!second.acquire(Duration::from_millis(100)).expect("it is there"));
-    first.close_session().expect("it is there");
-    assert!(second.acquire(WAIT_TIMEOUT).expect("it is there"));
+    first.set_expiry(key, ExpiryPolicy::Permanent).expect("failed to change the expiry");
+    assert!(!second.acquire(Duration::from_millis(100)).expect("the lock request should succeed"));
+    first.close_session().expect("failed to close the session");
+    assert!(second.acquire(WAIT_TIMEOUT).expect("the lock request should succeed"));
 }
 
 /// Deletes the last key in the queue of the lock `job`, once the queue has `count` keys.
 fn delete_last_waiter(client: &mut Client, count: usize) {
     let queue = Scan { prefix: b"job/", ..Scan::ALL };
     let keys = wait_for("the queue", || {
-        let records = client.scan(&queue).expect("the cluster is there").answer.records;
+        let records = client.scan(&queue).expect("the scan should succeed").answer.records;
         (records.len() == count).then_some(records)
     });
-    let last = keys.iter().max_by_key(|record| record.mod_index).expect("there is one");
-    client.delete(&last.key).expect("the cluster is there");
+    let last =
+        keys.iter().max_by_key(|record| record.mod_index).expect("the queue should not be empty");
+    client.delete(&last.key).expect("the delete should succeed");
 }
 
 #[test]
@@ -451,9 +470,9 @@ fn locked_command_is_terminated_when_lock_key_is_deleted() {
 
 /// Returns the path of an example program, which Cargo builds together with the tests.
 pub(crate) fn example_path(name: &str) -> PathBuf {
-    let test_exe = std::env::current_exe().expect("it is running");
+    let test_exe = std::env::current_exe().expect("failed to locate the test binary");
     let profile_dir = test_exe.parent().and_then(|deps_dir| deps_dir.parent());
-    profile_dir.expect("it lies in target/*/deps").join("examples").join(name)
+    profile_dir.expect("the test binary should be in target/*/deps").join("examples").join(name)
 }
 
 #[test]
@@ -462,8 +481,8 @@ fn examples_print_expected_output() {
     let addresses = cluster.ids().map(|id| cluster.address(id));
     let nodes: Vec<String> = addresses.map(|(host, port)| format!("{host}:{port}")).collect();
     for (name, expected) in [
-        ("counter", "400 visits more, 400 in all"),
-        ("lock", "the first worker continues, and is refused"),
+        ("counter", "400 new visits, 400 in total"),
+        ("lock", "the first worker resumes, and its write is rejected"),
         ("cache", "1 key(s), the log level is debug"),
     ] {
         assert_contains(

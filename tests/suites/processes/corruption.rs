@@ -79,14 +79,17 @@ fn bit_flip_is_fatal_with_no_repair_and_repaired_by_default() {
     let mut cluster = cluster_with_segments();
     let segment = data_files(&cluster, 2, "log", "seg")[0].clone();
     flip_file_bit(&segment, FIRST_ENTRY_OFFSET);
-    let corrupt_bytes = fs::read(&segment).expect("it can be read");
+    let corrupt_bytes = fs::read(&segment).expect("failed to read the file");
 
     cluster.start_node_with(2, &["--no-repair"]);
-    let name = segment.file_name().expect("it has a name").to_string_lossy();
+    let name = segment.file_name().expect("the path should have a file name").to_string_lossy();
     cluster
         .node(2)
         .expect_exit(65, &[&name, "offset 0x1", "Nothing was changed", "raft-ctl log verify"]);
-    assert!(fs::read(&segment).expect("it can be read") == corrupt_bytes, "the file was changed");
+    assert!(
+        fs::read(&segment).expect("failed to read the file") == corrupt_bytes,
+        "the file was changed"
+    );
     write_keys(&cluster, "meanwhile");
 
     cluster.start_node(2);
@@ -96,8 +99,8 @@ fn bit_flip_is_fatal_with_no_repair_and_repaired_by_default() {
     let bad_files = data_files(&cluster, 2, "log", "bad");
     assert_eq!(bad_files.len(), 1);
     assert!(
-        fs::read(&bad_files[0]).expect("it can be read") == corrupt_bytes,
-        "it isn't what was damaged"
+        fs::read(&bad_files[0]).expect("failed to read the file") == corrupt_bytes,
+        "the .bad file differs from the corrupt segment"
     );
     cluster.node(2).shut_down();
     cluster.ctl("log verify data/2");
@@ -113,12 +116,15 @@ fn stopped_node_is_repaired_manually_with_plan_and_apply() {
     assert_eq!(verify_output.matches("\"kind\":\"corrupt\"").count(), 2, "{verify_output}");
     let plan_json = cluster.ctl("repair plan --json data/2");
     assert!(plan_json.contains("\"possible\":true"), "{plan_json}");
-    let hash = json_string_field(&plan_json, "hash").expect("a plan has one");
+    let hash = json_string_field(&plan_json, "hash").expect("the plan should have a hash");
     let plan_text = cluster.ctl("repair plan data/2");
     assert!(plan_text.contains(&format!("raft-ctl repair apply --plan {hash}")), "{plan_text}");
     cluster.try_ctl("repair apply --plan 0123456789abcdef data/2").expect_code(6);
     cluster.ctl(&format!("repair apply --dry-run --plan {hash} data/2"));
-    assert!(data_files(&cluster, 2, "log", "bad").is_empty(), "nothing was done yet");
+    assert!(
+        data_files(&cluster, 2, "log", "bad").is_empty(),
+        "nothing should have been repaired yet"
+    );
     let apply_output = cluster.ctl(&format!("repair apply --plan {hash} data/2"));
     assert_eq!(apply_output.matches("repaired").count(), 2, "{apply_output}");
     assert_eq!(data_files(&cluster, 2, "log", "bad").len(), 2);
@@ -136,7 +142,7 @@ fn any_missing_segment_is_restored() {
     for index in 0..4 {
         let mut cluster = cluster_with_segments();
         let segments = data_files(&cluster, 2, "log", "seg");
-        fs::remove_file(&segments[index]).expect("it is there");
+        fs::remove_file(&segments[index]).expect("failed to remove the file");
         cluster.start_node(2);
         assert_node_2_in_quorum(&mut cluster);
         assert_written(&cluster, &["one", "two", "three", "four"]);
@@ -173,7 +179,8 @@ fn two_nodes_corrupt_at_different_places_are_repaired_from_third() {
     cluster.start_node(2);
     cluster.wait_for_convergence();
     cluster.stop_all(Signal::KILL);
-    let last_segment = data_files(&cluster, 1, "log", "seg").pop().expect("it has one");
+    let last_segment =
+        data_files(&cluster, 1, "log", "seg").pop().expect("there should be a segment");
     flip_file_bit(&last_segment, FIRST_ENTRY_OFFSET);
     flip_file_bit(&data_files(&cluster, 2, "log", "seg")[1], FIRST_ENTRY_OFFSET);
     cluster.start_all();
@@ -213,10 +220,13 @@ fn corrupt_single_node_exits_with_explanation() {
     cluster.node(1).kill();
     let segment = data_files(&cluster, 1, "log", "seg")[0].clone();
     flip_file_bit(&segment, FIRST_ENTRY_OFFSET);
-    let corrupt_bytes = fs::read(&segment).expect("it can be read");
+    let corrupt_bytes = fs::read(&segment).expect("failed to read the file");
     cluster.start_node(1);
     cluster.node(1).expect_exit(65, &["It couldn't be repaired: no other node"]);
-    assert!(fs::read(&segment).expect("it can be read") == corrupt_bytes, "the file was changed");
+    assert!(
+        fs::read(&segment).expect("failed to read the file") == corrupt_bytes,
+        "the file was changed"
+    );
     flip_file_bit(&segment, FIRST_ENTRY_OFFSET);
     cluster.start_node(1);
     cluster.wait_for_leader();
@@ -275,7 +285,7 @@ fn node_recovers_from_any_corrupt_snapshots() {
     for target in ["the newest", "the others", "all"] {
         cluster.node(2).shut_down();
         let snapshots = data_files(&cluster, 2, "snapshots", "snap");
-        let (newest, older) = snapshots.split_last().expect("there are some");
+        let (newest, older) = snapshots.split_last().expect("there should be snapshots");
         assert!(!older.is_empty(), "{snapshots:?}");
         if target != "the others" {
             flip_file_bit(newest, 5000);

@@ -29,7 +29,7 @@ use crate::members::node_address;
 
 /// Runs a command. Returns whether it succeeded, and its combined output.
 fn run(command: &mut Command, args: &str) -> (bool, String) {
-    let output = command.args(args.split(' ')).output().expect("it can be started");
+    let output = command.args(args.split(' ')).output().expect("failed to run the program");
     let printed = [output.stdout, output.stderr].concat();
     (output.status.success(), String::from_utf8_lossy(&printed).into_owned())
 }
@@ -104,10 +104,11 @@ const SUBPROCESS_ENV: &str = "RUNS_ONE_TEST_AGAIN";
 
 /// Returns a command that runs the current test in a separate process.
 fn rerun_current_test() -> Command {
-    let mut command = isolated_command(&env::current_exe().expect("it runs"));
+    let mut command =
+        isolated_command(&env::current_exe().expect("failed to locate the test binary"));
     command
         .arg("--exact")
-        .arg(std::thread::current().name().expect("a test"))
+        .arg(std::thread::current().name().expect("a test thread should have a name"))
         .env(SUBPROCESS_ENV, "1");
     command
 }
@@ -125,7 +126,7 @@ fn ledger_survives_failover_and_works_with_raft_ctl() {
     assert_eq!(client.propose::<Ledger>(&open_command("ann")).unwrap().answer, Ok(()));
     open_account(&cluster, "bob");
     let overdraw = || run_ledger(&cluster, "transfer bob ann 101").1.contains("not enough money");
-    wait_for("the ledger to refuse", || overdraw().then_some(()));
+    wait_for("the ledger to reject the overdraft", || overdraw().then_some(()));
 
     cluster.wait_for_convergence();
     assert_healthy(&cluster);
@@ -181,7 +182,9 @@ fn ledger_supports_tls_and_users() {
     cluster.start_all();
     open_account(&cluster, "ann");
     let plaintext_error = || cluster.client().try_get("k").unwrap_err().to_string();
-    wait_for("a plain client's refusal", || plaintext_error().contains("TLS").then_some(()));
+    wait_for("a plaintext client to be rejected", || {
+        plaintext_error().contains("TLS").then_some(())
+    });
     for args in [
         "role set root --admin",
         "role set auditor --read ledger",
@@ -196,7 +199,7 @@ fn ledger_supports_tls_and_users() {
     retry_ctl(&cluster, "--token-file token user enable boss");
     // The ledger's client has the certificate of the user admin.
     assert_eq!(balances(&cluster), "ann 100\n");
-    wait_for("the refusal of a write", || {
+    wait_for("the write to be rejected", || {
         let (succeeded, text) = run_ledger(&cluster, "open bob 1");
         assert!(!succeeded, "{text}");
         text.contains("user admin may not write").then_some(())
@@ -249,7 +252,7 @@ fn peer_or_log_of_different_state_machine_is_rejected() {
     cluster.retrying_client().put(b"k", b"v").unwrap();
     cluster.node(1).kill();
     let error = Node::<Ledger>::start(embedded::Options::new(cluster.config_path(), "1"));
-    let error = error.err().expect("it has the store's log");
+    let error = error.err().expect("the key-value store's log should be rejected");
     assert!(error.text.contains("has the log of the key-value store"), "{error}");
 }
 
@@ -294,7 +297,7 @@ fn embedded_nodes_report_leadership_and_restart_in_same_process() {
     while leader_rx.recv_timeout(WAIT_TIMEOUT).unwrap() == first_leader {}
     nodes.into_iter().for_each(|node| node.shut_down().unwrap());
     let nodes: Vec<_> = cluster.ids().map(start).collect();
-    let balances = wait_for("an answer", || nodes[0].client().query::<Ledger>(&()).ok()).answer;
+    let balances = wait_for("a response", || nodes[0].client().query::<Ledger>(&()).ok()).answer;
     assert_eq!(balances["ann"], 100);
     // Each node keeps its own events, including those of earlier runs.
     wait_for("7 starts and 4 stops among the events", || {
@@ -363,7 +366,7 @@ fn rolling_upgrade_adds_command_and_old_node_exits_without_data_loss() {
     }
 
     // Propose the new command too early, while node 3 still runs the old version.
-    wait_for("a new leader to take it", || {
+    wait_for("an upgraded leader to accept the command", || {
         make_leader(&cluster, 1);
         client.propose::<NewLedger>(&close).ok()
     });
@@ -373,7 +376,7 @@ fn rolling_upgrade_adds_command_and_old_node_exits_without_data_loss() {
     retry_ctl(&cluster, "snapshot trigger");
     cluster.wait_for_convergence();
     let mut stale_client = cluster.stale_client_for([3]);
-    let state = wait_for("an answer", || stale_client.query::<NewLedger>(&()).ok()).answer;
+    let state = wait_for("a response", || stale_client.query::<NewLedger>(&()).ok()).answer;
     assert!(state.accounts.keys().eq(["ann", "bob"]) && state.closed[0] == "ann");
     nodes.into_iter().for_each(|node| node.shut_down().unwrap());
 }
@@ -404,7 +407,8 @@ impl StateMachine for PanickingMachine {
 
 #[test]
 fn state_machine_panic_stops_embedded_node_and_ends_leadership() {
-    for (is_query, expected) in [(false, "panicked while it applied entry"), (true, "has panicked")]
+    for (is_query, expected) in
+        [(false, "panicked while it applied entry"), (true, "panicked while trying to")]
     {
         let cluster = Cluster::new(&ClusterSpec { nodes: 1, ..ClusterSpec::default() });
         let (mut options, (tx, leadership)) =
@@ -414,7 +418,7 @@ fn state_machine_panic_stops_embedded_node_and_ends_leadership() {
         while !leadership.recv_timeout(WAIT_TIMEOUT).unwrap() {}
         let timeout = Duration::from_millis(500);
         let mut client = Client::new(Options { timeout, ..cluster.client_options([1]) });
-        wait_for("it stops", || {
+        wait_for("the node to stop", || {
             if is_query {
                 assert!(client.query_bytes("faulty", b"").is_err())
             } else {
@@ -433,7 +437,7 @@ fn panic_in_apply_aborts_process_and_reports_entry() {
     if env::var_os(SUBPROCESS_ENV).is_some() {
         let args = ["faulty", "-n", "1"].map(Into::into);
         let code = raft_node::cli::run_as(MachineType::of::<PanickingMachine>(), args);
-        panic!("it has ended in order: {code:?}");
+        panic!("the node exited without aborting: {code:?}");
     }
     let cluster = Cluster::new(&ClusterSpec { nodes: 1, ..ClusterSpec::default() });
     // The test binary doubles as the node program.

@@ -19,7 +19,7 @@ fn leader_with_full_disk_steps_down_and_recovers_without_restart() {
     for number in 0..10 {
         client.put_until_acked(&format!("key-{number}"), "small");
     }
-    wait_for("it to follow the new leader", || {
+    wait_for("node 1 to follow the new leader", || {
         cluster
             .status(1)
             .filter(|status| status.role == StatusRole::Follower && status.leader.is_some())
@@ -60,7 +60,7 @@ fn full_disk_is_not_mistaken_for_empty_queue() {
     wait_until("a job", || redis_query::<u64>(&mut worker, "RPUSH jobs a").is_ok());
     cluster.fill_volume(&disk);
     // On a busy host, the gate may time out before the node responds.
-    wait_until("the node's refusal", || {
+    wait_until("the node's rejection", || {
         let rejection = redis_query::<redis::Value>(&mut worker, "BLPOP jobs 0.1").unwrap_err();
         rejection.to_string().contains("disk is full")
     });

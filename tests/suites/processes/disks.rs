@@ -50,13 +50,13 @@ fn leader_on_full_ext4_transfers_leadership_and_resumes_with_free_space() {
     for number in 0..10 {
         client.put_until_acked(&format!("key-{number}"), "small");
     }
-    assert!(cluster.is_running(1), "it waits for room");
+    assert!(cluster.is_running(1), "the node should wait for free space");
     // The node also starts without free space, repeatedly, and votes.
     for _ in 0..2 {
         cluster.node(1).kill();
         cluster.start_node(1);
-        cluster.node(1).wait_for_output("the log takes no entries until there is room");
-        wait_until("its vote", || {
+        cluster.node(1).wait_for_output("the log accepts no entries until space is freed");
+        wait_until("node 1 to vote", || {
             make_leader(&cluster, 2);
             make_leader(&cluster, 3);
             cluster.node(1).output().contains(" voted candidate=")
@@ -85,7 +85,7 @@ fn disk_stall_deposes_leader_but_is_harmless_on_follower() {
         load.wait_for_writes(20);
         image.thaw();
         load.wait_for_writes(10);
-        assert!(cluster.is_running(1), "it goes on without a restart");
+        assert!(cluster.is_running(1), "the node should continue without a restart");
     }
     load.stop_and_check(&cluster);
     cluster.wait_for_convergence();

@@ -12,7 +12,7 @@ use rustix::process::Signal;
 #[test]
 fn nodes_gate_and_ctl_run_without_config_file() {
     let cluster = Cluster::new(&ClusterSpec::default());
-    fs::remove_file(cluster.config_path()).expect("it was written");
+    fs::remove_file(cluster.config_path()).expect("failed to remove the file");
     let (host, _) = cluster.address(1);
     let entry = |id| format!("raft-{id}={host}:{}", cluster.address(id).1);
     let node_list = Vec::from_iter(cluster.ids().map(entry)).join(",");
@@ -41,8 +41,10 @@ fn nodes_gate_and_ctl_run_without_config_file() {
     let mut gate =
         cluster.launch(with_env(isolated_command(&binary_path("raft-gate")), &line), "gate");
     gate.wait_for_output(" serving ");
-    let mut client = redis::Client::open(format!("redis://{address}")).expect("a URL");
-    let value: String = redis::cmd("GET").arg("greeting").query(&mut client).expect("an answer");
+    let mut client =
+        redis::Client::open(format!("redis://{address}")).expect("the URL should be valid");
+    let value: String =
+        redis::cmd("GET").arg("greeting").query(&mut client).expect("the command should succeed");
     assert_eq!(value, "hello");
 
     nodes[0].signal(Signal::HUP);

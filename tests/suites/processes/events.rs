@@ -31,7 +31,7 @@ fn killed_leaders_events_survive_and_are_merged_with_other_nodes() {
     let leader_role = "\"role\":\"leader\"";
     // A busy disk may delay events, and the kill loses any that aren't in the file yet.
     let file = cluster.data_directory(old_leader).join("events.jsonl");
-    wait_for("the record of its election", || {
+    wait_for("the election event to be written", || {
         fs::read_to_string(&file).ok().filter(|events| events.contains(leader_role))
     });
     cluster.node(old_leader).kill();
@@ -69,7 +69,7 @@ fn events_follow_continues_across_node_restart() {
     cluster.node(leader).kill();
     tail.wait_for_output(&format!("the events of node {leader} are missing: "));
     cluster.start_node(leader);
-    wait_until("its second start", || {
+    wait_until("the node's second start", || {
         let output = tail.output();
         count_events(&output, leader, "node_started", "\"boot\":2") == 1
     });
@@ -106,7 +106,7 @@ fn unresponsive_node_does_not_delay_events_of_other_nodes() {
 fn events_are_served_before_bootstrap_and_without_disk() {
     let mut cluster = Cluster::new(&ClusterSpec::default());
     cluster.start_node_with(1, &["--set", "Cluster.StorageClass=InMemoryStorage"]);
-    let output = wait_for("the node to say for whom it waits", || {
+    let output = wait_for("the node to report the missing nodes", || {
         let output = cluster.try_ctl("events --node 1 --json").stdout;
         (count_events(&output, 1, "waiting_to_form", "node 3") > 0).then_some(output)
     });
@@ -139,20 +139,20 @@ fn many_pipelined_event_requests_use_bounded_memory() {
     cluster.node(1).kill();
     let line = format!("{{\"text\":\"{}\"}}\n", "x".repeat(1000));
     let file = cluster.data_directory(1).join("events.jsonl");
-    fs::write(file, line.repeat(500)).expect("the directory is there");
+    fs::write(file, line.repeat(500)).expect("failed to write the file");
     cluster.start_node(1);
     cluster.wait_for_leader();
     let mut query = BytesMut::new();
     AdminRequest::Events { from: 0 }.encode(&mut query);
     let body = RequestBody::Read { consistency: Consistency::Stale, query: query.freeze() };
     let mut stream = raw::connect_with_hello(&cluster, 1);
-    raw::read_hello_reply(&mut stream).expect("there is room for a client");
-    stream.write_all(&raw::repeat_request(1000, &body)).expect("the node reads");
+    raw::read_hello_reply(&mut stream).expect("the node should accept the client");
+    stream.write_all(&raw::repeat_request(1000, &body)).expect("failed to send the request");
     let mut reader = FrameReader::after_handshake(TrafficKind::Replies);
     let (mut replies, mut bytes) = (0, 0);
-    wait_for("all answers", || {
-        bytes += reader.fill(&mut stream, 1 << 20).expect("there are more").bytes;
-        while reader.next_frame().expect("it is right").is_some() {
+    wait_for("all replies", || {
+        bytes += reader.fill(&mut stream, 1 << 20).expect("failed to read more replies").bytes;
+        while reader.next_frame().expect("the frame should be valid").is_some() {
             replies += 1;
         }
         (replies == 1000).then_some(())

@@ -27,7 +27,7 @@ fn node_with_corrupt_log_exits_and_reports_file_and_offset() {
     flip_file_bit(&path, find_in_file(&path, "what is damaged later"));
 
     cluster.start_node(1);
-    let name = path.file_name().expect("a file").to_string_lossy();
+    let name = path.file_name().expect("the path should have a file name").to_string_lossy();
     cluster.node(1).expect_exit(65, &[&name, "offset"]);
     assert_contains(&cluster.try_ctl("log verify data/1").expect_code(7), &["BAD", "offset 0x"]);
 }
@@ -44,9 +44,9 @@ impl Terminal {
         // close.
         let master = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC)
             .expect("a terminal");
-        grantpt(&master).expect("it is ours");
-        unlockpt(&master).expect("it is ours");
-        let path = ptsname(&master, Vec::new()).expect("it has a name");
+        grantpt(&master).expect("grantpt failed");
+        unlockpt(&master).expect("unlockpt failed");
+        let path = ptsname(&master, Vec::new()).expect("ptsname failed");
         Terminal { master, path: path.into_string().expect("ASCII") }
     }
 
@@ -57,8 +57,12 @@ impl Terminal {
 
     /// Suspends the output, as Ctrl-S does.
     fn suspend_output(&self) {
-        let tty = File::options().read(true).write(true).open(&self.path).expect("it is open");
-        tcflow(&tty, Action::OOff).expect("it can be stopped");
+        let tty = File::options()
+            .read(true)
+            .write(true)
+            .open(&self.path)
+            .expect("failed to open the terminal");
+        tcflow(&tty, Action::OOff).expect("tcflow failed");
     }
 }
 
@@ -85,9 +89,7 @@ fn count_transfers(cluster: &mut Cluster, leader: u16) -> usize {
 fn assert_graceful_shutdown(cluster: &mut Cluster, leader: u16) {
     let before = count_transfers(cluster, leader);
     cluster.node(leader).shut_down();
-    wait_until("another node to be handed leadership", || {
-        count_transfers(cluster, leader) > before
-    });
+    wait_until("a leadership transfer", || count_transfers(cluster, leader) > before);
 }
 
 #[test]
@@ -120,16 +122,16 @@ fn supervisor_shuts_down_gracefully_with_closed_terminal() {
 fn sighup_while_reading_configuration_is_not_fatal() {
     let mut cluster = Cluster::new(&ClusterSpec::SINGLE_NODE);
     let (path, saved_path) = (cluster.config_path(), cluster.directory().join("kept.ini"));
-    fs::rename(&path, &saved_path).expect("the file can be moved");
-    mknodat(CWD, &path, FileType::Fifo, Mode::RWXU, 0).expect("a pipe can be made");
+    fs::rename(&path, &saved_path).expect("failed to move the file");
+    mknodat(CWD, &path, FileType::Fifo, Mode::RWXU, 0).expect("failed to create the FIFO");
     cluster.start_node(1);
     // This blocks until the node opens the FIFO for reading.
-    let mut fifo = File::options().write(true).open(&path).expect("the pipe is there");
+    let mut fifo = File::options().write(true).open(&path).expect("failed to open the FIFO");
     cluster.node(1).signal(Signal::HUP);
     // The node has opened the pipe by now. When it reloads the configuration, it finds a file.
-    let text = fs::read(&saved_path).expect("the file is there");
-    fs::rename(&saved_path, &path).expect("the file can be put back");
-    fifo.write_all(&text).expect("the node reads it");
+    let text = fs::read(&saved_path).expect("failed to read the file");
+    fs::rename(&saved_path, &path).expect("failed to restore the file");
+    fifo.write_all(&text).expect("failed to write to the FIFO");
     drop(fifo);
     cluster.wait_for_leader();
     cluster.node(1).wait_for_output(" reloaded ");
@@ -151,7 +153,7 @@ fn quoted_data_path_is_rejected_unless_it_contains_data() {
     cluster.client().put_until_acked("greeting", "hello");
     cluster.node(1).kill();
     let [plain, quoted] = ["data", "\"data\""].map(|name| cluster.directory().join(name));
-    fs::rename(plain, quoted).expect("the node has ended");
+    fs::rename(plain, quoted).expect("failed to move the directory");
     cluster.write_config(&original_config.replace(&data_dir, "\"data\""));
     cluster.start_node(1);
     assert_eq!(cluster.client().get("greeting").as_deref(), Some("hello"));

@@ -16,7 +16,7 @@ fn put_with_short_ttl(client: &mut Client) -> LogTime {
             .ok()?;
         match client.expiry(b"k").ok()?.answer? {
             KeyExpiry::Until(expiry) => Some(expiry),
-            _ => panic!("it has a time to live"),
+            _ => panic!("the key should have a TTL"),
         }
     })
 }
@@ -41,7 +41,7 @@ fn no_node_returns_expired_key() {
                             return;
                         }
                     }
-                    panic!("a read has failed");
+                    panic!("a read failed");
                 });
             }
         });

@@ -61,12 +61,12 @@ fn explains_killed_leader_before_and_after_restart() {
     cluster.client().put_until_acked("key", "value");
     cluster.node(leader).kill();
     let new_leader = cluster.wait_for_successor(leader).node.id;
-    let cause = format!("node {leader}, the leader, ended without shutting down");
+    let cause = format!("node {leader}, the leader, exited without shutting down");
     let text = wait_for_cause(&cluster, &[], &cause);
     for expected in [
         format!(
-            "Node {new_leader} stood because its connection to node {leader} had ended, and the \
-             port"
+            "Node {new_leader} campaigned because its connection to node {leader} had ended, \
+             and the port"
         ),
         format!(" voted for node {new_leader}."),
         "Writes stopped for ".to_owned(),
@@ -134,7 +134,7 @@ fn explains_paused_process() {
     cluster.wait_for_successor(leader);
     wait_for_cause(&cluster, &[], &format!("node {leader}, the leader, fell silent"));
     cluster.node(leader).signal(Signal::CONT);
-    let text = wait_for_cause(&cluster, &[], &format!("node {leader}, the leader, stood still"));
+    let text = wait_for_cause(&cluster, &[], &format!("node {leader}, the leader, stalled"));
     assert!(text.contains("its process was stopped, or its host was suspended"), "{text}");
 }
 
@@ -157,10 +157,10 @@ fn explains_heartbeat_interval_above_election_timeout() {
 
 /// Returns a CPU on which this process may run.
 fn allowed_cpu() -> String {
-    let status = fs::read_to_string("/proc/self/status").expect("Linux has it");
+    let status = fs::read_to_string("/proc/self/status").expect("failed to read the file");
     let allowed = status.lines().find_map(|line| line.strip_prefix("Cpus_allowed_list:"));
-    let allowed = allowed.expect("Linux says it").trim();
-    allowed.split(['-', ',']).next().expect("there is at least one").to_owned()
+    let allowed = allowed.expect("the status should list the allowed CPUs").trim();
+    allowed.split(['-', ',']).next().expect("split yields at least one item").to_owned()
 }
 
 #[test]
@@ -189,7 +189,7 @@ fn explains_overloaded_host() {
 fn start_together(cluster: &mut Cluster) {
     for id in cluster.ids() {
         cluster.start_node(id);
-        wait_for("the node to answer", || cluster.status(id));
+        wait_for("the node to respond", || cluster.status(id));
         cluster.node(id).freeze();
     }
     cluster.ids().for_each(|id| cluster.node(id).signal(Signal::CONT));
@@ -200,8 +200,8 @@ fn explains_restart_of_all_nodes() {
     let (mut cluster, _) = start_cluster();
     cluster.client().put_until_acked("key", "value");
     for (signal, cause) in [
-        (Signal::TERM, "all nodes were told to stop, and were started again"),
-        (Signal::KILL, "all nodes ended without shutting down, as when the power fails"),
+        (Signal::TERM, "all nodes were told to stop, and were restarted"),
+        (Signal::KILL, "all nodes exited without shutting down, as when the power fails"),
     ] {
         cluster.wait_for_convergence();
         cluster.stop_all(signal);
@@ -245,7 +245,7 @@ fn explains_lost_majority_during_and_after_outage() {
     assert!(text.contains("There has been no leader since "), "{text}");
     cluster.start_all();
     cluster.wait_for_leader();
-    wait_for_cause(&cluster, &[], &format!("{cause}ended without shutting down"));
+    wait_for_cause(&cluster, &[], &format!("{cause}exited without shutting down"));
 }
 
 /// A replacement for libc's `clock_gettime`. It puts the wall clock an hour ahead once the file
@@ -267,7 +267,7 @@ int clock_gettime(clockid_t clock, struct timespec *time) {
 /// Compiles [`FAKE_CLOCK_SOURCE`] to a library.
 fn build_fake_clock(directory: &Path) -> PathBuf {
     let (source, library) = (directory.join("clock.c"), directory.join("clock.so"));
-    fs::write(&source, FAKE_CLOCK_SOURCE).expect("a file can be written");
+    fs::write(&source, FAKE_CLOCK_SOURCE).expect("failed to write the file");
     run(Command::new("cc").args(["-shared", "-fPIC", "-o"]).arg(&library).arg(&source))
         .expect_code(0);
     library
@@ -281,15 +281,15 @@ fn clock_jump_is_reported_without_affecting_diagnosis() {
     cluster.start_node_with_wrapper(1, &["env", &preload]);
     cluster.start_all();
     make_leader(&cluster, 1);
-    fs::write(cluster.directory().join("ahead"), "").expect("a file can be written");
+    fs::write(cluster.directory().join("ahead"), "").expect("failed to write the file");
     // The kill loses any events that the node hasn't written yet.
     let events = cluster.data_directory(1).join("events.jsonl");
-    wait_for("the record of the new time", || {
+    wait_for("the clock_set event to be written", || {
         fs::read_to_string(&events).ok().filter(|text| text.contains("clock_set"))
     });
     cluster.node(1).kill();
     cluster.wait_for_successor(1);
-    let cause = "node 1, the leader, ended without shutting down";
+    let cause = "node 1, the leader, exited without shutting down";
     let text = wait_for_cause(&cluster, &[cluster.data_directory(1)], cause);
     let clock_note = "The clock of node 1 was set forward by 1h 0m. Elections don't depend on it.";
     assert!(text.contains(clock_note), "{text}");

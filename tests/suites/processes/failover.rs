@@ -19,7 +19,7 @@ fn kill_leader(cluster: &mut Cluster) {
     let (leader_event, peer_field) =
         (format!(" leader leader={leader}"), format!(" peer={leader} "));
     for id in cluster.ids().filter(|id| *id != leader) {
-        wait_until("a follower to have called its leader", || {
+        wait_until("a follower to dial its leader", || {
             let output = cluster.node(id).output();
             let is_dial =
                 |line: &str| line.contains(&peer_field) && line.contains("direction=called");

@@ -23,7 +23,7 @@ fn check_read_from_lagging_node(freshness: Freshness) -> CheckReport {
     cluster.node(2).kill();
     cluster.start_node(3);
     let mut stale_client = cluster.stale_client_for([3]);
-    wait_until("node 3 to answer", || {
+    wait_until("node 3 to respond", || {
         recorder.get_with_freshness(&mut stale_client, 2, &[KEY], freshness)
     });
     cluster.start_all();
@@ -32,7 +32,7 @@ fn check_read_from_lagging_node(freshness: Freshness) -> CheckReport {
 
 fn put(recorder: &Recorder, client: &mut Client, value: &[u8]) {
     let put = Operation::Put { key: KEY, value };
-    wait_until("a put to be done", || recorder.write(client, 1, put));
+    wait_until("the put to succeed", || recorder.write(client, 1, put));
 }
 
 #[test]

@@ -39,13 +39,16 @@ fn import_survives_two_leader_kills_and_round_trips() {
     let records = generate_records(3000);
     let output_path = cluster.directory().join("import");
     let mut import = cluster.ctl_command("import -");
-    let file = File::create(&output_path).expect("a file can be made");
-    import.stdin(Stdio::piped()).stdout(file.try_clone().expect("a descriptor")).stderr(file);
-    let mut import = import.spawn().expect("raft-ctl starts");
-    let mut input = import.stdin.take().expect("it is piped");
+    let file = File::create(&output_path).expect("failed to create the file");
+    import
+        .stdin(Stdio::piped())
+        .stdout(file.try_clone().expect("failed to clone the descriptor"))
+        .stderr(file);
+    let mut import = import.spawn().expect("failed to start the process");
+    let mut input = import.stdin.take().expect("the stream should be piped");
     for (batch, lines) in records.lines.chunks(1000).enumerate() {
         for line in lines {
-            input.write_all(line.as_bytes()).expect("the import reads on");
+            input.write_all(line.as_bytes()).expect("failed to write to the import");
         }
         if batch < 2 {
             // Kill the leader when part of this batch has arrived and the rest is in flight.
@@ -58,18 +61,18 @@ fn import_survives_two_leader_kills_and_round_trips() {
         }
     }
     drop(input);
-    let status = import.wait().expect("the import ends");
-    let output = std::fs::read_to_string(&output_path).expect("it can be read");
+    let status = import.wait().expect("failed to wait for the process");
+    let output = std::fs::read_to_string(&output_path).expect("failed to read the file");
     assert!(status.success(), "{status}: {output}");
-    assert!(cluster.client().scan() == records.expected, "what is stored isn't what was imported");
+    assert!(cluster.client().scan() == records.expected, "the stored data differs from the import");
 
     let other_cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
     let file = other_cluster.directory().join("exported.jsonl");
-    std::fs::write(file, cluster.ctl("export")).expect("a file can be written");
+    std::fs::write(file, cluster.ctl("export")).expect("failed to write the file");
     other_cluster.ctl("import exported.jsonl");
     assert!(
         other_cluster.client().scan() == records.expected,
-        "what was exported isn't what was stored"
+        "the export differs from the stored data"
     );
 }
 
@@ -86,23 +89,24 @@ fn suggested_commands_convert_consul_and_etcd_exports() {
         &format!(r#"{{"header":{{"revision":3}},"kvs":{ETCD_EXPORT},"count":2}}"#),
         ETCD_EXPORT,
     ] {
-        std::fs::write(&file, export).expect("a file can be written");
+        std::fs::write(&file, export).expect("failed to write the file");
         for attempt in 0.. {
             let ProcessOutput { code, stderr, .. } = cluster.try_ctl("import keys.json");
             if code == 0 {
                 break;
             }
             assert!(attempt < 2 && code == 2, "{export}: {stderr}");
-            let advice = stderr.split('`').nth(1).expect("it advises a command");
+            let advice = stderr.split('`').nth(1).expect("the error should suggest a command");
             let mut shell = Command::new("sh");
-            shell.args(["-c", advice]).stdin(File::open(&file).expect("it was written"));
-            std::fs::write(&file, run(&mut shell).expect_code(0)).expect("a file can be written");
+            shell.args(["-c", advice]).stdin(File::open(&file).expect("failed to open the file"));
+            std::fs::write(&file, run(&mut shell).expect_code(0))
+                .expect("failed to write the file");
         }
         let expected = [("app/db", "postgres://x"), ("empty", "")];
         let expected = BTreeMap::from(expected.map(|(key, value)| (key.into(), value.into())));
         assert_eq!(cluster.client().scan(), expected, "{export}");
         for key in expected.keys() {
-            cluster.retrying_client().delete(key.as_bytes()).expect("the node answers");
+            cluster.retrying_client().delete(key.as_bytes()).expect("the delete should succeed");
         }
     }
 }

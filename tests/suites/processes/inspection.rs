@@ -41,21 +41,23 @@ fn status_watch_survives_loss_of_nodes_and_quorum() {
     let new_leader = cluster.wait_for_leader();
     // The new leader has never received a message from the node that is down.
     let status = cluster.try_ctl("status --json").stdout;
-    let down_node = status.split("\"up\":false").nth(1).expect("one is down");
-    let down_node = down_node.split("waits_for").next().expect("it has fields");
+    let down_node = status.split("\"up\":false").nth(1).expect("one node should be down");
+    let down_node = down_node.split("waits_for").next().expect("split yields at least one item");
     assert!(down_node.contains("\"matched\":null,\"round_trip_seconds\":null"), "{status}");
     watch.wait_for_output(&format!("leader {new_leader} \""));
     cluster.node(new_leader).kill();
     watch.wait_for_output("voters 1/3 up");
     watch.wait_for_output("no leader");
-    let last_node =
-        cluster.ids().find(|id| ![leader, new_leader].contains(id)).expect("one is left");
+    let last_node = cluster
+        .ids()
+        .find(|id| ![leader, new_leader].contains(id))
+        .expect("one node should remain");
     cluster.node(last_node).kill();
     watch.wait_for_output("no node answers");
     cluster.start_all();
     cluster.wait_for_leader();
     let offset = watch.output().len();
-    wait_until("it to be well again", || watch.output()[offset..].contains("voters 3/3 up"));
+    wait_until("all voters to be up again", || watch.output()[offset..].contains("voters 3/3 up"));
     assert!(watch.is_running(), "{}", watch.output());
 }
 
@@ -77,18 +79,19 @@ fn log_level_can_be_changed_at_runtime() {
 fn node_lists_its_busiest_clients() {
     let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
     // A new leader may briefly reject writes, and each retry would count as a request.
-    cluster.retrying_client().put(b"key", b"").expect("the node serves");
+    cluster.retrying_client().put(b"key", b"").expect("the write should succeed");
     let mut busy = cluster.retrying_client();
     for _ in 0..50 {
-        busy.put(b"key", &[b'v'; 1000]).expect("the node serves");
+        busy.put(b"key", &[b'v'; 1000]).expect("the write should succeed");
     }
     let mut idle = cluster.retrying_client();
-    idle.ping().expect("the node answers");
+    idle.ping().expect("the node should respond");
     let mut admin = cluster.retrying_client();
     // The requesting client isn't listed. Earlier clients are, until the node sees them disconnect.
     let text = wait_for("two clients to be listed", || {
-        let response = admin.admin_request(&AdminRequest::Clients).expect("the node answers");
-        let text = String::from_utf8(response.to_vec()).expect("it is text");
+        let response =
+            admin.admin_request(&AdminRequest::Clients).expect("the node should respond");
+        let text = String::from_utf8(response.to_vec()).expect("valid UTF-8");
         (text.matches("\n\n").count() == 2).then_some(text)
     });
     let groups: Vec<&str> = text.split("\n\n").collect();
@@ -106,16 +109,17 @@ fn ctl_shell_survives_failover() {
     let leader = cluster.wait_for_leader();
     let mut command = cluster.ctl_command("shell");
     command.stdin(Stdio::piped()).stdout(Stdio::piped());
-    let mut shell = command.spawn().expect("it starts");
-    let mut input = shell.stdin.take().expect("it is piped");
-    let mut output = BufReader::new(shell.stdout.take().expect("it is piped")).lines();
+    let mut shell = command.spawn().expect("failed to start the process");
+    let mut input = shell.stdin.take().expect("the stream should be piped");
+    let mut output =
+        BufReader::new(shell.stdout.take().expect("the stream should be piped")).lines();
     let mut execute = |line: &str| {
-        writeln!(input, "{line}").expect("the shell reads it");
-        output.next().expect("the shell answers").expect("the answer is text")
+        writeln!(input, "{line}").expect("failed to write to the shell");
+        output.next().expect("the shell should print a line").expect("the output should be UTF-8")
     };
     assert!(execute("put key value").starts_with("version 1  "));
     cluster.node(leader).kill();
     assert_eq!(execute("get key"), "value");
     drop(input);
-    assert!(shell.wait().expect("it ends").success());
+    assert!(shell.wait().expect("failed to wait for the process").success());
 }

@@ -52,7 +52,11 @@ fn paused_leader_is_replaced_and_follows_after_resuming() {
     let mut old_leader_client = cluster.client_for([old_leader]);
     cluster.node(old_leader).signal(Signal::CONT);
     if let Ok(value) = old_leader_client.try_get("key") {
-        assert_eq!(value.as_deref(), Some("while it stood still"), "it answers from its past");
+        assert_eq!(
+            value.as_deref(),
+            Some("while it stood still"),
+            "the old leader served a stale read"
+        );
     }
     cluster.wait_for_convergence();
     let mut client = cluster.client();
@@ -71,7 +75,7 @@ fn leader_transfers_leadership_on_graceful_shutdown() {
 
 /// Sends the leader these signals. It must transfer leadership and shut down cleanly.
 fn shut_down_leader(cluster: &mut Cluster, signals: &[Signal]) {
-    wait_for("a node to be told to stop while it leads", || {
+    wait_for("a node to receive the signals while it is the leader", || {
         let leader = cluster.wait_for_leader();
         let process = cluster.node(leader);
         let started_at = Instant::now();
@@ -86,14 +90,16 @@ fn shut_down_leader(cluster: &mut Cluster, signals: &[Signal]) {
             return None;
         }
         assert_eq!(code, 0, "{output}");
-        let stopping_line =
-            output.lines().find(|line| line.contains(" stopping")).expect("it says so");
+        let stopping_line = output
+            .lines()
+            .find(|line| line.contains(" stopping"))
+            .expect("the node should log its shutdown");
         if !stopping_line.contains(" leader ") {
             // The node had just lost leadership, so try again.
             cluster.start_node(leader);
             return None;
         }
-        assert!(output.contains(" transfer "), "it handed nothing over: {output}");
+        assert!(output.contains(" transfer "), "no leadership transfer: {output}");
         Some(())
     });
 }
@@ -106,7 +112,7 @@ fn node_shuts_down_gracefully_during_startup() {
     let deadline = Instant::now() + WAIT_TIMEOUT;
     // A starting node creates its directory early, and takes a while to fill it.
     while !data_dir.exists() {
-        assert!(Instant::now() < deadline, "the node makes its directory");
+        assert!(Instant::now() < deadline, "the node didn't create its directory");
         thread::yield_now();
     }
     cluster.node(1).shut_down();

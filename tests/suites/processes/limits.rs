@@ -62,7 +62,7 @@ fn idle_connections_do_not_lock_out_members_or_clients() {
     cluster.start_node(follower);
     cluster.wait_for_convergence();
     assert_eq!(client.get("greeting").as_deref(), Some("hello"));
-    assert_eq!(cluster.wait_for_leader(), leader, "nobody else was elected meanwhile");
+    assert_eq!(cluster.wait_for_leader(), leader, "the leader changed");
     cluster.node(leader).wait_for_output("too many connections haven't sent a hello");
     drop(flood);
 }
@@ -76,7 +76,7 @@ fn burst_of_clients_is_accepted() {
         (0..150).map(|_| raw::connect_with_hello(&cluster, node)).collect();
     cluster.node(node).signal(Signal::CONT);
     for client in &mut clients {
-        raw::read_hello_reply(client).expect("there is room for it");
+        raw::read_hello_reply(client).expect("the node should accept the client");
     }
 }
 
@@ -86,9 +86,10 @@ fn node_raises_file_descriptor_limit_to_hard_limit() {
     cluster.start_node_with_wrapper(1, &["sh", "-c", "ulimit -S -n 200; exec \"$@\"", "sh"]);
     cluster.wait_for_status(1);
     let limits = fs::read_to_string(format!("/proc/{}/limits", cluster.node(1).pid()));
-    let limits = limits.expect("it runs");
+    let limits = limits.expect("the process should be running");
     let line = limits.lines().find(|line| line.starts_with("Max open files"));
-    let mut numbers = line.expect("Linux has it").split_whitespace().skip(3);
+    let mut numbers =
+        line.expect("the limits should include open files").split_whitespace().skip(3);
     assert_eq!(numbers.next(), numbers.next(), "{limits}");
 }
 
@@ -98,7 +99,7 @@ fn health_reports_node_at_connection_limit() {
     let leader = cluster.wait_for_leader();
     let connect = |_| {
         let mut stream = raw::connect_with_hello(&cluster, leader);
-        raw::read_hello_reply(&mut stream).expect("there is a place");
+        raw::read_hello_reply(&mut stream).expect("the node should accept the client");
         stream
     };
     let reason = format!("\"code\":\"clients_full\",\"node\":{leader},");
@@ -109,13 +110,13 @@ fn health_reports_node_at_connection_limit() {
         is_full
     };
     // Connections from the start of the cluster may still be open.
-    wait_until("places to be free", || !reports_full());
+    wait_until("connection slots to be free", || !reports_full());
     let clients: Vec<TcpStream> = (0..8).map(connect).collect();
-    assert!(reports_full(), "every other client is refused");
+    assert!(reports_full(), "health should report the connection limit");
     // The events must remain available, because they help to find the cause.
     cluster.ctl(&format!("events --node {leader}"));
     drop(clients);
-    wait_until("places to be free again", || !reports_full());
+    wait_until("connection slots to be free again", || !reports_full());
 }
 
 #[test]
@@ -123,18 +124,18 @@ fn excess_clients_are_rejected_but_members_still_connect() {
     let mut cluster = Cluster::start_with(&ClusterSpec::default(), "[Client]\nMaxConnections = 8");
     let leader = cluster.wait_for_leader();
     let mut clients = Vec::new();
-    let rejection = wait_for("a client to be refused", || {
+    let rejection = wait_for("a client to be rejected", || {
         let mut stream = raw::connect_with_hello(&cluster, leader);
         let reply = raw::read_hello_reply(&mut stream);
         clients.push(stream);
         reply.err()
     });
-    assert!(rejection.contains("8 clients, as many as it may have"), "{rejection}");
-    assert!(clients.len() <= 8 + 16 + 1, "{} were let in", clients.len());
+    assert!(rejection.contains("its limit of 8 clients"), "{rejection}");
+    assert!(clients.len() <= 8 + 16 + 1, "{} clients were accepted", clients.len());
     let follower = if leader == 1 { 2 } else { 1 };
     cluster.node(follower).kill();
     cluster.start_node(follower);
-    wait_for("the follower to follow", || {
+    wait_for("the follower to find the leader", || {
         cluster.status(follower).and_then(|status| status.leader)
     });
     clients.clear();
@@ -149,8 +150,10 @@ fn flooding_clients_do_not_starve_members_or_other_clients() {
     let pings = raw::repeat_request(10_000, &RequestBody::Ping).freeze();
     let start_flood = |_| {
         let mut stream = raw::connect_with_hello(&cluster, leader);
-        stream.set_write_timeout(Some(Duration::from_millis(5))).expect("it can be set");
-        stream.set_read_timeout(Some(Duration::from_millis(1))).expect("it can be set");
+        stream
+            .set_write_timeout(Some(Duration::from_millis(5)))
+            .expect("failed to set the timeout");
+        stream.set_read_timeout(Some(Duration::from_millis(1))).expect("failed to set the timeout");
         let (pings, mut sent) = (pings.clone(), 0);
         let mut replies = vec![0; 64 << 10];
         Flood::start(move || {
@@ -168,7 +171,11 @@ fn flooding_clients_do_not_starve_members_or_other_clients() {
     }
     drop(floods);
     let status = cluster.wait_for_status(leader);
-    assert_eq!((status.term, cluster.wait_for_leader()), (term, leader), "it led all the time");
+    assert_eq!(
+        (status.term, cluster.wait_for_leader()),
+        (term, leader),
+        "the leader or the term changed"
+    );
 }
 
 /// Encodes 1,000 requests for the same large value.
@@ -188,11 +195,11 @@ fn client_that_reads_no_replies_is_disconnected_after_30_seconds() {
     client.put_until_acked("long", &"v".repeat(500_000));
     let mut stream = raw::connect_with_hello(&cluster, leader);
     let sent_at = Instant::now();
-    stream.write_all(&large_get_requests()).expect("the node reads");
+    stream.write_all(&large_get_requests()).expect("failed to send the request");
     // The count includes the two clients above and the one that requests the status.
     let client_count = || cluster.status(leader).map(|status| status.clients);
-    wait_for("all earlier ones to be gone", || client_count().filter(|clients| *clients == 3));
-    wait_for("the one that does not read to be dropped", || {
+    wait_for("earlier clients to disconnect", || client_count().filter(|clients| *clients == 3));
+    wait_for("the stalled client to be disconnected", || {
         client.put_until_acked("key", "value");
         client_count().filter(|clients| *clients == 2)
     });
@@ -201,7 +208,11 @@ fn client_that_reads_no_replies_is_disconnected_after_30_seconds() {
     if let Err(error) = stream.read_to_end(&mut received) {
         assert_eq!(error.kind(), ErrorKind::ConnectionReset, "{error}");
     }
-    assert!(received.len() < 100 * 500_000, "{} bytes were made for it", received.len());
+    assert!(
+        received.len() < 100 * 500_000,
+        "the node sent {} bytes to the stalled client",
+        received.len()
+    );
     assert_eq!(client.get("key").as_deref(), Some("value"));
 }
 
@@ -213,9 +224,9 @@ fn backpressure_applies_to_stalled_client_before_bootstrap() {
     cluster.node(1).wait_for_output("waiting_to_form");
     let requests = raw::repeat_request(20_000, &RequestBody::Status);
     let mut stream = raw::connect_with_hello(&cluster, 1);
-    stream.set_write_timeout(Some(Duration::from_millis(20))).expect("it can be set");
+    stream.set_write_timeout(Some(Duration::from_millis(20))).expect("failed to set the timeout");
     let mut sent = 0;
-    wait_for("the one that does not read to be dropped", || {
+    wait_for("the stalled client to be disconnected", || {
         match stream.write(&requests[sent % requests.len()..]) {
             Ok(count) => sent += count,
             Err(error) if error.kind() == ErrorKind::WouldBlock => {}
@@ -224,14 +235,14 @@ fn backpressure_applies_to_stalled_client_before_bootstrap() {
         (sent > 1 << 30).then_some(())
     });
     // The client can send no more than fits into the socket buffers.
-    assert!(sent < 10 << 20, "{sent} bytes were taken of it");
+    assert!(sent < 10 << 20, "the node accepted {sent} bytes");
     // A client that reads its replies gets all of them.
     let mut stream = raw::connect_with_hello(&cluster, 1);
-    stream.write_all(&requests).expect("it fits between the two");
+    stream.write_all(&requests).expect("the requests should fit in the socket buffers");
     let mut replies = vec![0; 1 << 20];
     let mut received = 0;
     wait_until("the replies", || {
-        received += stream.read(&mut replies).expect("there are more");
+        received += stream.read(&mut replies).expect("failed to read more replies");
         received > 20_000 * 100
     });
 }

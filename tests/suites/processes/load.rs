@@ -70,11 +70,11 @@ impl Load {
     pub(crate) fn stop_and_check(mut self, cluster: &Cluster) {
         self.shared.stop.store(true, Ordering::Relaxed);
         for client in self.clients.drain(..) {
-            client.join().expect("a client doesn't fail");
+            client.join().expect("the client thread panicked");
         }
         let recorder = &self.shared.recorder;
         let report = recorder.check(&mut cluster.library_client(), PREFIX);
-        assert!(report.is_legal(), "of {} calls:\n{report}", recorder.call_count());
+        assert!(report.is_legal(), "history of {} calls:\n{report}", recorder.call_count());
     }
 }
 

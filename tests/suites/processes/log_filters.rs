@@ -10,8 +10,8 @@ fn transact(cluster: &Cluster, actions: &[Action<'_>]) {
     for action in actions {
         builder.then_do(action);
     }
-    let transaction = builder.transaction().expect("it is valid");
-    cluster.retrying_client().transact(&transaction).expect("the cluster serves");
+    let transaction = builder.transaction().expect("the transaction should be valid");
+    cluster.retrying_client().transact(&transaction).expect("the transaction should succeed");
 }
 
 #[test]

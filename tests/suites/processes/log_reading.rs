@@ -45,7 +45,7 @@ fn list_entries(cluster: &Cluster, line: &str) -> Vec<String> {
 
 /// Writes and takes snapshots until the node has removed all segments that it has now.
 fn compact(cluster: &Cluster) {
-    let newest = data_files(cluster, 1, "log", "seg").pop().expect("there is a segment");
+    let newest = data_files(cluster, 1, "log", "seg").pop().expect("there should be a segment");
     let value = "x".repeat(1 << 19);
     let mut client = cluster.client();
     wait_until("the compaction", || {
@@ -90,7 +90,9 @@ fn log_commands_report_corruption_and_continue_reading() {
         parse_json_lines(&run("ls DIR --json"))[0]["segments"][0]["last"].as_u64(),
         intact.last().copied()
     );
-    let [stat] = &parse_json_lines(&run("stat DIR --json"))[..] else { panic!("it is one object") };
+    let [stat] = &parse_json_lines(&run("stat DIR --json"))[..] else {
+        panic!("expected one JSON object")
+    };
     assert_eq!(stat["types"]["put"]["entries"], 19);
     assert_eq!(stat["error"]["code"], "corrupt");
 
@@ -145,13 +147,13 @@ fn log_readers_survive_compaction_and_restart() {
 
     // The dump blocks once the pipe is full, as it would under a pager.
     let mut dump = cluster.ctl_command(&format!("-n 1 log dump --json --to {last}"));
-    let mut dump = dump.stdout(Stdio::piped()).spawn().expect("it starts");
-    let mut lines = BufReader::new(dump.stdout.take().expect("it is piped")).lines();
+    let mut dump = dump.stdout(Stdio::piped()).spawn().expect("failed to start the process");
+    let mut lines = BufReader::new(dump.stdout.take().expect("the stream should be piped")).lines();
     let mut next_index = || Some(number_after(&lines.next()?.ok()?, "\"index\":"));
     assert_eq!(next_index(), Some(1));
     compact(&cluster);
     assert!(std::iter::from_fn(next_index).eq(2..=last));
-    assert!(dump.wait().expect("it ends").success());
+    assert!(dump.wait().expect("failed to wait for the process").success());
 
     put(&cluster, "mark between");
     tail.wait_for_output("between");
@@ -172,7 +174,8 @@ fn put_and_check_date(cluster: &Cluster, key: &str) -> SystemTime {
     let after = SystemTime::now();
     let entry = parse_json_lines(&cluster.ctl(&format!("-n 1 log show {index} --json"))).remove(0);
     let [date, log_time] = ["date", "time"].map(|name| {
-        humantime::parse_rfc3339(entry[name].as_str().expect("it has one")).expect("it is one")
+        humantime::parse_rfc3339(entry[name].as_str().expect("the entry should have the timestamp"))
+            .expect("an RFC 3339 timestamp")
     });
     assert!((before - TOLERANCE..after + TOLERANCE).contains(&date), "{entry}");
     assert!(log_time + Duration::from_secs(1) < date, "log time must not catch up: {entry}");
@@ -298,7 +301,7 @@ fn log_displays_filters_and_aggregates_users_and_prefixes() {
     for user in ["ann", "bob"] {
         cluster.ctl(&format!("user add {user} --role root"));
         let token = cluster.ctl(&format!("user token {user}"));
-        fs::write(cluster.directory().join(user), token).expect("a file can be written");
+        fs::write(cluster.directory().join(user), token).expect("failed to write the file");
     }
     cluster.ctl("user enable ann --token-file ann");
     put(&cluster, "user:1 a --token-file ann");
@@ -337,7 +340,7 @@ fn redis_writes_are_displayed_as_redis_commands() {
         ("XDEL c:x 5-1", "XDEL c:x 5-1"),
     ];
     for (command, _) in commands {
-        redis_query::<redis::Value>(&mut client, command).expect("it succeeds");
+        redis_query::<redis::Value>(&mut client, command).expect("the command should succeed");
     }
     assert_eq!(
         list_entries(&cluster, "dump --prefix c:"),
@@ -345,10 +348,11 @@ fn redis_writes_are_displayed_as_redis_commands() {
     );
 
     let pairs: Vec<String> = (0..9000).map(|number| format!("k{number:04} v")).collect();
-    redis_query::<()>(&mut client, &format!("MSET {}", pairs.join(" "))).expect("it succeeds");
-    redis_query::<()>(&mut client, "FLUSHALL").expect("it succeeds");
+    redis_query::<()>(&mut client, &format!("MSET {}", pairs.join(" ")))
+        .expect("the command should succeed");
+    redis_query::<()>(&mut client, "FLUSHALL").expect("the command should succeed");
     let [flush] = &list_entries(&cluster, "dump --type flush")[..] else {
-        panic!("it is one line")
+        panic!("expected one line")
     };
     assert_contains(
         flush,

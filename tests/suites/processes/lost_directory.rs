@@ -26,8 +26,8 @@ fn node_exits_when_its_directory_is_deleted() {
     assert_exits_after("LOCK", |cluster, directory| {
         // Rename first, so that the node can't observe a partial deletion.
         let trash = cluster.directory().join("trash");
-        fs::rename(directory, &trash).expect("it can be moved");
-        fs::remove_dir_all(trash).expect("it can be removed");
+        fs::rename(directory, &trash).expect("failed to move the directory");
+        fs::remove_dir_all(trash).expect("failed to remove the directory");
     });
 }
 
@@ -36,8 +36,9 @@ fn node_exits_when_its_directory_is_replaced_by_copy() {
     assert_exits_after("LOCK", |cluster, directory| {
         let backup = cluster.directory().join("backup");
         copy_directory(directory, &backup);
-        fs::rename(directory, cluster.directory().join("old")).expect("it can be moved");
-        fs::rename(backup, directory).expect("it can be moved");
+        fs::rename(directory, cluster.directory().join("old"))
+            .expect("failed to move the directory");
+        fs::rename(backup, directory).expect("failed to move the directory");
     });
 }
 
@@ -45,7 +46,7 @@ fn node_exits_when_its_directory_is_replaced_by_copy() {
 fn node_exits_when_its_log_is_deleted() {
     assert_exits_after("log", |cluster, _| {
         for segment in data_files(cluster, 1, "log", "seg") {
-            fs::remove_file(segment).expect("it is there");
+            fs::remove_file(segment).expect("failed to remove the file");
         }
     });
 }

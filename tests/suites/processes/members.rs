@@ -55,7 +55,7 @@ pub(crate) fn node_identity(cluster: &Cluster, id: u16) -> Member {
 fn wait_for_address_update(cluster: &Cluster, id: u16, port: u16) {
     let (host, _) = cluster.address(id);
     let new_address = format!("{host}:{port}");
-    wait_until("the new address to be written down", || {
+    wait_until("the configuration to contain the new address", || {
         // Query all nodes, because the moved node may be the leader and the test doesn't use its
         // new port.
         let mut statuses = cluster.ids().filter_map(|other| cluster.status(other));
@@ -94,7 +94,7 @@ fn node_joins_through_single_seed_address() {
     let hint = format!("members add {}", node_address(&cluster, 4));
     cluster.node(4).wait_for_output(&hint);
     change_members(&cluster, &["add", &node_address(&cluster, 4), "--learner-only"]);
-    wait_for("node 4 to have the members", || {
+    wait_for("node 4 to receive the configuration", || {
         let status = cluster.status(4)?;
         (status.configuration.members().len() == 4).then_some(())
     });
@@ -143,7 +143,7 @@ fn lost_host_is_replaced_under_load() {
     let old_member = node_identity(&cluster, 3);
     cluster.node(3).kill();
     let old_dir = cluster.directory().join("old");
-    fs::rename(cluster.data_directory(3), &old_dir).expect("it can be moved");
+    fs::rename(cluster.data_directory(3), &old_dir).expect("failed to move the directory");
     load.wait_for_writes(50);
     let new_member = start_joining_node(&mut cluster, 3);
     assert_ne!(old_member, new_member);
@@ -160,8 +160,8 @@ fn lost_host_is_replaced_under_load() {
     cluster.wait_for_convergence();
     // If the lost directory reappears, a node that uses it is rejected.
     cluster.node(3).kill();
-    fs::remove_dir_all(cluster.data_directory(3)).expect("it can be removed");
-    fs::rename(&old_dir, cluster.data_directory(3)).expect("it can be moved");
+    fs::remove_dir_all(cluster.data_directory(3)).expect("failed to remove the directory");
+    fs::rename(&old_dir, cluster.data_directory(3)).expect("failed to move the directory");
     cluster.start_node(3);
     assert_eq!(cluster.node(3).wait(), 6);
     cluster.client().put_until_acked("after", "all");
@@ -179,11 +179,11 @@ fn node_restarted_at_new_address_is_rediscovered() {
     cluster.node(3).kill();
     cluster.start_node(3);
     cluster.node(1).kill();
-    wait_for("the two to have a leader", || cluster.status(3)?.leader);
+    wait_for("nodes 2 and 3 to elect a leader", || cluster.status(3)?.leader);
     cluster.start_node(1);
     load.wait_for_writes(50);
     load.stop_and_check(&cluster);
-    wait_for("all nodes to be found, though the file names the old place", || {
+    wait_for("all nodes to be up, despite the old address in raft.ini", || {
         cluster.try_ctl("status --json").stdout.matches("\"up\":true").nth(2).map(drop)
     });
 }
@@ -240,7 +240,7 @@ fn removed_leader_completes_change_and_transfers_leadership() {
     load.stop_and_check(&cluster);
     // The removed node is notified, and the cluster is healthy although raft.ini still lists it.
     assert_eq!(cluster.node(leader).wait(), 6);
-    wait_until("the record that leadership was transferred, not lost", || {
+    wait_until("the leadership transfer to be logged", || {
         remaining
             .iter()
             .any(|id| cluster.node(*id).output().contains("the leader transfers leadership"))
@@ -259,7 +259,7 @@ fn all_members_are_replaced_in_one_change() {
     }
     let args: Vec<&str> = ["set"].into_iter().chain(addresses.iter().map(String::as_str)).collect();
     change_members(&cluster, &args);
-    assert_eq!(cluster.node(1).wait(), 6, "it is told that it was removed");
+    assert_eq!(cluster.node(1).wait(), 6, "the node should exit as removed");
     load.wait_for_writes(50);
     assert_eq!(voters(&cluster), [2, 3, 4]);
     load.stop_and_check(&cluster);
@@ -293,7 +293,7 @@ fn concurrent_membership_changes_succeed_after_retry() {
             let cluster = &cluster;
             scope.spawn(move || try_change_members(cluster, &["add", &node_address(cluster, id)]))
         };
-        [add(4), add(5)].map(|thread| thread.join().expect("it doesn't panic"))
+        [add(4), add(5)].map(|thread| thread.join().expect("the client thread panicked"))
     });
     assert!(results.iter().all(|ran| [0, 4, 6].contains(&ran.code)), "{results:?}");
     // Retry any change that was rejected.
@@ -328,7 +328,7 @@ fn dry_run_previews_change_without_applying_it() {
     assert!(by_id.contains(counts), "{by_id}");
     let by_address =
         change_members(&cluster, &["rm", &node_address(&cluster, 3), "--dry-run", "--json"]);
-    assert_eq!(by_address, by_id, "an address names a member as well as its number");
+    assert_eq!(by_address, by_id, "an address and an id should select the same member");
     for (target, code, expected) in [("2", 0, "node 2"), ("9", 2, "node 9 isn't a member")] {
         let ran = cluster.try_ctl(&format!("transfer-leader {target} --dry-run"));
         assert!(ran.code == code && ran.combined().contains(expected), "{ran:?}");
@@ -348,7 +348,7 @@ fn restarted_in_memory_node_rejoins_as_new_member() {
         cluster.start_node(id);
         let after = node_identity(&cluster, id);
         assert_ne!(before, after);
-        wait_for("it to vote again", || {
+        wait_for("the node to become a voter again", || {
             let members = member_infos(&cluster);
             let member = members.iter().find(|member| member.identity() == Some(after))?;
             (members.len() == 3 && member.standing == MemberRole::Voter).then_some(())

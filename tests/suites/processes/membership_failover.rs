@@ -79,7 +79,7 @@ impl TappedCluster {
 
     /// Returns the members, once a leader reports its configuration as committed.
     fn committed_members(&self) -> Vec<MemberInfo> {
-        wait_for("a leader to be sure of the members", || {
+        wait_for("a leader with a committed configuration", || {
             let leader = self.leader_status()?;
             let is_fully_applied = leader.commit == leader.last && leader.applied == leader.commit;
             (is_fully_applied || leader.commit > leader.configuration_index).then_some(leader)
@@ -90,7 +90,7 @@ impl TappedCluster {
     }
 
     fn wait_for_voters(&self, voters: &[u16]) {
-        wait_for("the change to be over", || {
+        wait_for("the membership change to complete", || {
             let leader = self.leader_status()?;
             let members = leader.configuration.members();
             let is_complete = members.iter().all(|member| member.standing == MemberRole::Voter)
@@ -107,7 +107,8 @@ impl MembershipOp {
         let leader = tapped.cluster.wait_for_leader();
         let new_node = tapped.cluster.ids().last().expect("there is a spare node");
         let member_ids = 1..new_node;
-        let follower = member_ids.clone().rfind(|id| *id != leader).expect("there are several");
+        let follower =
+            member_ids.clone().rfind(|id| *id != leader).expect("there should be a follower");
         match self {
             MembershipOp::Add => {
                 tapped.start_node(new_node, &["--join"]);
@@ -122,7 +123,7 @@ impl MembershipOp {
             MembershipOp::Replace => {
                 tapped.cluster.node(follower).kill();
                 let data_dir = tapped.cluster.data_directory(follower);
-                fs::remove_dir_all(data_dir).expect("it can be removed");
+                fs::remove_dir_all(data_dir).expect("failed to remove the directory");
                 tapped.start_node(follower, &["--join"]);
                 tapped.cluster.wait_for_status(follower);
                 (format!("members replace {follower}"), member_ids.collect())
@@ -163,7 +164,7 @@ fn kill_leader_in_cluster_of(
     }
     if (op, outcome) == (MembershipOp::Replace, ExpectedOutcome::NeverStarted) {
         let replacement =
-            voters.iter().copied().rfind(|id| *id != leader).expect("there are several");
+            voters.iter().copied().rfind(|id| *id != leader).expect("there should be a follower");
         tapped.cluster.node(replacement).wait_for_output(" serving ");
     }
     tapped.cluster.node(leader).kill();

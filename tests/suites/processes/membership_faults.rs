@@ -17,7 +17,7 @@ use crate::members::{
 fn followers(cluster: &Cluster) -> [u16; 2] {
     let leader = cluster.wait_for_leader();
     let mut ids = [1, 2, 3].into_iter().filter(|id| *id != leader);
-    [ids.next(), ids.next()].map(|id| id.expect("three have two others"))
+    [ids.next(), ids.next()].map(|id| id.expect("there should be two followers"))
 }
 
 #[test]
@@ -51,8 +51,8 @@ fn rolled_back_directory_is_detected_and_node_catches_up() {
         load.wait_for_writes(50);
         cluster.node(node).kill();
     }
-    fs::remove_dir_all(&data_dir).expect("it can be removed");
-    fs::rename(&backup, &data_dir).expect("it can be moved");
+    fs::remove_dir_all(&data_dir).expect("failed to remove the directory");
+    fs::rename(&backup, &data_dir).expect("failed to move the directory");
     cluster.start_node(node);
     cluster.node(node).wait_for_outputs(&[
         "regressed",
@@ -127,7 +127,7 @@ fn node_removed_while_joining_exits_and_can_rejoin_empty() {
     assert_eq!(cluster.node(4).wait(), 6);
     // Repeating the command changes nothing.
     change_members(&cluster, &["rm", "4"]);
-    fs::remove_dir_all(cluster.data_directory(4)).expect("it can be removed");
+    fs::remove_dir_all(cluster.data_directory(4)).expect("failed to remove the directory");
     start_joining_node(&mut cluster, 4);
     change_members(&cluster, &["add", &node_address(&cluster, 4)]);
     assert_eq!(voters(&cluster), [1, 2, 3, 4]);
@@ -143,7 +143,7 @@ fn node_lost_again_while_joining_is_replaced_again() {
     let mut replacement = None;
     for flags in [&["--no-wait"][..], &[]] {
         cluster.node(lost).kill();
-        fs::remove_dir_all(cluster.data_directory(lost)).expect("it can be removed");
+        fs::remove_dir_all(cluster.data_directory(lost)).expect("failed to remove the directory");
         replacement = Some(start_joining_node(&mut cluster, lost));
         change_members(&cluster, &[&["replace", &id_arg], flags].concat());
     }

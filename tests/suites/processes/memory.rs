@@ -17,7 +17,7 @@ fn memory_limit_rejects_writes_but_allows_deletes_restart_and_reload() {
     client.put_until_acked("greeting", "hello");
     let written =
         (0..1000).find(|number| client.put(&key(*number), &value) == WriteOutcome::Rejected);
-    let written = written.expect("there is a limit");
+    let written = written.expect("the memory limit should be reached");
     assert!((90..150).contains(&written), "{written}");
     let error = cluster.try_ctl(&format!("put key {} --json", &value[..5000])).expect_code(4);
     assert_contains(&error, &["\"code\":\"memory_full\""]);
@@ -28,10 +28,14 @@ fn memory_limit_rejects_writes_but_allows_deletes_restart_and_reload() {
     cluster.start_all();
     cluster.wait_for_convergence();
     let mut client = cluster.client();
-    assert_eq!(client.get(&key(written - 1)), Some(value.clone()), "it was acknowledged");
+    assert_eq!(
+        client.get(&key(written - 1)),
+        Some(value.clone()),
+        "an acknowledged write was lost"
+    );
     // A restarted node caches fewer recent entries, so some memory is free again.
     let mut extra_writes = 0;
-    wait_until("the data to need all memory again", || {
+    wait_until("the data to reach the memory limit again", || {
         extra_writes += 1;
         let is_refused =
             client.put(&format!("more-{extra_writes}"), &value) == WriteOutcome::Rejected;
@@ -39,21 +43,22 @@ fn memory_limit_rejects_writes_but_allows_deletes_restart_and_reload() {
     });
     let gate = Gate::start(&cluster);
     let mut redis = gate.connect();
-    let error = redis.set::<_, _, ()>("key", &value).expect_err("there is no memory");
+    let error =
+        redis.set::<_, _, ()>("key", &value).expect_err("the write should exceed the memory limit");
     assert_eq!(error.code(), Some("OOM"), "{error}");
     // The gate sends both commands together. The deletion frees hardly any memory.
     let error = redis::pipe().del("greeting").set("key", &value).exec(&mut redis);
     assert!(error.is_err());
     assert_eq!(client.get("greeting"), None);
     for number in 0..10 {
-        let deleted: u64 = redis.del(key(number)).expect("that needs no memory");
+        let deleted: u64 = redis.del(key(number)).expect("a delete should need no memory");
         assert_eq!(deleted, 1);
     }
     client.put_until_acked("key", &value);
 
     cluster.replace_in_config("MaxMemory = 64MiB", "MaxMemory = 1GiB");
     cluster.ids().for_each(|id| cluster.node(id).signal(Signal::HUP));
-    wait_until("the leader to hear of more memory", || {
+    wait_until("the leader to learn of the higher limit", || {
         let written = (0..20)
             .filter(|number| client.put(&key(*number), &value) == WriteOutcome::Acknowledged);
         written.count() == 20
@@ -78,7 +83,7 @@ fn consumer_can_drain_stream_at_memory_limit() {
                 Ok(_) => added += 1,
                 Err(error) => break error,
             }
-            assert!(added < 10_000, "there is a limit");
+            assert!(added < 10_000, "the memory limit was never reached");
         };
         assert_eq!(error.code(), Some("OOM"), "{error}");
     }
@@ -107,7 +112,9 @@ fn consumer_that_grows_data_is_rejected_when_reserve_is_exhausted() {
     let mut script = redis::cmd("EVAL");
     script.arg("redis.call('lpop', 'jobs') redis.call('rpush', 'results', ARGV[1])");
     script.arg(0).arg("v".repeat(RESULT_BYTES));
-    let error = (0..100).find_map(|_| script.exec(&mut redis).err()).expect("there is a limit");
+    let error = (0..100)
+        .find_map(|_| script.exec(&mut redis).err())
+        .expect("the memory limit should be reached");
     assert_eq!(error.code(), Some("OOM"), "{error}");
     // The formula of docs/limits.md.
     let max_bytes = ((64 + 4 + 64 / 32 - 24) << 20) * 4 / 5;

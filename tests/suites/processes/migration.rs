@@ -56,7 +56,7 @@ impl EtcdServer<'_> {
         let mut command = Command::new("etcd");
         command.args(line.split(' '));
         self.process = Some(self.cluster.launch(command, "etcd"));
-        wait_until("etcd to answer", || self.try_ctl("get none").code == 0);
+        wait_until("etcd to respond", || self.try_ctl("get none").code == 0);
     }
 
     fn try_ctl(&self, line: &str) -> ProcessOutput {
@@ -77,21 +77,22 @@ impl EtcdServer<'_> {
     /// Puts a key with a new lease, and returns the lease id.
     fn put_leased(&self, key: &str, seconds: u32) -> String {
         let granted = self.ctl(&format!("lease grant {seconds}"));
-        let lease = granted.split(' ').nth(1).expect("it names the lease");
+        let lease = granted.split(' ').nth(1).expect("the output should have the lease id");
         self.ctl(&format!("put {key} leased --lease={lease}"));
         lease.to_owned()
     }
 }
 
 fn write_file(cluster: &Cluster, name: &str, text: &str) {
-    fs::write(cluster.directory().join(name), text).expect("a file can be written");
+    fs::write(cluster.directory().join(name), text).expect("failed to write the file");
 }
 
 /// Returns the remaining TTL of `key` according to an export.
 fn remaining_ttl_secs(cluster: &Cluster, key: &str) -> u64 {
     let expires_at_ms =
         number_after(&cluster.ctl(&format!("export --ttl {key}")), "\"expires_at_ms\":");
-    expires_at_ms / 1000 - std::time::UNIX_EPOCH.elapsed().expect("it is after 1970").as_secs()
+    expires_at_ms / 1000
+        - std::time::UNIX_EPOCH.elapsed().expect("the clock should be after 1970").as_secs()
 }
 
 #[test]
@@ -147,7 +148,7 @@ fn import_follows_etcd_across_restart_until_cutover() {
     let mut import = cluster.start_ctl(&format!("{follow} --replace"));
     import.wait_for_output("following");
     etcd.ctl("del app/old");
-    etcd.process.take().expect("it runs").kill();
+    etcd.process.take().expect("the process should be running").kill();
     etcd.start();
     etcd.ctl(&format!("lease revoke {revoked}"));
     etcd.put_leased("app/new", 900);

@@ -41,10 +41,11 @@ impl MonitoredCluster {
     fn get(&self, id: u16, target: &str) -> Option<(u16, String)> {
         let (host, _) = self.cluster.address(id);
         let mut stream = TcpStream::connect((host, self.http_ports[usize::from(id) - 1])).ok()?;
-        stream.set_read_timeout(Some(WAIT_TIMEOUT)).expect("it can be set");
-        write!(stream, "GET {target} HTTP/1.1\r\nHost: {host}\r\n\r\n").expect("it is sent");
+        stream.set_read_timeout(Some(WAIT_TIMEOUT)).expect("failed to set the timeout");
+        write!(stream, "GET {target} HTTP/1.1\r\nHost: {host}\r\n\r\n")
+            .expect("failed to send the request");
         let mut response = String::new();
-        stream.read_to_string(&mut response).expect("the node answers");
+        stream.read_to_string(&mut response).expect("failed to read the response");
         let (head, body) = response.split_once("\r\n\r\n").expect("a head and a body");
         let status = head.strip_prefix("HTTP/1.1 ").and_then(|rest| rest[..3].parse().ok());
         Some((status.expect("a status code"), body.to_owned()))
@@ -52,7 +53,7 @@ impl MonitoredCluster {
 
     #[track_caller]
     fn get_ok(&self, id: u16, target: &str) -> String {
-        let (status, body) = self.get(id, target).expect("the node listens");
+        let (status, body) = self.get(id, target).expect("the node should be listening");
         assert_eq!(status, 200, "{body}");
         body
     }
@@ -81,7 +82,8 @@ fn readiness_requires_leader_and_reports_reason() {
         monitored.cluster.node(id).kill();
     }
     let reason = wait_for("the leader to step down", || {
-        let (status, reason) = monitored.get(leader, "/readyz").expect("it listens");
+        let (status, reason) =
+            monitored.get(leader, "/readyz").expect("the node should be listening");
         (status == 503).then_some(reason)
     });
     assert_eq!(reason, "not ready: the node knows no leader\n");
@@ -97,7 +99,7 @@ fn node_waiting_for_bootstrap_is_live_but_not_ready() {
     let mut monitored = MonitoredCluster { http_ports, cluster };
     monitored.start_node(1);
     let (status, reason) = wait_for("the node to have read its data", || {
-        monitored.get(1, "/readyz").filter(|(_, reason)| !reason.contains("reads its data"))
+        monitored.get(1, "/readyz").filter(|(_, reason)| !reason.contains("is reading its data"))
     });
     assert_eq!(status, 503);
     assert!(reason.starts_with("not ready: the cluster waits for node 2 ("), "{reason}");
@@ -118,7 +120,7 @@ fn restarted_node_reports_replay_progress_until_ready() {
     wait_until("the progress of the replay", || {
         monitored.get(1, "/livez").is_some_and(|(status, body)| {
             assert_eq!(status, 200, "{body}");
-            body.starts_with("the node works, and replays its log: 0 of ")
+            body.starts_with("the node works, and is replaying its log: 0 of ")
         })
     });
     monitored.start_node(2);
@@ -212,7 +214,7 @@ fn rules_and_dashboard_use_only_exported_metrics() {
     let exported: BTreeSet<&str> = exported.collect();
     let directory = repo_path("tools/monitoring");
     for file in ["raft.rules.yml", "dashboard.json"] {
-        let text = fs::read_to_string(directory.join(file)).expect("the file is there");
+        let text = fs::read_to_string(directory.join(file)).expect("failed to read the file");
         let used = metric_names(&text);
         assert!(used.len() > 5, "{file}: {used:?}");
         // The gate's metric is checked in gate/health.rs.
@@ -255,5 +257,5 @@ fn max_feature_level_and_quarantined_directories_have_metrics() {
     assert_eq!([read(r#"raft_max_feature_level{node="1"}"#), read(entries)], [7.0, 0.0]);
     let directory = monitored.cluster.data_directory(1).join("set-aside/entries-from-5-boot-1");
     std::fs::create_dir_all(directory).unwrap();
-    wait_for("the folder to be counted", || (read(entries) == 1.0).then_some(()));
+    wait_for("the directory to be counted", || (read(entries) == 1.0).then_some(()));
 }

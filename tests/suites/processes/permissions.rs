@@ -101,7 +101,7 @@ fn every_node_accepts_new_token_immediately() {
     cluster.ctl("role set root --admin");
     cluster.ctl("user add ann --role root");
     let token = cluster.ctl("user token ann");
-    fs::write(cluster.directory().join("token"), token).expect("it can be written");
+    fs::write(cluster.directory().join("token"), token).expect("failed to write the file");
     for id in cluster.ids() {
         cluster.ctl(&format!("--node {id} --token-file token ping"));
     }
@@ -128,7 +128,7 @@ fn tls_client_is_identified_by_certificate_or_token() {
     assert_contains(&rejection, &["a client that isn't a user"]);
     cluster.ctl("user add bob --role billing");
     let token = cluster.ctl("user token bob");
-    fs::write(cluster.directory().join("token"), token).expect("a file can be written");
+    fs::write(cluster.directory().join("token"), token).expect("failed to write the file");
     for credentials in ["--cert tls/user-bob.pem", "--token-file token"] {
         cluster.ctl(&format!("{credentials} put billing/1 v"));
         assert_contains(
@@ -149,7 +149,7 @@ fn enable_permissions<const N: usize>(cluster: &Cluster, names: [&str; N]) -> [S
     };
     let tokens = names.map(|name| add_user(name, &format!("--read {name}/ --write {name}/")));
     let file = cluster.directory().join("token");
-    fs::write(&file, add_user("root", "--admin")).expect("a file can be written");
+    fs::write(&file, add_user("root", "--admin")).expect("failed to write the file");
     cluster.ctl("user enable root --token-file token");
     tokens
 }
@@ -161,7 +161,7 @@ fn gate_user_cannot_use_session_of_another_user() {
     let gate = Gate::start(&cluster);
     let [mut billing, mut guest] = tokens.map(|token| {
         let mut connection = gate.connect();
-        redis::cmd("AUTH").arg(token).exec(&mut connection).expect("it is a token");
+        redis::cmd("AUTH").arg(token).exec(&mut connection).expect("the login should succeed");
         move |command: &str| {
             let reply = redis_query::<i64>(&mut connection, command);
             reply.map_err(|error| error.code().unwrap_or_default().to_owned())
@@ -179,7 +179,10 @@ fn gate_user_cannot_use_session_of_another_user() {
         cluster.ctl(&format!("user add user-{number} --role guest --token-file token"));
         let token = cluster.ctl(&format!("user token user-{number} --token-file token"));
         let mut connection = gate.connect();
-        redis::cmd("AUTH").arg(token.trim_end()).exec(&mut connection).expect("it is a token");
+        redis::cmd("AUTH")
+            .arg(token.trim_end())
+            .exec(&mut connection)
+            .expect("the login should succeed");
         assert_eq!(redis::cmd("INCR").arg("guest/n").query(&mut connection), Ok(number + 1));
     }
 }
@@ -189,24 +192,28 @@ fn user_cannot_use_renew_or_revoke_lease_of_another_user() {
     let cluster = Cluster::start(&ClusterSpec::SINGLE_NODE);
     let [mut billing, mut guest] =
         enable_permissions(&cluster, ["billing", "guest"]).map(|token| {
-            let auth = ClientAuth::new().token(token.as_bytes()).expect("it is a token");
+            let auth =
+                ClientAuth::new().token(token.as_bytes()).expect("the token should be valid");
             Client::from_setup(cluster.retrying_options().with_auth(&auth))
         });
-    billing.create_session(b"lease", Duration::from_secs(600)).expect("the cluster serves");
+    billing.create_session(b"lease", Duration::from_secs(600)).expect("failed to open the session");
     let mut put = TransactionBuilder::default();
     put.then_do(&Action::PutWithSession { key: b"guest/x", value: b"", session: b"lease" });
     for (action, error) in [
-        ("a key", guest.transact(&put.transaction().expect("it is short")).err()),
-        ("a renewal", guest.renew_session(b"lease").err()),
-        ("a replacement", guest.open_session(b"lease").err()),
-        ("an end", guest.end_session(b"lease").err()),
+        (
+            "attach a key",
+            guest.transact(&put.transaction().expect("the transaction should be valid")).err(),
+        ),
+        ("renew", guest.renew_session(b"lease").err()),
+        ("replace", guest.open_session(b"lease").err()),
+        ("revoke", guest.end_session(b"lease").err()),
     ] {
         assert!(
             error.as_ref().is_some_and(ClientError::is_permission_denied),
             "{action}: {error:?}"
         );
     }
-    assert!(billing.renew_session(b"lease").expect("it is its own").is_some());
+    assert!(billing.renew_session(b"lease").expect("the owner should be able to renew").is_some());
     let log = cluster.ctl("log dump data/1 --json");
     let is_session_open = |line: &&str| line.contains(r#""type":"session_open""#);
     assert!(

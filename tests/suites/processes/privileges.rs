@@ -27,7 +27,8 @@ fn start_cluster() -> Cluster {
         cluster.ctl(&format!("role set {name} {role_flags}"));
         cluster.ctl(&format!("user add {name} --role {name}"));
         let token = cluster.ctl(&format!("user token {name}"));
-        fs::write(cluster.directory().join(format!("{name}.token")), token).expect("it is written");
+        fs::write(cluster.directory().join(format!("{name}.token")), token)
+            .expect("failed to write the file");
     }
     cluster.ctl("user enable admin");
     cluster
@@ -35,7 +36,7 @@ fn start_cluster() -> Cluster {
 
 fn read_token(cluster: &Cluster, user: &str) -> String {
     let token = fs::read_to_string(cluster.directory().join(format!("{user}.token")));
-    token.expect("it was written").trim_end().to_owned()
+    token.expect("failed to read the token file").trim_end().to_owned()
 }
 
 fn exit_code_as(cluster: &Cluster, user: &str, line: &str) -> i32 {
@@ -72,15 +73,18 @@ fn monitoring_and_backup_need_no_admin_privilege() {
 
     let directory = cluster.directory();
     let script = repo_path("tools/debian/raft-ctl/raft-backup");
-    let script = fs::read_to_string(script).expect("it is there");
+    let script = fs::read_to_string(script).expect("failed to read the file");
     let script = script.replace("/etc/raft", &directory.display().to_string());
     let bin_dir = binary_path("raft-ctl").with_file_name("");
-    fs::remove_file(directory.join("tls/client.key")).expect("it is the admin's key");
+    fs::remove_file(directory.join("tls/client.key")).expect("failed to remove the file");
     let mut backup = Command::new("sh");
     backup.args(["-c", &script, "raft-backup"]).arg(directory);
     let ran = backup.env("PATH", format!("{}:/usr/bin:/bin", bin_dir.display())).output();
     assert!(ran.as_ref().is_ok_and(|item| item.status.success()), "{ran:?}");
-    let paths = fs::read_dir(directory).expect("it is there").flatten().map(|item| item.path());
+    let paths = fs::read_dir(directory)
+        .expect("failed to read the directory")
+        .flatten()
+        .map(|item| item.path());
     assert_eq!(paths.filter(|item| item.extension().is_some_and(|item| item == "snap")).count(), 1);
 }
 
@@ -94,7 +98,7 @@ fn old_client_lists_roles_without_new_privileges() {
         let query = Permissions::query().into();
         client.send(RequestBody::Read { consistency: Consistency::Linearizable, query });
         let ReplyBody::Answer { answer: response, .. } = client.read_reply().body else {
-            panic!("it is refused")
+            panic!("the query was rejected")
         };
         let permissions = Permissions::decode_response(&response).unwrap();
         assert_eq!(
@@ -229,9 +233,10 @@ fn membership_change_is_audited() {
 /// Sends `request` to a port of the gate. Returns the client's address as a JSON field, and the
 /// first `line_count` lines of the response.
 fn exchange(gate: &Gate, port: u16, request: &str, line_count: usize) -> (String, String) {
-    let mut stream = TcpStream::connect((gate.host, port)).expect("the gate accepts it");
-    stream.write_all(request.as_bytes()).expect("the gate reads it");
-    let address = format!(r#""address":"{}""#, stream.local_addr().expect("it is connected"));
+    let mut stream = TcpStream::connect((gate.host, port)).expect("failed to connect to the gate");
+    stream.write_all(request.as_bytes()).expect("failed to send the request");
+    let address =
+        format!(r#""address":"{}""#, stream.local_addr().expect("failed to get the local address"));
     (address, BufReader::new(stream).lines().take(line_count).map_while(Result::ok).collect())
 }
 
@@ -283,7 +288,11 @@ fn gate_reports_rejections_to_nodes_with_client_address() {
         .filter(is_direct_denial)
         .map(|line| json_string_field(line, "user"))
         .collect();
-    assert_eq!(users, [Some("bot"); 2], "the gate itself is refused nothing: {event_log}");
+    assert_eq!(
+        users,
+        [Some("bot"); 2],
+        "no request of the gate itself should be denied: {event_log}"
+    );
 }
 
 #[test]

@@ -9,7 +9,8 @@ fn python_projects_config_starts_cluster_unmodified() {
     // Only the addresses are overridden, so that they don't conflict with other tests.
     let cluster = Cluster::new(&ClusterSpec { nodes: 5, ..ClusterSpec::default() });
     let original = include_str!("../../../src/ops/config/tests/original.ini");
-    fs::write(cluster.directory().join("original.ini"), original).expect("a file can be written");
+    fs::write(cluster.directory().join("original.ini"), original)
+        .expect("failed to write the file");
     let mut command = raft_command();
     command.args(["-c", "original.ini", "--all"]);
     for id in cluster.ids() {

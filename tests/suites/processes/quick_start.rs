@@ -23,13 +23,13 @@ struct Checkout(TempDir);
 impl Checkout {
     fn new() -> Checkout {
         let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"));
-        let checkout = Checkout(directory.expect("a directory can be made"));
+        let checkout = Checkout(directory.expect("failed to create a temporary directory"));
         for subdir in ["bin", "target", "tools"] {
-            fs::create_dir(checkout.path(subdir)).expect("a directory can be made");
+            fs::create_dir(checkout.path(subdir)).expect("failed to create the directory");
         }
         for file in ["tools/run", "raft.ini"] {
             let original = repo_path(file);
-            symlink(original, checkout.path(file)).expect("a link can be made");
+            symlink(original, checkout.path(file)).expect("failed to create the symlink");
         }
         checkout
     }
@@ -44,7 +44,8 @@ impl Checkout {
         write.args(["-c", "printf '#!/bin/sh\\n%s\\n' \"$1\" > \"$0\""]).arg(self.path(name));
         assert!(write.arg(text).status().expect("sh starts").success());
         let executable = fs::Permissions::from_mode(0o755);
-        fs::set_permissions(self.path(name), executable).expect("it was written");
+        fs::set_permissions(self.path(name), executable)
+            .expect("failed to make the script executable");
     }
 }
 
@@ -59,7 +60,7 @@ impl FreshHost {
     fn new() -> FreshHost {
         let (gate, checkout) = (binary_path("raft-gate"), Checkout::new());
         // The programs under test stand in for a release build.
-        let bin_dir = gate.parent().expect("it is in a folder").display();
+        let bin_dir = gate.parent().expect("the path should have a parent").display();
         let build = format!("[ \"$1\" = build ] && ln -sfn '{bin_dir}' target/release");
         checkout.write_script("bin/cargo", &build);
         let mut unshare = Command::new("unshare");
@@ -74,7 +75,7 @@ impl FreshHost {
         let mut shell = isolated_command(Path::new("nsenter"));
         shell.args(["--net", "--target", &self.network.pid().to_string()]);
         shell.args(["setsid", "env", "--default-signal", "bash", "-ec", commands]);
-        let path = env::var("PATH").expect("there is one");
+        let path = env::var("PATH").expect("PATH should be set");
         shell.env("PATH", format!("{}:{path}", self.checkout.path("bin").display()));
         shell.current_dir(self.checkout.path(""));
         Process::start(shell, name, self.checkout.path(&format!("{name}.log")))
@@ -110,7 +111,7 @@ fn shell_blocks(text: &str) -> Vec<&str> {
 
 #[track_caller]
 fn press_ctrl_c(terminal: &mut Process) {
-    kill_process_group(terminal.pid(), Signal::INT).expect("it takes signals");
+    kill_process_group(terminal.pid(), Signal::INT).expect("failed to send the signal");
     assert_eq!(terminal.wait(), 0);
 }
 
@@ -123,7 +124,7 @@ fn readme_and_tutorial_work_on_one_host() {
     assert_eq!(output.lines().filter(|line| *line == "hello").count(), 2, "{output}");
 
     let ["tools/run\n", usage, "cargo test\n", redis] = shell_blocks(README)[..] else {
-        panic!("the README has other commands now: {:?}", shell_blocks(README))
+        panic!("the README's commands have changed: {:?}", shell_blocks(README))
     };
     // Five debug builds that run alongside other tests can't handle the full load.
     let usage = usage.replace("bench put", "bench put --clients 2 --depth 2");
@@ -131,9 +132,10 @@ fn readme_and_tutorial_work_on_one_host() {
     assert_eq!(output.lines().filter(|line| *line == "hello").count(), 2, "{output}");
     assert_contains(&output, &[r#"put   "greeting" = "hello""#, "put  5 nodes", "  throughput "]);
 
-    let (tutorial, _) = TUTORIAL.split_once("## Three hosts").expect("it has this heading");
+    let (tutorial, _) =
+        TUTORIAL.split_once("## Three hosts").expect("the tutorial should have the heading");
     let ["tools/run\n", first, kill, stop] = shell_blocks(tutorial)[..] else {
-        panic!("the tutorial has other commands now: {:?}", shell_blocks(tutorial))
+        panic!("the tutorial's commands have changed: {:?}", shell_blocks(tutorial))
     };
     // A reader looks at the result before typing the next command.
     let wait_for_restart = "until raft-ctl wait --applied 1 > /dev/null; do :; done\n";
@@ -146,7 +148,7 @@ fn readme_and_tutorial_work_on_one_host() {
     let (mut cluster, _) = host.start_cluster();
     assert_eq!(host.output("redis-cli -p 6390 get greeting"), "hello\n");
     cluster.kill();
-    wait_until("the nodes and the gate to end", || host.listeners().is_empty());
+    wait_until("the nodes and the gate to exit", || host.listeners().is_empty());
 }
 
 #[test]
@@ -155,7 +157,7 @@ fn tutorial_works_on_three_hosts() {
     let gate = binary_path("raft-gate");
     let mut script = isolated_command(Path::new("python3"));
     script.arg(repo_path("tests/suites/processes/tutorial.py"));
-    let ran = run(script.arg(gate.parent().expect("it is in a folder")));
+    let ran = run(script.arg(gate.parent().expect("the path should have a parent")));
     assert_eq!(ran.code, 0, "{}", ran.combined());
 }
 
@@ -183,14 +185,14 @@ fn hung_test_fails_with_its_name_and_leaks_no_process() {
     if env::var_os(CHILD_ENV).is_some() {
         let sleep = Command::new("sleep").arg("infinity").spawn();
         deadline::start_with_timeout(Duration::from_millis(1));
-        let _ = sleep.expect("it starts").wait();
+        let _ = sleep.expect("failed to start the process").wait();
         // The deadline kills the processes first.
         loop {
             std::thread::park();
         }
     }
-    let name = std::thread::current().name().expect("a test has one").to_owned();
-    let mut test = isolated_command(&env::current_exe().expect("it is running"));
+    let name = std::thread::current().name().expect("a test thread should have a name").to_owned();
+    let mut test = isolated_command(&env::current_exe().expect("failed to locate the test binary"));
     // The pipes close only after `sleep` has exited too.
     let ProcessOutput { code, stderr, .. } = run(test.args(["--exact", &name]).env(CHILD_ENV, "1"));
     assert_eq!(code, 101, "{stderr}");

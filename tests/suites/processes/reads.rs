@@ -74,7 +74,7 @@ fn pause_and_replace_leaders() {
             let value = values[0].map_or(&b""[..], |item| item.value);
             assert!(
                 id <= last_early_id || value == round.to_string().as_bytes(),
-                "round {round}: node {old_leader} has gone on and answers {:?}",
+                "round {round}: node {old_leader} resumed and returned {:?}",
                 String::from_utf8_lossy(value)
             );
         }

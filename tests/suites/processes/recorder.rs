@@ -63,7 +63,7 @@ impl Recorder {
                 },
             ),
             Operation::PutFor { .. } | Operation::SetLifetime { .. } => {
-                unreachable!("what goes by itself isn't recorded")
+                unreachable!("writes with an expiry aren't recorded")
             }
         }
     }
@@ -98,14 +98,15 @@ impl Recorder {
     /// Records everything that is stored under `prefix` once all clients are done, and checks the
     /// whole history.
     pub(crate) fn check(&self, client: &mut Client, prefix: &[u8]) -> CheckReport {
-        let response =
-            wait_for("a scan to be answered", || client.scan(&Scan { prefix, ..Scan::ALL }).ok());
-        assert!(response.answer.cursor.is_none(), "one page holds all keys of a load");
+        let response = wait_for("the final scan to succeed", || {
+            client.scan(&Scan { prefix, ..Scan::ALL }).ok()
+        });
+        assert!(response.answer.cursor.is_none(), "all keys should fit on one page");
         let Response::Page { items, .. } = page_response(&response.answer) else {
-            unreachable!("a page is one")
+            unreachable!("expected a page")
         };
         let items = items.iter().map(|item| {
-            let value = item.value.expect("it was asked for");
+            let value = item.value.expect("the scan should include values");
             (item.key, Item { value, version: item.version, mod_index: item.mod_index })
         });
         let mut history = self.history();
@@ -162,7 +163,8 @@ impl Recorder {
     }
 
     fn now_us(&self) -> u64 {
-        u64::try_from(self.started_at.elapsed().as_micros()).expect("a test doesn't take that long")
+        u64::try_from(self.started_at.elapsed().as_micros())
+            .expect("the elapsed time should fit in u64")
     }
 }
 

@@ -17,12 +17,12 @@ const FIVE_NODES: ClusterSpec = ClusterSpec { nodes: 5, ..ClusterSpec::DEFAULT }
 /// Returns the paths and contents of all files under `directory`.
 fn read_all_files(directory: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     let mut files = Vec::new();
-    for entry in fs::read_dir(directory).expect("it is a directory") {
-        let path = entry.expect("it is readable").path();
+    for entry in fs::read_dir(directory).expect("failed to read the directory") {
+        let path = entry.expect("failed to read a directory entry").path();
         if path.is_dir() {
             files.extend(read_all_files(&path))
         } else {
-            files.push((path.clone(), fs::read(&path).expect("it can be read")))
+            files.push((path.clone(), fs::read(&path).expect("failed to read the file")))
         }
     }
     files.sort();
@@ -37,7 +37,7 @@ pub(crate) fn destroy_nodes(cluster: &mut Cluster, ids: &[u16]) {
     for id in ids {
         let directory = cluster.data_directory(*id);
         copy_directory(&directory, &cluster.directory().join(format!("copy-{id}")));
-        fs::remove_dir_all(directory).expect("it can be removed");
+        fs::remove_dir_all(directory).expect("failed to remove the directory");
     }
 }
 
@@ -78,7 +78,7 @@ fn two_survivors_of_five_recover_with_their_data() {
     let before = [1, 2].map(|id| read_all_files(&cluster.data_directory(id)));
     let plan_text = cluster.ctl("recover plan data/1 data/2");
     let plan = cluster.ctl("recover plan --json data/1 data/2");
-    let hash = json_string_field(&plan, "hash").expect("a plan has one");
+    let hash = json_string_field(&plan, "hash").expect("the plan should have a hash");
     assert_contains(
         &plan_text,
         &[hash, "epoch 1 ends, epoch 2 begins", "given up for good", "lost"],
@@ -90,7 +90,7 @@ fn two_survivors_of_five_recover_with_their_data() {
     cluster.ctl(&format!("{apply} --dry-run"));
     assert!(
         [1, 2].map(|id| read_all_files(&cluster.data_directory(id))) == before,
-        "it was changed"
+        "the data directories were modified"
     );
 
     let apply_output = cluster.ctl(&apply);
@@ -119,7 +119,7 @@ fn two_survivors_of_five_recover_with_their_data() {
     cluster.start_node(4);
     cluster.node(4).expect_exit(
         6,
-        &["epoch 2 of this cluster was begun without this node", "add the node again"],
+        &["epoch 2 of this cluster was started without this node", "add the node again"],
     );
     client.put_until_acked("greeting", "hello again");
     let statuses = wait_until_converged(&cluster, &[1, 2]);
@@ -136,7 +136,7 @@ fn two_survivors_of_five_recover_with_their_data() {
     wait_until_converged(&cluster, &[1, 2]);
 
     // New nodes can join the recovered cluster.
-    fs::remove_dir_all(cluster.data_directory(4)).expect("it can be removed");
+    fs::remove_dir_all(cluster.data_directory(4)).expect("failed to remove the directory");
     cluster.start_node_with(4, &["--join"]);
     cluster.wait_for_status(4);
     let (host, port) = cluster.address(4);
@@ -172,7 +172,7 @@ fn separate_hosts_recover_from_shared_plan_and_lagging_node_gets_snapshot() {
     }
     // The plan is created on one host.
     let plan = cluster.ctl("recover plan node-1.json node-2.json --save plan.json --json");
-    let hash = json_string_field(&plan, "hash").expect("a plan has one");
+    let hash = json_string_field(&plan, "hash").expect("the plan should have a hash");
     // The plan is applied on each host.
     for id in [1, 2] {
         let apply_output =
@@ -183,7 +183,7 @@ fn separate_hosts_recover_from_shared_plan_and_lagging_node_gets_snapshot() {
     cluster.start_node(2);
     cluster.node(2).wait_for_output("snapshot_installed");
     assert!(wait_until_converged(&cluster, &[1, 2]).iter().all(|status| status.epoch == Epoch(2)));
-    assert!(cluster.client().scan() == expected, "what node 1 held is there");
+    assert!(cluster.client().scan() == expected, "data of node 1 was lost");
     cluster.client().put_until_acked("greeting", "hello");
     // A restart loads the state that was received.
     cluster.node(2).kill();
@@ -219,7 +219,7 @@ fn survivor_without_applied_plan_exits_and_rejoins_once_it_is_applied() {
     cluster.node(1).kill();
     cluster.node(2).kill();
     let plan = cluster.ctl("recover plan data/1 data/2 --save plan.json --json");
-    let hash = json_string_field(&plan, "hash").expect("a plan has one");
+    let hash = json_string_field(&plan, "hash").expect("the plan should have a hash");
     cluster.ctl(&format!("recover apply --plan {hash} --from plan.json data/1"));
     cluster.start_node(1);
     cluster.start_node(2);

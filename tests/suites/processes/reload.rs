@@ -57,6 +57,10 @@ fn invalid_config_is_reported_and_old_settings_are_kept() {
     cluster.node(1).wait_for_output("raft.ini has no node 1 any more");
 
     let value = "v".repeat(2000);
-    assert_eq!(client.put("key", &value), WriteOutcome::Rejected, "the old limit holds");
+    assert_eq!(
+        client.put("key", &value),
+        WriteOutcome::Rejected,
+        "the old limit should still apply"
+    );
     client.put_until_acked("key", "short again");
 }

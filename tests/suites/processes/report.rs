@@ -35,7 +35,7 @@ fn check_report(cluster: &Cluster, line: &str, expected: &[&str], secrets: &[Str
 /// The lines of all private keys of the cluster.
 fn private_keys(cluster: &Cluster) -> Vec<String> {
     let read = |name| fs::read_to_string(cluster.directory().join(format!("tls/{name}.key")));
-    let keys = ["ca", "node-1", "client"].map(|name| read(name).expect("`tls init` has made it"));
+    let keys = ["ca", "node-1", "client"].map(|name| read(name).expect("failed to read the file"));
     keys.concat().lines().filter(|line| line.len() > 20).map(str::to_owned).collect()
 }
 
@@ -57,7 +57,7 @@ fn no_key_value_token_or_private_key_reaches_the_report() {
 
     let gate = Gate::start(&cluster);
     for login in [format!("AUTH {token} bot"), "AUTH planted-name planted-password".to_owned()] {
-        redis_query::<()>(&mut gate.connect(), &login).expect_err("it is wrong");
+        redis_query::<()>(&mut gate.connect(), &login).expect_err("the login should fail");
     }
     let mut client = gate.connect();
     let digest: String =
@@ -65,7 +65,7 @@ fn no_key_value_token_or_private_key_reaches_the_report() {
     wait_until("`explain` to name the script", || {
         for _ in 0..3 {
             let call = format!("EVALSHA {digest} 1 planted/key planted-value");
-            redis_query::<()>(&mut client, &call).expect_err("it never returns");
+            redis_query::<()>(&mut client, &call).expect_err("the script should time out");
         }
         cluster.try_ctl("explain --all").stdout.contains(&digest)
     });

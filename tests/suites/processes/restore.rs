@@ -48,7 +48,7 @@ fn restored_cluster_has_all_keys_and_rejects_old_nodes() {
     let (mut old, file) = cluster_with_backup();
     let exported = old.ctl("export");
     assert_eq!(exported.lines().count(), 40);
-    let before = wait_for("its snapshot", || old.status(1).filter(|status| status.snapshot.0 > 0));
+    let before = wait_for("a snapshot", || old.status(1).filter(|status| status.snapshot.0 > 0));
     assert_eq!(old.stop_all(Signal::TERM), [0; 3]);
 
     old.ctl("snapshot verify raft.snap");
@@ -65,7 +65,7 @@ fn restored_cluster_has_all_keys_and_rejects_old_nodes() {
     let scanned = new.ctl("scan --json");
     let mod_index = |key: &str| -> u64 {
         let line = scanned.lines().find(|line| line.contains(&format!("\"key\":\"{key}\"")));
-        number_after(line.expect("it is there"), "\"mod_index\":")
+        number_after(line.expect("the scan should include the key"), "\"mod_index\":")
     };
     assert!(
         mod_index("key-1") > before.snapshot.0 && mod_index("key-2") < before.snapshot.0,
@@ -104,7 +104,7 @@ fn restored_cluster_can_be_backed_up_under_load_and_restored_again() {
 #[test]
 fn invalid_backup_is_rejected_before_anything_is_restored() {
     let (old, file) = cluster_with_backup();
-    let length = fs::metadata(&file).expect("it is there").len();
+    let length = fs::metadata(&file).expect("the file should exist").len();
     let mut new = Cluster::new(&ClusterSpec::default());
     for offset in [200, 4200, length - 60] {
         flip_file_bit(&file, offset);
@@ -114,10 +114,11 @@ fn invalid_backup_is_rejected_before_anything_is_restored() {
         flip_file_bit(&file, offset);
     }
     let truncated = new.directory().join("cut.snap").display().to_string();
-    fs::copy(&file, &truncated).expect("it can be copied");
-    let handle = OpenOptions::new().write(true).open(&truncated).expect("it can be opened");
-    handle.set_len(length - 10).expect("it can be cut");
-    for (path, reason) in [("raft.ini", "it isn't a snapshot"), (&truncated, "the file is cut off")]
+    fs::copy(&file, &truncated).expect("failed to copy the backup");
+    let handle = OpenOptions::new().write(true).open(&truncated).expect("failed to open the file");
+    handle.set_len(length - 10).expect("failed to truncate the file");
+    for (path, reason) in
+        [("raft.ini", "it isn't a snapshot"), (&truncated, "the file is truncated")]
     {
         new.start_node_with(1, &["--restore", path]);
         new.node(1).expect_exit(65, &[path, reason, "nothing was restored"]);
@@ -131,7 +132,7 @@ fn invalid_backup_is_rejected_before_anything_is_restored() {
     new.node(1).expect_exit(2, &["cannot be used with"]);
     new.start_node_with(1, &["--restore", &file, "--set", "Cluster.StorageClass=InMemoryStorage"]);
     new.node(1).expect_exit(78, &["keeps nothing"]);
-    let id = old.wait_for_status(1).cluster.expect("it has formed");
+    let id = old.wait_for_status(1).cluster.expect("the cluster should be bootstrapped");
     let same_id = format!("Cluster.ClusterId={id}");
     new.start_node_with(1, &["--restore", &file, "--set", &same_id]);
     new.node(1).expect_exit(78, &["must have another id"]);

@@ -73,7 +73,7 @@ fn recovered_cluster_continues_above_revisions_of_lost_majority() {
     watch.wait_for("created");
     destroy_nodes(&mut cluster, &[2, 3]);
     let plan = cluster.ctl("recover plan --json data/1");
-    let hash = json_string_field(&plan, "hash").expect("a plan has one");
+    let hash = json_string_field(&plan, "hash").expect("the plan should have a hash");
     cluster.ctl(&format!("recover apply --plan {hash} data/1"));
     cluster.start_node(1);
     let revision = assert_continues_above(&cluster, kept_at, lost_at);

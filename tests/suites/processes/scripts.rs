@@ -27,7 +27,7 @@ impl ScriptClient {
         cluster.client().put_until_acked("a", "100");
         let client = raw::Client::connect(cluster, leader, &raw::client_hello());
         let mut scripts = ScriptClient { client, node_pid: cluster.node(leader).pid() };
-        wait_until("the cluster has the feature level for scripts", || {
+        wait_until("the feature level for scripts", || {
             scripts.send("");
             matches!(scripts.client.read_reply().body, ReplyBody::Done { .. })
         });
@@ -60,7 +60,11 @@ impl ScriptClient {
             CallOutcome::Reply(reply) => reply,
             CallOutcome::Wait(wait) => panic!("{wait:?}"),
         };
-        CallOutcome::decode_all(response).expect("it is an answer").into_iter().map(reply).collect()
+        CallOutcome::decode_all(response)
+            .expect("the response should decode")
+            .into_iter()
+            .map(reply)
+            .collect()
     }
 
     /// Checks that a script runs and that the key is unchanged. Returns the interpreter's process
@@ -78,7 +82,7 @@ impl ScriptClient {
         let cpu_ticks = || stat_fields(interpreter)?.get(11)?.parse::<u64>().ok();
         let before = cpu_ticks();
         self.send(&format!("redis.call('del', 'a') {BACKTRACKING}"));
-        wait_until("the script computes", || {
+        wait_until("the script to use CPU time", || {
             cpu_ticks().is_none_or(|now| Some(now) > before.map(|start| start + 2))
         });
         interpreter
@@ -94,7 +98,7 @@ impl ScriptClient {
 }
 
 pub(crate) fn interpreter_pid(node: Pid) -> Pid {
-    let threads = fs::read_dir(format!("/proc/{node}/task")).expect("the node runs");
+    let threads = fs::read_dir(format!("/proc/{node}/task")).expect("failed to read the directory");
     let read_children = |thread: fs::DirEntry| fs::read_to_string(thread.path().join("children"));
     let children: String = threads.flatten().flat_map(read_children).collect();
     let only_child = children.trim().parse().ok().and_then(Pid::from_raw);
@@ -106,7 +110,7 @@ fn read_proc_file(pid: Pid, file: &str) -> String {
 }
 
 fn open_files(pid: Pid) -> BTreeSet<PathBuf> {
-    let files = fs::read_dir(format!("/proc/{pid}/fd")).expect("it runs");
+    let files = fs::read_dir(format!("/proc/{pid}/fd")).expect("the process should be running");
     files.flatten().flat_map(|file| fs::read_link(file.path())).collect()
 }
 
@@ -127,8 +131,8 @@ fn no_script_crashes_node_or_causes_election() {
     let mut scripts = ScriptClient::connect(&mut cluster);
     let term = cluster.wait_for_leader_status().term;
     let cases = [
-        (BACKTRACKING, "ended after 200ms"),
-        ("while true do end", "ended after"),
+        (BACKTRACKING, "aborted after 200ms"),
+        ("while true do end", "aborted after"),
         ("string.find(('a'):rep(1e6), ('a?'):rep(1e6))", "interpreter has failed (signal"),
     ];
     for (code, expected) in cases {
@@ -146,11 +150,11 @@ fn no_script_crashes_node_or_causes_election() {
     scripts.assert_failed("");
     kill_process(scripts.assert_healthy(), Signal::STOP).unwrap();
     scripts.send("return 1");
-    scripts.assert_failed("ended after 2s");
+    scripts.assert_failed("aborted after 2s");
     // Killing an idle interpreter doesn't fail the next script.
     let idle = scripts.assert_healthy();
     kill_process(idle, Signal::KILL).unwrap();
-    wait_until("the interpreter has ended", || stat_fields(idle).is_none());
+    wait_until("the interpreter to exit", || stat_fields(idle).is_none());
     assert_ne!(scripts.assert_healthy(), idle);
     assert_eq!(cluster.wait_for_leader_status().term, term);
 }
@@ -206,7 +210,7 @@ fn interpreter_is_sandboxed_and_ignores_shutdown_signals() {
         scripts.send("local s = ('x'):rep(1e6) s = s..s..s..s..s s = s..s..s return #(s .. 'x')");
         let reply = scripts.reply();
         assert!(
-            reply == Reply::Integer(15_000_001) || format!("{reply:?}").contains("ended after"),
+            reply == Reply::Integer(15_000_001) || format!("{reply:?}").contains("aborted after"),
             "{reply:?}"
         );
     }
@@ -246,7 +250,7 @@ fn script_commands_need_no_context_switch_with_second_cpu() {
     let text = format!(
         "for i = 1, {COMMANDS} do redis.call('incr', 'n') end return 0 + redis.call('getdel', 'n')"
     );
-    wait_until("the node to try a second processor", || {
+    wait_until("the node to try a second CPU", || {
         let before = switches();
         scripts.send(&text);
         assert_eq!(scripts.reply(), Reply::Integer(COMMANDS));
@@ -262,6 +266,6 @@ fn no_interpreter_outlives_its_node() {
         let mut cluster = Cluster::start(&ClusterSpec::SINGLE_NODE);
         let interpreter = ScriptClient::connect(&mut cluster).start_endless_script();
         cluster.node(1).signal(signal);
-        wait_until("the interpreter has ended", || stat_fields(interpreter).is_none());
+        wait_until("the interpreter to exit", || stat_fields(interpreter).is_none());
     }
 }

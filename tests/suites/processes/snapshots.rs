@@ -26,21 +26,21 @@ pub(crate) fn put_many(pipeline: &mut Pipeline, count: usize, value_bytes: usize
         let key = format!("key-{}", number % KEY_COUNT);
         let put = Operation::Put { key: key.as_bytes(), value: &value };
         while pipeline.submit(&put).is_none() {
-            receive(pipeline).expect("it is full");
+            receive(pipeline).expect("a full pipeline should have a pending write");
         }
     }
     while receive(pipeline).is_some() {}
 }
 
 fn receive(pipeline: &mut Pipeline) -> Option<()> {
-    let response = wait_for("a change to be answered", || pipeline.receive().ok());
+    let response = wait_for("the response to a write", || pipeline.receive().ok());
     response.map(|(_, result)| {
-        result.expect("nothing stands in the way of a put");
+        result.expect("the write should succeed");
     })
 }
 
 fn file_name(path: &Path) -> String {
-    path.file_name().expect("it has a name").to_string_lossy().into_owned()
+    path.file_name().expect("the path should have a file name").to_string_lossy().into_owned()
 }
 
 /// Triggers a snapshot, and waits until all nodes have the same newest snapshot. Returns its index.
@@ -88,7 +88,7 @@ pub(crate) fn compact_logs(cluster: &Cluster, ids: &[u16], through: Index) {
 }
 
 fn flip_middle_bit(path: &Path) {
-    flip_file_bit(path, fs::metadata(path).expect("it is there").len() / 2);
+    flip_file_bit(path, fs::metadata(path).expect("the file should exist").len() / 2);
 }
 
 /// Waits until the logs of all running nodes start after `through`.
@@ -112,12 +112,15 @@ fn snapshots_at_same_index_are_identical_on_all_nodes() {
     let snapshots = cluster.ids().map(|id| data_files(&cluster, id, "snapshots", "snap"));
     let snapshots: Vec<Vec<PathBuf>> = snapshots.collect();
     let first = &snapshots[0][0];
-    let bytes = fs::read(first).expect("it can be read");
-    assert!(bytes.len() > 100 * KEY_COUNT, "{} bytes hold the state", bytes.len());
+    let bytes = fs::read(first).expect("failed to read the file");
+    assert!(bytes.len() > 100 * KEY_COUNT, "the snapshot has only {} bytes", bytes.len());
     for node_snapshots in &snapshots {
         assert_eq!(node_snapshots.len(), 1);
         assert_eq!(file_name(&node_snapshots[0]), file_name(first));
-        assert!(fs::read(&node_snapshots[0]).expect("it can be read") == bytes, "they differ");
+        assert!(
+            fs::read(&node_snapshots[0]).expect("failed to read the file") == bytes,
+            "the snapshots differ"
+        );
     }
     let listing = cluster.ctl("snapshot ls --json");
     assert!(listing.contains("\"agree\":true"), "{listing}");
@@ -133,13 +136,13 @@ fn lagging_follower_installs_snapshot_and_restarts_from_it() {
     let mut pipeline = cluster.pipeline("loader");
     put_many(&mut pipeline, KEY_COUNT, 200);
     let leader = cluster.wait_for_leader();
-    let offline = cluster.ids().find(|id| *id != leader).expect("others follow");
+    let offline = cluster.ids().find(|id| *id != leader).expect("there should be a follower");
     cluster.wait_for_convergence();
     let last_index = cluster.wait_for_status(offline).last;
     cluster.node(offline).shut_down();
     put_many(&mut pipeline, 100_000, 200);
     for id in cluster.ids().filter(|id| *id != offline) {
-        wait_for("what the other one needs to be gone", || {
+        wait_for("the entries that the offline node needs to be compacted", || {
             (cluster.status(id)?.first > last_index.next()).then_some(())
         });
     }
@@ -153,7 +156,10 @@ fn lagging_follower_installs_snapshot_and_restarts_from_it() {
     cluster.node(offline).wait_for_output(" bytes) loaded");
     cluster.wait_for_convergence();
     let output = cluster.node(offline).output();
-    assert!(!output.contains("snapshot_installed"), "what it had was enough: {output}");
+    assert!(
+        !output.contains("snapshot_installed"),
+        "no second snapshot should be needed: {output}"
+    );
 }
 
 #[test]
@@ -165,7 +171,7 @@ fn snapshot_transfer_resumes_after_receiver_is_killed() {
         NO_LOG_RETENTION,
     );
     let leader = cluster.wait_for_leader();
-    let offline = cluster.ids().find(|id| *id != leader).expect("others follow");
+    let offline = cluster.ids().find(|id| *id != leader).expect("there should be a follower");
     cluster.wait_for_convergence();
     cluster.node(offline).kill();
     let mut pipeline = cluster.pipeline("loader");
@@ -179,7 +185,7 @@ fn snapshot_transfer_resumes_after_receiver_is_killed() {
         wait_until_compacted(&mut cluster, last_index);
         cluster.start_node(offline);
         // If the transfer completes before this thread runs again, the outer loop retries.
-        let partial = wait_for("a part of the snapshot to be there", || {
+        let partial = wait_for("a partial snapshot file", || {
             let is_large = |partial: &PathBuf| {
                 fs::metadata(partial).is_ok_and(|metadata| metadata.len() > 2 << 20)
             };
@@ -211,17 +217,20 @@ fn node_falls_back_to_older_snapshot_if_newest_is_corrupt() {
     cluster.wait_for_convergence();
     cluster.node(2).shut_down();
     let snapshots = data_files(&cluster, 2, "snapshots", "snap");
-    let [older, newest] = &snapshots[..] else { panic!("two are kept, not {snapshots:?}") };
+    let [older, newest] = &snapshots[..] else { panic!("expected two snapshots: {snapshots:?}") };
     flip_middle_bit(newest);
     flip_middle_bit(older);
-    let corrupt_bytes = fs::read(newest).expect("it can be read");
+    let corrupt_bytes = fs::read(newest).expect("failed to read the file");
 
     cluster.start_node_with(2, &["--no-repair"]);
     let verify = format!("`raft-ctl snapshot verify {}`", newest.display());
     cluster
         .node(2)
         .expect_exit(65, &[&file_name(newest), "offset 0x", "Nothing was changed", &verify]);
-    assert!(fs::read(newest).expect("it can be read") == corrupt_bytes, "the file was changed");
+    assert!(
+        fs::read(newest).expect("failed to read the file") == corrupt_bytes,
+        "the file was changed"
+    );
     let report = run(cluster.ctl_command("snapshot verify --json").arg(newest)).expect_code(7);
     assert!(report.contains("\"kind\":\"corrupt\""), "{report}");
     cluster.client_for([1, 3]).put_until_acked("greeting", "the others go on");
@@ -244,7 +253,10 @@ fn backup_under_load_verifies_and_bit_flip_is_detected() {
     let verified = cluster.ctl("snapshot verify --json backup.snap");
     assert_contains(
         &verified,
-        &["\"verdict\":\"ok\"", json_string_field(&saved, "hash").expect("it tells it")],
+        &[
+            "\"verdict\":\"ok\"",
+            json_string_field(&saved, "hash").expect("the output should have a hash"),
+        ],
     );
     flip_middle_bit(&file);
     let report = cluster.try_ctl("snapshot verify --json backup.snap").expect_code(7);

@@ -29,7 +29,7 @@ fn sql(cluster: &Cluster, verb: &str, statement: &str) -> String {
     wait_for(statement, || {
         let mut client = isolated_command(&example_path("sqlite"));
         client.current_dir(cluster.directory()).args([verb, statement]);
-        let output = client.output().expect("it can be started");
+        let output = client.output().expect("failed to run the program");
         output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
     })
 }
@@ -72,7 +72,7 @@ fn database_survives_corrupt_log_new_member_and_lost_majority() {
 
     (1..=4).for_each(|id| cluster.node(id).kill());
     let plan = cluster.ctl("recover plan --json data/1 data/4");
-    let hash = json_string_field(&plan, "hash").expect("a plan has one");
+    let hash = json_string_field(&plan, "hash").expect("the plan should have a hash");
     cluster.ctl(&format!("recover apply --plan {hash} data/1 data/4"));
     cluster.start_node(1);
     cluster.start_node(4);
@@ -128,7 +128,8 @@ fn database_with_first_bookmark_and_outline_format_resumes() {
 }
 
 fn open_database(cluster: &Cluster, id: u16) -> Connection {
-    Connection::open(cluster.data_directory(id).join("machine/db.sqlite")).expect("it opens")
+    Connection::open(cluster.data_directory(id).join("machine/db.sqlite"))
+        .expect("failed to open the database")
 }
 
 #[test]
@@ -149,7 +150,9 @@ fn snapshots_with_different_bytes_agree_unless_states_diverge() {
 
     open_database(&cluster, 2).execute_batch("UPDATE t SET n = 900").unwrap();
     sql(&cluster, "execute", "DELETE FROM t");
-    wait_until("a dispute", || cluster.try_ctl("snapshot ls").combined().contains("DIFFERENT"));
+    wait_until("the divergence to be detected", || {
+        cluster.try_ctl("snapshot ls").combined().contains("DIFFERENT")
+    });
     assert_contains(&cluster.try_ctl("hash").expect_code(1), &["DIFFERENT"]);
     cluster.try_ctl("snapshot save third.snap").expect_code(6);
 }
@@ -163,7 +166,7 @@ fn database_is_closed_on_shutdown_and_rejected_if_modified_externally() {
     insert(&cluster, 200);
     cluster.node(1).shut_down();
     let machine_dir = cluster.data_directory(1).join("machine");
-    assert!(!machine_dir.join("db.sqlite-wal").exists(), "the machine wasn't dropped");
+    assert!(!machine_dir.join("db.sqlite-wal").exists(), "the state machine wasn't dropped");
 
     open_database(&cluster, 1).execute_batch("UPDATE t SET n = 900 WHERE n = 100").unwrap();
     cluster

@@ -51,7 +51,7 @@ impl GateHost {
 
     #[track_caller]
     fn wait_for_reply(&self, line: &str, expected: &str) {
-        assert_eq!(wait_for("the gate to answer", || self.query(line).ok()), expected);
+        assert_eq!(wait_for("the gate to reply", || self.query(line).ok()), expected);
     }
 }
 
@@ -62,7 +62,7 @@ fn gate_pid(supervisor: &Process) -> Pid {
 /// The children of a process, including zombies.
 fn children(pid: Pid) -> Vec<Pid> {
     let parent = format!("\nPPid:\t{pid}\n");
-    let processes = fs::read_dir("/proc").expect("it is mounted").flatten();
+    let processes = fs::read_dir("/proc").expect("failed to read the directory").flatten();
     let children = processes.filter(|process| {
         fs::read_to_string(process.path().join("status")).is_ok_and(|text| text.contains(&parent))
     });
@@ -113,7 +113,7 @@ fn node_and_gate_reload_and_gate_stops_first() {
     supervisor.shut_down();
     let output = supervisor.output();
     let (_, after_gate_exit) =
-        output.split_once("gate_ended how=\"exit 0").expect("it has stopped cleanly");
+        output.split_once("gate_ended how=\"exit 0").expect("the gate should exit cleanly");
     assert_contains(after_gate_exit, &["the process got a signal to stop"]);
 }
 
@@ -219,8 +219,7 @@ fn node_and_gate_exit_when_supervisor_is_killed() {
 fn gate_startup_failure_fails_supervisor() {
     let host = GateHost::new(&ClusterSpec::SINGLE_NODE);
     let lone_binary = host.cluster.directory().join("raft");
-    fs::hard_link(raft_command().get_program(), &lone_binary)
-        .expect("both are in the target directory");
+    fs::hard_link(raft_command().get_program(), &lone_binary).expect("failed to link the binary");
     let mut without_gate = isolated_command(&lone_binary);
     without_gate.env("PATH", host.cluster.directory());
     host.start(without_gate, "-n 1 --gate").expect_exit(78, &["raft-gate is missing"]);
@@ -252,8 +251,8 @@ fn supervisor_notifies_systemd_and_restarts_hung_gate() {
     let mut supervisor =
         host.start(wrapped_raft_command(&[&env, &socket, "sh", "-c", &script]), "-n 1 --gate");
     assert_contains(&systemd.wait_for("READY=1\n"), &["STATUS=reading its data\n"]);
-    TcpStream::connect(host.redis_addr).expect("the gate listens");
-    TcpStream::connect(host.cluster.address(1)).expect("the node listens");
+    TcpStream::connect(host.redis_addr).expect("failed to connect to the gate");
+    TcpStream::connect(host.cluster.address(1)).expect("failed to connect to the node");
     supervisor.signal(Signal::HUP);
     systemd.wait_for("RELOADING=1\n");
     systemd.wait_for("READY=1\n");
@@ -284,7 +283,7 @@ fn supervisor_as_pid_1_reaps_orphans_and_stops_on_signal() {
     nsenter.args(["--pid", "--target", &init.to_string()]);
     run(nsenter.args(["sh", "-c", "sleep infinity >/dev/null 2>&1 &"])).expect_code(0);
     let orphan = children(init).into_iter().find(|child| !supervised.contains(child));
-    kill(orphan.expect("process 1 has inherited it"), Signal::KILL);
+    kill(orphan.expect("PID 1 should inherit the orphan"), Signal::KILL);
     wait_until("the orphan to be reaped", || children(init) == supervised);
     kill(init, Signal::TERM);
     container.expect_exit(0, &["gate_ended how=\"exit 0", "label=A how=\"exit 0"]);

@@ -25,7 +25,7 @@ pub(crate) fn node_pid(supervisor: &Process, id: u16) -> Pid {
 
 /// Returns the process id in the last line of the supervisor's output that contains `event`.
 pub(crate) fn last_started_pid(supervisor: &Process, event: &str) -> Pid {
-    let line = wait_for("the record of the start", || {
+    let line = wait_for("the start to be logged", || {
         let output = supervisor.output();
         let (_, rest) = output.rsplit_once(event)?;
         Some(rest.split_once('\n')?.0.to_owned())
@@ -41,11 +41,11 @@ fn has_exited(pid: Pid) -> bool {
 
 #[track_caller]
 pub(crate) fn wait_until_exited(pids: &[Pid]) {
-    wait_until("all nodes to be gone", || pids.iter().all(|pid| has_exited(*pid)));
+    wait_until("all processes to exit", || pids.iter().all(|pid| has_exited(*pid)));
 }
 
 pub(crate) fn kill(pid: Pid, signal: Signal) {
-    kill_process(pid, signal).expect("the process takes signals");
+    kill_process(pid, signal).expect("failed to send the signal");
 }
 
 #[test]
@@ -64,9 +64,11 @@ fn all_nodes_start_together_and_one_signal_stops_all() {
 
 /// Returns the disk space that `path` occupies, in bytes.
 fn disk_usage(path: &Path) -> u64 {
-    let metadata = fs::symlink_metadata(path).expect("it is there");
+    let metadata = fs::symlink_metadata(path).expect("the file should exist");
     let entries = if metadata.is_dir() {
-        fs::read_dir(path).expect("it can be read").map(|entry| entry.expect("an entry"))
+        fs::read_dir(path)
+            .expect("failed to read the directory")
+            .map(|entry| entry.expect("failed to read a directory entry"))
     } else {
         return metadata.blocks() * 512;
     };
@@ -86,7 +88,10 @@ fn first_start_has_concise_output_and_uses_little_disk_space() {
     };
     let lines: Vec<&str> = output.lines().filter(|line| !is_load_warning(line)).collect();
     assert!(lines.len() <= 20, "{output}");
-    assert!(lines.last().expect("lines").starts_with("5 nodes are up, "), "{output}");
+    assert!(
+        lines.last().expect("the output should not be empty").starts_with("5 nodes are up, "),
+        "{output}"
+    );
     assert!(!output.contains("refused"), "{output}");
     let data_dir = cluster.data_directory(1).display().to_string();
     assert!(data_dir.starts_with('/') && output.contains(&data_dir), "{output}");

@@ -48,7 +48,7 @@ const EXIT_SYSCALL: &str = "exit_group(74";
 
 /// Returns the Unix time of a trace line, in seconds.
 fn parse_timestamp(line: &str) -> f64 {
-    let time = line.split_whitespace().nth(1).expect("it stands behind the thread");
+    let time = line.split_whitespace().nth(1).expect("a timestamp should follow the thread id");
     time.parse().expect("a number")
 }
 
@@ -69,12 +69,12 @@ fn failed_sync_logs_one_error_and_node_exits_without_further_replies() {
     assert_eq!(cluster.node(1).wait(), 74);
     let output = cluster.node(1).output();
     let errors: Vec<&str> = output.lines().filter(|line| line.contains("error")).collect();
-    let [error] = errors[..] else { panic!("one line, not {errors:#?}") };
+    let [error] = errors[..] else { panic!("expected one error line: {errors:#?}") };
     let log = cluster.data_directory(1).join("log").display().to_string();
     for part in [&log[..], ".seg: Input/output error", "repair or replace the disk"] {
         assert!(error.contains(part), "{part}: {error}");
     }
-    let trace = wait_for("all to be written down", || {
+    let trace = wait_for("the trace to be complete", || {
         let trace = fs::read_to_string(cluster.directory().join("trace")).ok()?;
         trace.contains(EXIT_SYSCALL).then_some(trace)
     });
@@ -82,10 +82,16 @@ fn failed_sync_logs_one_error_and_node_exits_without_further_replies() {
     let sends = after_fault.lines().filter(|line| line.contains("writev("));
     let is_reply = |line: &&str| !line.contains("the node is stopping");
     assert_eq!(sends.filter(is_reply).collect::<Vec<_>>(), [""; 0]);
-    let fault_line = trace.lines().find(|line| line.contains("(INJECTED)")).expect("as found");
-    let exit_line = trace.lines().rfind(|line| line.contains(EXIT_SYSCALL)).expect("it ended");
+    let fault_line = trace
+        .lines()
+        .find(|line| line.contains("(INJECTED)"))
+        .expect("the trace should have the injected fault");
+    let exit_line = trace
+        .lines()
+        .rfind(|line| line.contains(EXIT_SYSCALL))
+        .expect("the trace should have the exit");
     let elapsed = parse_timestamp(exit_line) - parse_timestamp(fault_line);
-    assert!(elapsed < 5.0, "it took {elapsed} s, and takes milliseconds where nothing else runs");
+    assert!(elapsed < 5.0, "the exit took {elapsed} s; it takes milliseconds on an idle host");
 
     cluster.start_node(1);
     let stored = cluster.client().scan();

@@ -17,9 +17,10 @@ pub(crate) struct MockSystemd {
 
 impl MockSystemd {
     pub(crate) fn new() -> MockSystemd {
-        let directory = tempfile::tempdir().expect("a directory can be made");
-        let socket = UnixDatagram::bind(directory.path().join("notify")).expect("a socket");
-        socket.set_read_timeout(Some(WAIT_TIMEOUT)).expect("a time");
+        let directory = tempfile::tempdir().expect("failed to create a temporary directory");
+        let socket =
+            UnixDatagram::bind(directory.path().join("notify")).expect("failed to bind the socket");
+        socket.set_read_timeout(Some(WAIT_TIMEOUT)).expect("failed to set the timeout");
         MockSystemd { socket, directory }
     }
 
@@ -32,9 +33,9 @@ impl MockSystemd {
 
     /// Returns whether no notification arrives within `duration`.
     pub(crate) fn is_silent_for(&self, duration: Duration) -> bool {
-        self.socket.set_read_timeout(Some(duration)).expect("a time");
+        self.socket.set_read_timeout(Some(duration)).expect("failed to set the timeout");
         let is_silent = self.socket.recv(&mut [0; 4096]).is_err();
-        self.socket.set_read_timeout(Some(WAIT_TIMEOUT)).expect("a time");
+        self.socket.set_read_timeout(Some(WAIT_TIMEOUT)).expect("failed to set the timeout");
         is_silent
     }
 
@@ -45,7 +46,7 @@ impl MockSystemd {
         loop {
             let length = self.socket.recv(&mut buffer);
             let length = length.unwrap_or_else(|error| panic!("{error}: no {text} in\n{received}"));
-            let notification = str::from_utf8(&buffer[..length]).expect("UTF-8");
+            let notification = str::from_utf8(&buffer[..length]).expect("valid UTF-8");
             received += notification;
             if notification.contains(text) {
                 return received;
@@ -116,7 +117,8 @@ fn journal_lines_start_with_priority() {
     for (text, priority) in
         [(" leader ", "<6>"), ("all data is lost at a restart", "<4>"), ("not_reloaded", "<3>")]
     {
-        let line = output.lines().find(|line| line.contains(text)).expect("it was written");
+        let line =
+            output.lines().find(|line| line.contains(text)).expect("the log should have the line");
         assert!(line.starts_with(priority), "{line}");
     }
     cluster.node(1).kill();

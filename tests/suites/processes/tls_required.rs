@@ -28,15 +28,16 @@ fn tls_init_provides_certificates_for_nodes_and_all_clients() {
 
     let environment: [(&str, &str); 0] = [];
     let loaded = config::load(&cluster.config_path(), &Overrides::default(), environment);
-    let loaded = loaded.expect("the file is right");
-    let auth = ClientAuthFiles::default().load(Some(loaded.tls())).expect("the files are right");
+    let loaded = loaded.expect("the configuration should be valid");
+    let auth =
+        ClientAuthFiles::default().load(Some(loaded.tls())).expect("failed to load the TLS files");
     let setup = cluster.retrying_options().with_auth(&auth);
     let mut watch =
-        Watch::open_with(setup.clone(), KeyRange::all(), None).expect("a node serves it");
-    Client::from_setup(setup).put(b"b", b"2").expect("the cluster serves");
+        Watch::open_with(setup.clone(), KeyRange::all(), None).expect("failed to open the watch");
+    Client::from_setup(setup).put(b"b", b"2").expect("the write should succeed");
     // The node that serves the watch may apply the writes to `a` only now.
     wait_for("the watch to report the change", || {
-        let batch = watch.next(WAIT_TIMEOUT).expect("the watch lives on")?;
+        let batch = watch.next(WAIT_TIMEOUT).expect("the watch should stay open")?;
         batch.events.iter().any(|event| event.key == b"b").then_some(())
     });
 }

@@ -11,6 +11,7 @@ fn web_ui_works_in_chromium() {
     let mut node = isolated_command(Path::new("node"));
     node.current_dir(repo_path(""));
     node.args(["--test-reporter=tap", "tools/raft-ctl/tests/ui/page.test.js"]);
-    let report = run(node.env("PROGRAMS", ctl.parent().expect("it is in a folder"))).expect_code(0);
+    let report = run(node.env("PROGRAMS", ctl.parent().expect("the path should have a parent")))
+        .expect_code(0);
     assert_contains(&report, &["# pass 7\n", "# fail 0\n"]);
 }

@@ -22,10 +22,10 @@ use raft_wire::{
 /// Returns the fixture directory of each version.
 fn version_dirs() -> Vec<PathBuf> {
     let root = repo_path("tests/data/versions");
-    let entries = fs::read_dir(root).expect("the folder is there");
-    let paths = entries.map(|entry| entry.expect("the folder can be read").path());
+    let entries = fs::read_dir(root).expect("failed to read the directory");
+    let paths = entries.map(|entry| entry.expect("failed to read a directory entry").path());
     let dirs: Vec<PathBuf> = paths.filter(|path| path.join("wire.txt").exists()).collect();
-    assert!(!dirs.is_empty(), "no version has left anything");
+    assert!(!dirs.is_empty(), "no fixtures found");
     dirs
 }
 
@@ -33,8 +33,8 @@ fn version_dirs() -> Vec<PathBuf> {
 fn cluster_from_fixture(version: &Path, name: &str) -> Cluster {
     let cluster = empty_cluster();
     let data = cluster.data_directory(1);
-    let parent = data.parent().expect("it is in a directory");
-    fs::create_dir_all(parent).expect("a directory can be made");
+    let parent = data.parent().expect("the path should have a parent");
+    fs::create_dir_all(parent).expect("failed to create the directory");
     let archive = version.join(format!("{name}.tar.gz"));
     run(Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(parent)).expect_code(0);
     cluster
@@ -46,8 +46,10 @@ fn empty_cluster() -> Cluster {
 
 /// The commands of a listing and what the earlier version printed for each.
 fn read_listing(version: &Path, name: &str) -> BTreeMap<String, String> {
-    let text = fs::read_to_string(version.join(format!("{name}.txt"))).expect("it is there");
-    let blocks = text.strip_prefix("$ ").expect("it begins with a command").split("\n$ ");
+    let text =
+        fs::read_to_string(version.join(format!("{name}.txt"))).expect("failed to read the file");
+    let blocks =
+        text.strip_prefix("$ ").expect("the listing should start with a command").split("\n$ ");
     let parts = blocks.map(|block| block.split_once('\n').unwrap_or((block, "")));
     parts.map(|(command, output)| (command.to_owned(), output.trim_end().to_owned())).collect()
 }
@@ -65,9 +67,9 @@ fn normalize_json(json: &str) -> String {
     let mut text = added.iter().fold(json.to_owned(), |text, field| text.replace(field, ""));
     for name in ["\"read_index\":", "\"idle_seconds\":", "\"ttl_seconds\":"] {
         let mut parts = text.split(name).map(str::to_owned);
-        let first = parts.next().expect("a text has a beginning");
+        let first = parts.next().expect("split yields at least one item");
         text = parts.fold(first, |text, part| {
-            let end = part.find([',', '}']).expect("a field ends");
+            let end = part.find([',', '}']).expect("the field should be terminated");
             // Whether there is a value doesn't depend on the time.
             let value = if part.starts_with("null") { "null" } else { "some" };
             text + name + value + &part[end..]
@@ -86,16 +88,16 @@ fn assert_matches_listing(cluster: &Cluster, listing: &BTreeMap<String, String>)
 
 /// Applies the stored entries up to `last`, and returns the hash of the state.
 fn replay(data_dir: &Path, last: Index) -> u128 {
-    let log = Inspector::open(RealDisk, data_dir).expect("the directory can be read");
+    let log = Inspector::open(RealDisk, data_dir).expect("failed to open the data directory");
     let (mut machine, mut response, mut bytes) = (Machine::new(), BytesMut::new(), BytesMut::new());
     log.for_each_entry(Index(1), last, &mut |entry| {
         bytes.clear();
         entry.header.encode(&entry.payload, &mut bytes);
-        let entry = EntryRef::read(&bytes).expect("it was just encoded");
-        machine.apply(entry, &mut response).expect("an earlier version applied it, too");
+        let entry = EntryRef::read(&bytes).expect("the encoded entry should decode");
+        machine.apply(entry, &mut response).expect("the entry should apply");
         true
     })
-    .expect("the log is whole");
+    .expect("the log should be intact");
     assert_eq!(machine.applied().index, last);
     machine.state_hash()
 }
@@ -128,8 +130,8 @@ fn node_reads_all_data_stored_by_earlier_versions() {
             let response = ctl_output(&cluster, retry);
             let outcome = &listing["outcome --client-id job --seq 2 --json"];
             let field = |text: &str, name: &str| {
-                let (_, rest) = text.split_once(name).expect("it has the field");
-                rest.split([',', '}']).next().expect("it has a value").to_owned()
+                let (_, rest) = text.split_once(name).expect("the JSON should have the field");
+                rest.split([',', '}']).next().expect("split yields at least one item").to_owned()
             };
             for name in ["\"index\":", "\"term\":", "\"version\":", "\"value\":"] {
                 assert_eq!(field(&response, name), field(outcome, name), "{response} {outcome}");
@@ -158,25 +160,31 @@ fn backups_of_earlier_versions_can_be_restored() {
 /// the length.
 fn receive(stream: &mut TcpStream, is_hello_reply: bool) -> Vec<u8> {
     let mut bytes = vec![0; if is_hello_reply { 12 } else { 4 }];
-    stream.read_exact(&mut bytes).expect("the node answers");
+    stream.read_exact(&mut bytes).expect("failed to read the response");
     let length = bytes.last_chunk().expect("there are 4 bytes");
     bytes.resize(u32::from_le_bytes(*length) as usize, 0);
     let header_len = if is_hello_reply { 12 } else { 4 };
-    stream.read_exact(&mut bytes[header_len..]).expect("the node sends whole messages");
+    stream.read_exact(&mut bytes[header_len..]).expect("failed to read the response");
     bytes
 }
 
 fn decode_hello_reply(bytes: &[u8]) -> HelloReply {
     let mut reader = FrameReader::outbound(ConnectionKind::Client);
-    reader.fill(&mut &*bytes, usize::MAX).expect("memory can be read");
-    reader.read_hello_reply().expect("it is an answer").expect("it is whole")
+    reader.fill(&mut &*bytes, usize::MAX).expect("reading from a slice can't fail");
+    reader
+        .read_hello_reply()
+        .expect("the hello reply should be valid")
+        .expect("the message should be complete")
 }
 
 fn decode_reply(bytes: &[u8]) -> Reply {
     let mut reader = FrameReader::after_handshake(TrafficKind::Replies);
-    reader.fill(&mut &*bytes, usize::MAX).expect("memory can be read");
-    let frame = reader.next_frame().expect("it is a frame").expect("it is whole");
-    let DecodedFrame::Reply(reply) = frame.decode().expect("it is a message") else {
+    reader.fill(&mut &*bytes, usize::MAX).expect("reading from a slice can't fail");
+    let frame = reader
+        .next_frame()
+        .expect("the frame should be valid")
+        .expect("the message should be complete");
+    let DecodedFrame::Reply(reply) = frame.decode().expect("the frame should decode") else {
         panic!("not a reply: {frame:?}")
     };
     reply
@@ -240,7 +248,7 @@ fn recorded_requests_get_the_same_replies() {
         let mut cluster = cluster_from_fixture(&version, "stopped");
         cluster.start_node(1);
         cluster.wait_for_leader();
-        let text = fs::read_to_string(version.join("wire.txt")).expect("it is there");
+        let text = fs::read_to_string(version.join("wire.txt")).expect("failed to read the file");
         let mut connections: Vec<(TcpStream, bool)> = Vec::new();
         let mut command = "";
         for line in text.lines() {
@@ -257,13 +265,13 @@ fn recorded_requests_get_the_same_replies() {
             let digits = words.next().expect("the bytes of a message").as_bytes();
             let bytes: Vec<u8> = digits
                 .chunks(2)
-                .map(|pair| std::str::from_utf8(pair).expect("they are ASCII"))
-                .map(|pair| u8::from_str_radix(pair, 16).expect("they are hexadecimal"))
+                .map(|pair| std::str::from_utf8(pair).expect("valid UTF-8"))
+                .map(|pair| u8::from_str_radix(pair, 16).expect("hex digits"))
                 .collect();
             let connection_index: usize = first.parse().expect("the number of a connection");
             let (stream, is_hello_reply) = &mut connections[connection_index];
             if direction == Some(">") {
-                stream.write_all(&bytes).expect("the node reads");
+                stream.write_all(&bytes).expect("failed to send the request");
                 continue;
             }
             let received = receive(stream, *is_hello_reply);
@@ -279,6 +287,6 @@ fn recorded_requests_get_the_same_replies() {
                 assert_eq!(received, expected, "{command}");
             }
         }
-        assert!(connections.len() > 10, "a connection for each command");
+        assert!(connections.len() > 10, "expected a connection for each command");
     }
 }

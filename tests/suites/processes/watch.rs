@@ -34,7 +34,7 @@ fn apply_event(state: &mut WatchedState, event: KeyEvent) {
             state.insert(key, (version, value, index));
         }
         KeyEventKind::Deleted | KeyEventKind::Expired => {
-            assert!(state.remove(&key).is_some(), "{key_text} has gone twice, at entry {index}");
+            assert!(state.remove(&key).is_some(), "{key_text} was removed twice, at entry {index}");
         }
     }
 }
@@ -107,12 +107,12 @@ fn watches_have_no_gaps_or_duplicates_across_twenty_leader_changes() {
         .records
         .into_iter()
         .map(|record| {
-            let value = record.value.expect("it was asked for");
+            let value = record.value.expect("the scan should include values");
             (record.key, (record.version, value, record.mod_index))
         })
         .collect();
     for watcher in watchers {
-        assert!(watcher.join().expect("it misses nothing") == expected);
+        assert!(watcher.join().expect("the watcher thread panicked") == expected);
     }
 }
 
@@ -158,7 +158,8 @@ fn ctl_watch_reports_start_index_in_the_future() {
     let cluster = Cluster::start(&ClusterSpec::STABLE_LEADER);
     cluster.client().put_until_acked("k", "v");
     cluster.wait_for_convergence();
-    let last_index = cluster.retrying_client().get(&[b"k"]).expect("it is read").read_index;
+    let last_index =
+        cluster.retrying_client().get(&[b"k"]).expect("the read should succeed").read_index;
     let watch = |since: Index| cluster.start_ctl(&format!("watch --json --since {since}"));
     let future_index = Index(last_index.0 + 1000);
     let mut future_watch = watch(future_index);

@@ -52,7 +52,8 @@ fn gate_stays_pinned_to_its_first_cluster() {
     assert_eq!(redis_query(&mut Gate::start(&cluster).connect(), "SET owner staging"), Ok(()));
 
     restart_with_directory(&mut cluster, "payments");
-    let owner: String = wait_for("its own cluster", || redis_query(&mut redis, "GET owner").ok());
+    let owner: String =
+        wait_for("the original cluster", || redis_query(&mut redis, "GET owner").ok());
     assert_eq!(owner, "payments");
 }
 
@@ -74,7 +75,9 @@ fn client_is_pinned_to_cluster_bootstrapped_after_it_connected() {
     }
     cluster.wait_for_convergence();
     let read = client.with_time_limit(Duration::from_secs(2), |client| client.get(&[b"owner"]));
-    let Err(ClientError::Refused(error)) = read else { panic!("it has moved: {read:?}") };
+    let Err(ClientError::Refused(error)) = read else {
+        panic!("the client switched clusters: {read:?}")
+    };
     assert!(matches!(
         error.reason,
         RejectionReason::Door { code: HelloRejection::WRONG_CLUSTER, .. }

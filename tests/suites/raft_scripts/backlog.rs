@@ -76,7 +76,11 @@ fn backlogged_node_lets_others_campaign_first() {
     assert_eq!(follower.role(), RoleKind::Follower);
     assert_eq!(follower.raft.status().leader, None);
     follower.elapse_election_timeout();
-    assert_eq!(follower.role(), RoleKind::PreCandidate, "nobody else has taken over");
+    assert_eq!(
+        follower.role(),
+        RoleKind::PreCandidate,
+        "the node should campaign if no other node takes over"
+    );
 }
 
 #[test]
@@ -152,7 +156,7 @@ impl BackloggedLeader {
     }
 
     fn raft(&mut self) -> &mut Raft {
-        self.host.raft.as_mut().expect("it runs")
+        self.host.raft.as_mut().expect("the node is running")
     }
 
     /// Handles `input`. Writes become durable immediately, and nothing is applied.

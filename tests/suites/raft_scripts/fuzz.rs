@@ -301,13 +301,13 @@ impl FuzzCluster {
             let token = self.new_token();
             self.checker.pending_reads.insert(token, self.checker.highest_commit);
             let allow_lease = self.rng.one_in(2);
-            let served_before = self.checker.coverage.get("reads answered").copied();
+            let served_before = self.checker.coverage.get("reads served").copied();
             self.handle_input(node, Input::Read { token, allow_lease });
             // No other node has run since the request, so a read that is already served needed no
             // heartbeat round.
-            let is_served = self.checker.coverage.get("reads answered").copied() > served_before;
+            let is_served = self.checker.coverage.get("reads served").copied() > served_before;
             let has_lease = allow_lease && self.hosts[node].config.lease_reads;
-            self.checker.record_coverage("reads answered by a lease", is_served && has_lease);
+            self.checker.record_coverage("reads served by a lease", is_served && has_lease);
             return;
         }
         for _ in 0..=self.rng.below(4) {
@@ -450,7 +450,7 @@ impl FuzzCluster {
     fn check_log_matching(&self) {
         for left in &self.hosts {
             let times = left.entries.iter().map(|entry| entry.header.time);
-            assert!(times.is_sorted(), "log time goes back");
+            assert!(times.is_sorted(), "log time went backwards");
             for right in &self.hosts {
                 let common_base = left.base.index.max(right.base.index);
                 let left_entries =
@@ -568,10 +568,12 @@ fn a_second_snapshot_may_arrive_before_the_log_is_reset_for_the_first() {
 
 #[test]
 fn clusters_stay_safe_under_random_faults_and_recover() {
-    let env_seed = std::env::var("FUZZ_SEED").ok().map(|seed| seed.parse().expect("a number"));
+    let env_seed = std::env::var("FUZZ_SEED")
+        .ok()
+        .map(|seed| seed.parse().expect("FUZZ_SEED must be a number"));
     let default_runs = if env_seed.is_some() { 1 } else { 120 };
     let runs = std::env::var("FUZZ_RUNS");
-    let runs = runs.map_or(default_runs, |runs| runs.parse().expect("a number"));
+    let runs = runs.map_or(default_runs, |runs| runs.parse().expect("FUZZ_RUNS must be a number"));
     let first_seed = env_seed.unwrap_or(1);
     let checkers: Vec<InvariantChecker> = (first_seed..first_seed + runs).map(run_seed).collect();
     if env_seed.is_some() {

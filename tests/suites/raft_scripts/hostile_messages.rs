@@ -268,7 +268,10 @@ fn arbitrary_messages_never_cause_a_panic() {
     }
     for role in [RoleKind::Follower, RoleKind::PreCandidate, RoleKind::Candidate, RoleKind::Leader]
     {
-        assert!(role_counts[role as usize] > 1000, "{role:?} too seldom: {role_counts:?}");
+        assert!(
+            role_counts[role as usize] > 1000,
+            "{role:?} was reached too rarely: {role_counts:?}"
+        );
     }
     assert!(installed > 5, "only {installed} installs");
 }
@@ -355,7 +358,7 @@ fn messages_that_wait_for_a_durable_term_are_bounded() {
     assert_eq!(host.outbox.len(), 0, "term 5 isn't durable");
     host.persist(1);
     host.drain_outputs(|_, _| {});
-    assert!((1..1000).contains(&host.outbox.len()), "{} answers", host.outbox.len());
+    assert!((1..1000).contains(&host.outbox.len()), "{} replies", host.outbox.len());
 }
 
 #[test]

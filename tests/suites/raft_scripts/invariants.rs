@@ -52,14 +52,17 @@ impl InvariantChecker {
             Output::SendAppendEntries { term, prev_log_id, range, .. } => {
                 self.leader_entries.insert((*term, prev_log_id.index), *prev_log_id);
                 for index in range.first.0..=range.last.0 {
-                    let entry = host.entry(Index(index)).expect("what is sent is in the log");
+                    let entry = host.entry(Index(index)).expect("a replicated entry is in the log");
                     self.leader_entries.insert((*term, Index(index)), entry.header.id);
                 }
-                assert_eq!(host.disk.hard_state.term, *term, "{local_member} sends entries");
+                assert_eq!(
+                    host.disk.hard_state.term, *term,
+                    "{local_member} sends entries before its term is durable"
+                );
             }
             Output::Apply(range) => {
                 for index in range.first.0..=range.last.0 {
-                    let entry = host.entry(Index(index)).expect("what is applied is in the log");
+                    let entry = host.entry(Index(index)).expect("an applied entry is in the log");
                     let id = entry.header.id;
                     let position = (index - self.base.index.0 - 1) as usize;
                     match self.committed.get(position) {
@@ -82,11 +85,14 @@ impl InvariantChecker {
                 }
             }
             Output::ReadAt { token, index } => {
-                let min_index = self.pending_reads.remove(token).expect("it was asked once");
-                assert!(*index >= min_index, "a read at {index} misses {min_index}");
-                self.record_coverage("reads answered", true);
+                let min_index = self.pending_reads.remove(token).expect("the read is pending");
+                assert!(
+                    *index >= min_index,
+                    "stale read at {index}: {min_index} was already committed"
+                );
+                self.record_coverage("reads served", true);
                 self.record_coverage(
-                    "reads answered by followers",
+                    "reads served by followers",
                     host.raft().leadership_term().is_none(),
                 );
             }
@@ -94,7 +100,7 @@ impl InvariantChecker {
                 self.pending_reads.remove(token);
                 self.record_coverage("busy", *reason == RaftError::Busy);
                 self.record_coverage(
-                    "changes refused",
+                    "membership changes rejected",
                     matches!(reason, RaftError::MembershipChange(_)),
                 );
             }
@@ -111,7 +117,7 @@ impl InvariantChecker {
                 self.record_coverage("replaced suffixes", true)
             }
             Output::Event(Event::ConfigurationChanged { .. }) => {
-                self.record_coverage("seats filled", true)
+                self.record_coverage("configuration changes", true)
             }
             Output::RestoreSnapshot { resets_log, .. } => self.check_install(host, *resets_log),
             Output::Compact { .. } => self.record_coverage("logs compacted", true),
@@ -134,7 +140,8 @@ impl InvariantChecker {
     /// Checks that an installed snapshot matches the committed entries, and that the log is reset
     /// exactly if it lacks the snapshot's last entry.
     fn check_install(&mut self, host: &ScriptHost, resets_log: bool) {
-        let snapshot = host.file_work.loaded.as_ref().expect("it was loaded");
+        let snapshot =
+            host.file_work.loaded.as_ref().expect("a snapshot is loaded before it is installed");
         let applied = &snapshot.state_machine.applied;
         assert_eq!(self.committed.get(..applied.len()), Some(&applied[..]));
         let local_entry = host.entry(snapshot.id.last.index).map(|entry| entry.header.id);
@@ -146,7 +153,7 @@ impl InvariantChecker {
     /// Checks that snapshots with the same last entry are identical.
     pub(super) fn check_snapshot(&mut self, snapshot: SnapshotId) {
         let previous = self.snapshots.entry(snapshot.last).or_insert(snapshot);
-        assert_eq!(*previous, snapshot, "two snapshots of one entry");
+        assert_eq!(*previous, snapshot, "snapshots at the same entry differ");
     }
 
     fn check_message(&mut self, host: &ScriptHost, message: &Message) {
@@ -161,7 +168,8 @@ impl InvariantChecker {
                 let latest_round = self.rounds.get(&(message.to, message.term)).copied();
                 assert!(
                     *round <= latest_round.unwrap_or_default(),
-                    "{local_member} answers round {round} of {}, which only began {latest_round:?}",
+                    "{local_member} responds to round {round} of {}, but the latest round is \
+                     {latest_round:?}",
                     message.term
                 );
             }
@@ -184,8 +192,8 @@ impl InvariantChecker {
                 let leader_entry = self.leader_entries.get(&(message.term, *matched)).copied();
                 assert!(
                     local_entry.is_none() || leader_entry.is_none() || local_entry == leader_entry,
-                    "{local_member} says that its {local_entry:?} equals {leader_entry:?} of \
-                     its leader"
+                    "{local_member} reports a match, but has {local_entry:?} where its leader \
+                     has {leader_entry:?}"
                 );
             }
             _ => {}
@@ -201,7 +209,7 @@ impl InvariantChecker {
     pub(super) fn check_leader(&mut self, host: &ScriptHost, term: Term) {
         let local_member = host.local_member();
         let previous = self.leaders.insert(term, local_member);
-        assert!(previous.is_none_or(|previous| previous == local_member), "two lead {term}");
+        assert!(previous.is_none_or(|previous| previous == local_member), "two leaders in {term}");
         if previous.is_some() {
             return;
         }

@@ -19,10 +19,10 @@ use raft_sim::script;
 
 fn script_paths() -> Vec<PathBuf> {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("data/scripts");
-    let list_dir = |dir| std::fs::read_dir(dir).expect("the folder of scripts is there");
+    let list_dir = |dir| std::fs::read_dir(dir).expect("failed to list the script directory");
     let mut paths: Vec<PathBuf> = list_dir(dir.join("planted"))
         .chain(list_dir(dir))
-        .map(|entry| entry.expect("it is readable").path())
+        .map(|entry| entry.expect("failed to read a directory entry").path())
         .filter(|path| path.extension().is_some_and(|extension| extension == "txt"))
         .collect();
     paths.sort();
@@ -57,6 +57,6 @@ fn first_difference(golden: &str, result: &str) -> String {
         Some(((golden, result), line_number)) => {
             format!("line {line_number}\n  golden: {golden}\n  result: {result}")
         }
-        None => "one is longer than the other".to_owned(),
+        None => "the outputs differ in length".to_owned(),
     }
 }

@@ -72,7 +72,7 @@ fn any_connected_pair_keeps_committing_with_stable_terms() {
     for mask in 0..1_u32 << links.len() {
         let mut cluster = TestCluster::new(u64::from(mask));
         cluster.run_for(Duration::from_millis(500));
-        assert!(cluster.max_commit() > 1, "mask {mask}: no leader with all links whole");
+        assert!(cluster.max_commit() > 1, "mask {mask}: no leader although all links are up");
         let is_cut = |i: &usize| mask >> i & 1 == 1;
         cluster.cut_links = (0..links.len()).filter(is_cut).map(|i| links[i]).collect();
         let can_commit = links.iter().any(|&(from, to)| {
@@ -90,6 +90,6 @@ fn any_connected_pair_keeps_committing_with_stable_terms() {
         cluster.run_for(Duration::from_millis(800));
         let terms: BTreeSet<u64> =
             cluster.hosts.iter().map(|host| host.raft().status().term.0).collect();
-        assert_eq!(terms.len(), 1, "links {mask:06b}: no one term after healing");
+        assert_eq!(terms.len(), 1, "links {mask:06b}: terms differ after healing");
     }
 }

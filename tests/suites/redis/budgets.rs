@@ -21,7 +21,7 @@ fn run_transaction(store: &mut LocalExecutor, commands: &[&str], times: usize) -
         Call { is_transaction: true, commands, ..Call::single(Database::default(), Vec::new()) };
     let (_, response) = store.execute(None, &Batch { calls: vec![call], ..Batch::default() });
     let CallOutcome::Reply(reply) =
-        CallOutcome::decode_all(&response).expect("it is an answer").remove(0)
+        CallOutcome::decode_all(&response).expect("malformed response").remove(0)
     else {
         panic!()
     };

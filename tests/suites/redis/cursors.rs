@@ -117,7 +117,7 @@ fn scan_with_page_limit(
             return found;
         }
     }
-    panic!("{command} hasn't ended after {max_pages} pages");
+    panic!("{command} didn't finish within {max_pages} pages");
 }
 
 #[test]

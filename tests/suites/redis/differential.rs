@@ -24,13 +24,13 @@ pub(crate) enum RespValue {
 impl RespValue {
     pub(crate) fn read(input: &mut impl BufRead) -> RespValue {
         let mut line = Vec::new();
-        input.read_until(b'\n', &mut line).expect("a reply comes");
+        input.read_until(b'\n', &mut line).expect("failed to read a reply");
         let (kind, text) =
             (char::from(line[0]), String::from_utf8_lossy(line[1..].trim_ascii_end()));
         match (kind, text.parse::<usize>()) {
             ('$' | '=', Ok(length)) => {
                 let mut bytes = vec![0; length + 2];
-                input.read_exact(&mut bytes).expect("the reply is whole");
+                input.read_exact(&mut bytes).expect("truncated reply");
                 RespValue::Scalar(kind, bytes[..length].escape_ascii().to_string())
             }
             ('*' | '~' | '%' | '>', Ok(count)) => {
@@ -100,7 +100,7 @@ pub(crate) fn new_store() -> LocalExecutor {
 impl RedisHarness {
     pub(crate) fn start() -> RedisHarness {
         raft_test_support::deadline::start();
-        let directory = TempDir::new().expect("a directory can be made");
+        let directory = TempDir::new().expect("failed to create a temporary directory");
         let socket = directory.path().join("socket");
         let mut command = Command::new("redis-server");
         command.args(["--port", "0", "--save", "", "--unixsocket"]).arg(&socket);
@@ -112,13 +112,14 @@ impl RedisHarness {
         let stream = loop {
             match UnixStream::connect(&socket) {
                 Ok(stream) => break stream,
-                Err(error) => assert!(Instant::now() < deadline, "Redis doesn't listen: {error}"),
+                Err(error) => assert!(Instant::now() < deadline, "Redis isn't listening: {error}"),
             }
             std::thread::sleep(Duration::from_millis(10)); // polls
         };
         let redis = BufReader::new(stream);
-        let mut subscriber = BufReader::new(UnixStream::connect(&socket).expect("Redis listens"));
-        subscriber.get_mut().write_all(b"PSUBSCRIBE __key*\r\n").expect("Redis reads");
+        let mut subscriber =
+            BufReader::new(UnixStream::connect(&socket).expect("failed to connect to Redis"));
+        subscriber.get_mut().write_all(b"PSUBSCRIBE __key*\r\n").expect("failed to write to Redis");
         RespValue::read(&mut subscriber);
         RedisHarness {
             store: new_store(),
@@ -155,7 +156,7 @@ impl RedisHarness {
     pub(crate) fn call_redis<W: AsRef<str>>(&mut self, args: &[W]) -> RespValue {
         let arg = |arg: &W| format!("${}\r\n{}\r\n", arg.as_ref().len(), arg.as_ref());
         let request = format!("*{}\r\n{}", args.len(), args.iter().map(arg).collect::<String>());
-        self.redis.get_mut().write_all(request.as_bytes()).expect("Redis reads");
+        self.redis.get_mut().write_all(request.as_bytes()).expect("failed to write to Redis");
         RespValue::read(&mut self.redis)
     }
 
@@ -186,7 +187,7 @@ impl RedisHarness {
         assert_eq!(
             actual,
             expected,
-            "ours is left; {:?} after {}",
+            "replies differ (left: ours, right: Redis); {:?} after {}",
             self.version,
             self.history.join("; ")
         );
@@ -195,7 +196,12 @@ impl RedisHarness {
         }
         let actual = self.take_store_events();
         let expected = self.take_redis_events();
-        assert_eq!(actual, expected, "our events are left; after {}", self.history.join("; "));
+        assert_eq!(
+            actual,
+            expected,
+            "events differ (left: ours, right: Redis); after {}",
+            self.history.join("; ")
+        );
     }
 
     /// Takes the notifications of the last write, each as its channel and its message.
@@ -208,7 +214,7 @@ impl RedisHarness {
     }
 
     fn take_redis_events(&mut self) -> Vec<String> {
-        self.subscriber.get_mut().write_all(b"PING\r\n").expect("Redis reads");
+        self.subscriber.get_mut().write_all(b"PING\r\n").expect("failed to write to Redis");
         let mut events = Vec::new();
         // The reply to `PING` follows the messages, and has only two parts.
         while let RespValue::Aggregate(_, parts) = RespValue::read(&mut self.subscriber)

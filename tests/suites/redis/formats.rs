@@ -18,7 +18,7 @@ const STATE_VECTORS: &str = include_str!("../../data/state-vectors.md");
 fn hex(digits: &str) -> Bytes {
     let pairs = digits.split_whitespace().flat_map(|word| word.as_bytes().chunks(2));
     let parse_byte = |pair| u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok();
-    pairs.map(parse_byte).collect::<Option<_>>().expect("they are hexadecimal")
+    pairs.map(parse_byte).collect::<Option<_>>().expect("invalid hex digits")
 }
 
 fn vector(name: &str) -> Bytes {
@@ -26,7 +26,7 @@ fn vector(name: &str) -> Bytes {
         STATE_VECTORS.lines().skip_while(|line| line.strip_prefix("```hex ") != Some(name)).skip(1);
     let lines = block.take_while(|line| *line != "```").filter_map(|line| line.split(' ').next());
     let bytes = hex(&lines.collect::<String>());
-    assert!(!bytes.is_empty(), "the page has no example {name}");
+    assert!(!bytes.is_empty(), "no vector named {name}");
     bytes
 }
 

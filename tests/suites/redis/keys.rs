@@ -16,7 +16,7 @@ pub(crate) fn run_command(store: &mut LocalExecutor, command: &str) -> Reply {
 }
 
 pub(crate) fn error_text(reply: &Reply) -> &str {
-    if let Reply::Error(text) = reply { text } else { panic!("{reply:?} is no error") }
+    if let Reply::Error(text) = reply { text } else { panic!("expected an error, got {reply:?}") }
 }
 
 /// Flattens a reply into its bulk strings.
@@ -52,9 +52,9 @@ fn run_transaction(store: &mut LocalExecutor, commands: &[&str]) -> Vec<Reply> {
     let calls = vec![Call { is_transaction: true, commands, ..Call::default() }];
     let (_, response) = store
         .execute(None, &Batch { wall_clock_ms: store.wall_clock_ms, calls, ..Batch::default() });
-    match CallOutcome::decode_all(&response).expect("it is an answer").remove(0) {
+    match CallOutcome::decode_all(&response).expect("malformed response").remove(0) {
         CallOutcome::Reply(Reply::Array(replies)) => replies,
-        other => panic!("{other:?} is no array"),
+        other => panic!("expected an array, got {other:?}"),
     }
 }
 

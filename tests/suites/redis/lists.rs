@@ -60,7 +60,7 @@ pub(crate) fn logged_changes(store: &mut LocalExecutor, line: &str) -> Vec<Field
     let execution = execute(&mut store.machine.view(), position, &request, &store.env, None);
     store.apply(EntryKind::COMMAND, &execution.command);
     let effects =
-        ExecutedCommand::decode(&execution.command).expect("it was just encoded").effects();
+        ExecutedCommand::decode(&execution.command).expect("malformed log entry").effects();
     let to_change = |(_, effect)| match effect {
         Effect::SetField { field, value, .. } => (field.to_vec(), Some(value.to_vec())),
         Effect::RemoveFields { first, .. } => (first.to_vec(), None),

@@ -26,7 +26,7 @@ fn all_data_type_commands_of_announced_version_are_implemented() {
     assert_eq!(REDIS_VERSION, format!("{major}.{minor}.{patch}"));
     assert!(
         COMMANDS_BY_VERSION.iter().any(|(version, _)| *version == [major, minor]),
-        "list its commands"
+        "add the announced version to COMMANDS_BY_VERSION"
     );
     let commands_where = |compare: fn(&[u8; 2], &[u8; 2]) -> bool| -> Vec<String> {
         let lists =
@@ -42,7 +42,9 @@ fn all_data_type_commands_of_announced_version_are_implemented() {
             panic!("Redis has no category {category}");
         };
         for name in names {
-            let RespValue::Scalar(_, name) = name else { panic!("{name:?} is no name") };
+            let RespValue::Scalar(_, name) = name else {
+                panic!("expected a command name, got {name:?}")
+            };
             let command = name.split('|').next().unwrap().to_owned();
             required.extend((!newer_commands.contains(&command)).then_some(command));
         }

@@ -32,7 +32,7 @@ fn assert_no_violation(seed: u64) -> RunReport {
 fn fixed_seeds_have_no_violations() {
     let uses_executor = |report: &RunReport| report.markers.contains_key("executes a batch");
     let executor_runs = (0..24).map(assert_no_violation).filter(uses_executor).count();
-    assert!(executor_runs >= 5, "only {executor_runs} of them run the executor");
+    assert!(executor_runs >= 5, "only {executor_runs} runs used the executor");
 }
 
 #[test]
@@ -74,5 +74,9 @@ fn archive_reported_as_healthy_can_be_restored() {
     for marker in markers {
         assert!(reports.iter().any(|report| report.markers.contains_key(marker)), "{marker}");
     }
-    assert_eq!(run_seed(0).hash, reports[0].hash, "its threads take turns in the same order");
+    assert_eq!(
+        run_seed(0).hash,
+        reports[0].hash,
+        "the archiver's threads should be scheduled deterministically"
+    );
 }

@@ -58,9 +58,9 @@ impl<'a> PinnedCase<'a> {
         });
         let mut candidates = seeds.into_iter().take(MAX_CANDIDATES);
         let Some(seed) = candidates.find(|seed| self.is_reached_by(*seed)) else { return false };
-        let text = fs::read_to_string(CASES_PATH).expect("it was read before");
+        let text = fs::read_to_string(CASES_PATH).expect("failed to read cases.txt");
         fs::write(CASES_PATH, text.replace(self.line, &self.line_with_seed(seed)))
-            .expect("it is writable");
+            .expect("failed to write cases.txt");
         true
     }
 }
@@ -78,8 +78,9 @@ fn parse_faults(text: &str) -> Option<Vec<Fault>> {
 fn pinned_seeds_reach_their_markers_without_violations() {
     let text = fs::read_to_string(CASES_PATH).unwrap();
     let lines = text.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
-    let parse =
-        |line| PinnedCase::parse(line).unwrap_or_else(|| panic!("a wrong word or marker: {line}"));
+    let parse = |line| {
+        PinnedCase::parse(line).unwrap_or_else(|| panic!("invalid field or unknown marker: {line}"))
+    };
     let mut missed: Vec<PinnedCase<'_>> = thread::scope(|scope| {
         let cases = lines.map(parse);
         let runs =
@@ -90,7 +91,10 @@ fn pinned_seeds_reach_their_markers_without_violations() {
         missed.retain(|case| !case.repin());
     }
     let missed = Vec::from_iter(missed.iter().map(|case| case.line));
-    assert!(missed.is_empty(), "UPDATE_GOLDEN=1 looks for seeds that reach these: {missed:#?}");
+    assert!(
+        missed.is_empty(),
+        "these cases miss a marker; UPDATE_GOLDEN=1 searches for new seeds: {missed:#?}"
+    );
 }
 
 #[test]

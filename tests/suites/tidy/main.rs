@@ -23,7 +23,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("src/ops/", "allocator config metrics daemon lib"),
     (
         DRIVER_DIR,
-        "core clients service log replica access members snapshots execution capacity mod",
+        "consensus clients service log replica access members snapshots execution capacity mod",
     ),
     (
         "tools/raft-gate/src/",
@@ -73,7 +73,7 @@ impl SourceFile {
         let parts: Vec<&str> = path.split('/').collect();
         let module = match parts[..] {
             ["src" | "tools", module, ..] => module.trim_end_matches(".rs"),
-            _ => panic!("{path} is no source of the product"),
+            _ => panic!("{path} is not under src/ or tools/"),
         };
         SourceFile { path: path.to_owned(), crate_dir: module.to_owned(), text: text.to_owned() }
     }
@@ -112,7 +112,7 @@ fn load_sources() -> Vec<SourceFile> {
 fn collect_rust_files(dir: &Path, paths: &mut Vec<PathBuf>) {
     let Ok(entries) = fs::read_dir(dir) else { return };
     for entry in entries {
-        let path = entry.expect("a folder of the sources is readable").path();
+        let path = entry.expect("failed to read a source directory").path();
         if path.is_dir() {
             collect_rust_files(&path, paths);
         } else if path.extension().is_some_and(|extension| extension == "rs") {
@@ -260,7 +260,11 @@ fn upward_import_is_detected_in_any_syntax() {
         ("src/server/driver/iteration.rs", "use super::super::shell::Server;", 1),
         ("src/server/driver/iteration.rs", "use crate::Server;", 1),
         ("src/server/driver/iteration.rs", "use crate::*;", 1),
-        ("src/server/driver/log/mod.rs", "use super::{core::Core, replica::Replica};", 1),
+        (
+            "src/server/driver/log/mod.rs",
+            "use super::{consensus::RaftHandle, replica::Replica};",
+            1,
+        ),
         ("src/server/driver/log/entry_cache.rs", "impl crate::driver::Driver {}", 1),
         ("tools/raft-gate/src/audit.rs", "use super::{exit, redis};", 1),
         ("src/server/driver/iteration.rs", "use super::{super::memory, shell};", 0),
@@ -293,7 +297,7 @@ fn files_and_functions_are_not_too_long() {
                 let length = line_number + 1 - first_line;
                 if length > MAX_FUNCTION_LINES {
                     violations
-                        .push(format!("{}:{first_line}: a function of {length}", source.path));
+                        .push(format!("{}:{first_line}: function has {length} lines", source.path));
                 }
                 start = None;
             }
@@ -374,7 +378,8 @@ fn sources_are_ascii_and_have_no_todo_markers() {
 /// Returns the event names in the table under `heading` in docs/monitoring.md.
 fn documented_events(heading: &str) -> Vec<String> {
     let root = repo_root();
-    let page = fs::read_to_string(root.join("docs/monitoring.md")).expect("the page is there");
+    let page = fs::read_to_string(root.join("docs/monitoring.md"))
+        .expect("failed to read docs/monitoring.md");
     let (_, section) = page.split_once(heading).expect("the page has the section");
     let (table, _) = section.split_once("\n##").expect("another section follows");
     let cells = table.lines().filter_map(|line| line.strip_prefix("| ")?.split(" | ").next());
@@ -397,7 +402,7 @@ fn every_documented_event_is_logged_somewhere() {
         for event in events {
             if !sources.iter().any(|source| source.text.contains(&format!("\"{event}\""))) {
                 violations
-                    .push(format!("docs/monitoring.md: nothing of {crate_dirs:?} logs {event}"));
+                    .push(format!("docs/monitoring.md: no source in {crate_dirs:?} logs {event}"));
             }
         }
     }
@@ -407,15 +412,19 @@ fn every_documented_event_is_logged_somewhere() {
 #[test]
 fn functions_linked_from_architecture_doc_exist() {
     let docs = repo_root().join("docs");
-    let page = fs::read_to_string(docs.join("architecture.md")).expect("the page is there");
+    let page = fs::read_to_string(docs.join("architecture.md"))
+        .expect("failed to read docs/architecture.md");
     let mut checked = 0;
     for link in page.split("[`").skip(1) {
-        let (name, rest) = link.split_once('`').expect("the name ends");
+        let (name, rest) = link.split_once('`').expect("unclosed backtick");
         let Some((_, function)) = name.split_once("::") else { continue };
         let file = rest.split(['(', ')']).nth(1).expect("the link has a target");
         let text = fs::read_to_string(docs.join(file)).expect(file);
         assert!(text.contains(&format!("fn {function}(")), "{file} has no {name}");
         checked += 1;
     }
-    assert!(checked > 20, "the paths of a write and a read weren't found");
+    assert!(
+        checked > 20,
+        "too few function links found; the write and read paths should have them"
+    );
 }

@@ -14,8 +14,8 @@ const PREREQUISITES: &[(&str, &str)] = &[
     ("FakeTree::new", "git"),
     ("Image::mount", "root"),
     ("Python::start", "redis-py"),
-    ("Redis::start", "redis-server"),
-    ("Twin::start", "redis-server"),
+    ("RedisServer::start", "redis-server"),
+    ("RedisHarness::start", "redis-server"),
     (" python()", "redis-py"),
     ("(python()", "redis-py"),
     ("run_scenario(", "etcdctl"),
@@ -28,7 +28,7 @@ const PREREQUISITES: &[(&str, &str)] = &[
 const IGNORE_PREFIX: &str = "#[ignore = \"needs ";
 
 fn read_file(name: &str) -> String {
-    fs::read_to_string(repo_root().join(name)).expect("the file is there")
+    fs::read_to_string(repo_root().join(name)).expect("failed to read the file")
 }
 
 /// Returns the path and contents of each Rust file in `dirs`, except for this file.
@@ -124,7 +124,7 @@ fn ignored_tests_are_selectable_and_have_known_prerequisites() {
             let prerequisites = parse_prerequisites(line);
             assert!(
                 !prerequisites.is_empty(),
-                "{file}: {line} isn't at the top level, or names no need"
+                "{file}: {line} isn't at the top level, or lists no prerequisite"
             );
             for prerequisite in &prerequisites {
                 assert!(
@@ -153,7 +153,7 @@ fn no_test_sleeps_instead_of_waiting_for_a_condition() {
         for (line_number, line) in (1..).zip(text.lines()) {
             let is_justified = allowed_reasons.iter().any(|reason| line.contains(reason));
             if line.contains("thread::sleep") && !is_justified {
-                violations.push(format!("{file}:{line_number}: a sleep"));
+                violations.push(format!("{file}:{line_number}: sleep without an allowed reason"));
             }
         }
     }

@@ -33,7 +33,7 @@ fn testing_one_package_rebuilds_no_dependency() {
         let expected =
             Vec::from_iter(workspace_builds.iter().filter(|other| other.starts_with(name)));
         panic!(
-            "{package} builds {build}; tests/helpers/features/Cargo.toml must ask for {expected:?}"
+            "{package} builds {build}; tests/helpers/features/Cargo.toml must enable {expected:?}"
         );
     }
 }

@@ -1,7 +1,7 @@
 //! Tests of the project's test and release scripts. The scripts run in a temporary checkout in
 //! which cargo and the simulator are mocks.
 
-#![allow(clippy::unwrap_used, reason = "a test that can't go on fails")]
+#![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
 mod checkout;
 mod ci;

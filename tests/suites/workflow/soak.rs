@@ -115,7 +115,7 @@ fn interrupted_soak_kills_its_job_and_resumes_from_it() {
     assert_contains(&checkout.run_expecting(command, INCOMPLETE), "another soak is running");
 
     interrupt(soak);
-    assert!(pipe.write_all(b"?").is_err(), "the piece still runs");
+    assert!(pipe.write_all(b"?").is_err(), "the job is still running");
     let before = take_calls(&checkout, "sweep");
 
     checkout.write("target/instead", "");
@@ -138,7 +138,7 @@ fn interrupt_kills_all_parallel_jobs_without_recording_results() {
     let pipes = ["target/raft_scripts", "target/fuzzing"].map(open);
     interrupt(soak);
     for mut pipe in pipes {
-        assert!(pipe.write_all(b"?").is_err(), "a piece still runs");
+        assert!(pipe.write_all(b"?").is_err(), "a job is still running");
     }
     checkout.run_expecting("tools/checks/soak --check", INCOMPLETE);
 }

@@ -35,7 +35,9 @@ pub(crate) fn parse(mut args: Vec<OsString>) -> Result<Cli, clap::Error> {
 /// conflicts with the command line has the value `None`.
 pub(crate) fn to_env_vars(args: &[OsString]) -> Vec<(OsString, Option<OsString>)> {
     let mut cli_only = command().mut_args(without_env);
-    let cli_matches = cli_only.try_get_matches_from_mut(args).expect("the program was started so");
+    let cli_matches = cli_only
+        .try_get_matches_from_mut(args)
+        .expect("the arguments were already parsed at startup");
     let overridden = overridden_options(&cli_only, &cli_matches);
     let with_env = command();
     let global_options =
@@ -85,7 +87,7 @@ fn parse_with_env(args: &[OsString]) -> Result<Cli, clap::Error> {
         {
             // A script has lost its client id or sequence number. Without it, a retried write would
             // take effect twice.
-            let message = "of RAFT_CLIENT_ID and RAFT_SEQ, one is empty: set both, or unset it";
+            let message = "one of RAFT_CLIENT_ID and RAFT_SEQ is empty: set both, or unset it";
             return Err(with_env.error(ErrorKind::MissingRequiredArgument, message));
         }
         // The environment sets only one of the two, which is meant for other commands.

@@ -105,7 +105,7 @@ pub(crate) fn report_to_node(client: &mut Client) {
 pub(crate) fn metrics() -> Vec<Metric> {
     let [requests, logins] = lock_audit_log().totals;
     vec![
-        ("denied_requests_total", "Requests that were refused for lack of a permission.", requests),
-        ("failed_logins_total", "Tokens, passwords and certificates that were refused.", logins),
+        ("denied_requests_total", "Requests that were denied for lack of a permission.", requests),
+        ("failed_logins_total", "Tokens, passwords and certificates that were rejected.", logins),
     ]
 }

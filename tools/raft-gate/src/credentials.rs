@@ -99,7 +99,7 @@ impl GateCredentials {
             }
         };
         let spawned = thread::Builder::new().name("files".to_owned()).spawn(run);
-        spawned.map(drop).map_err(|error| ExitReason::System { action: "a thread", error })
+        spawned.map(drop).map_err(|error| ExitReason::System { action: "spawn a thread", error })
     }
 
     /// The validity periods of the certificates that the gate presents to nodes and to clients, in
@@ -144,11 +144,13 @@ pub(crate) fn certificate_metrics() -> Vec<Metric> {
     let names = [
         (
             "client_certificate_end_timestamp_seconds",
-            "When the certificate for the cluster, or one of its CAs, ends, in seconds since 1970.",
+            "When the certificate for the cluster, or one of its CAs, expires, in seconds since \
+             1970.",
         ),
         (
             "server_certificate_end_timestamp_seconds",
-            "When the certificate for clients, or a CA in its file, ends, in seconds since 1970.",
+            "When the certificate for clients, or a CA in its file, expires, in seconds since \
+             1970.",
         ),
     ];
     let expiry_metrics = names.into_iter().zip(credentials.validity_periods()).filter_map(
@@ -159,7 +161,7 @@ pub(crate) fn certificate_metrics() -> Vec<Metric> {
     );
     let mut metrics: Vec<Metric> = expiry_metrics.collect();
     if !metrics.is_empty() {
-        let help = "Certificates of the gate that end soon, or aren't valid.";
+        let help = "Certificates of the gate that expire soon or are invalid.";
         metrics.push(("ending_certificates", help, credentials.expiry_warnings().len() as u64));
     }
     metrics

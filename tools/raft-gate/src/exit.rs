@@ -11,7 +11,7 @@ use raft_ops::daemon::exit::{CLEAN, CONFIGURATION, UNAVAILABLE, from_signal};
 pub(crate) enum ExitReason {
     #[error("shut down cleanly")]
     Clean,
-    #[error("stopped at once by a second signal; commands without an answer may have been done")]
+    #[error("stopped at once by a second signal; commands without a reply may have taken effect")]
     Forced { signal: i32 },
     #[error("{0}; nothing was started")]
     InvalidConfig(String),
@@ -27,11 +27,13 @@ pub(crate) enum ExitReason {
     )]
     ListenUnix { path: PathBuf, error: io::Error },
     #[error(
-        "the system refuses {action}: {error}; what was acknowledged is in the cluster: free some \
+        "can't {action}: {error}; acknowledged writes are stored in the cluster: free some \
          memory, threads or file descriptors, then start raft-gate again"
     )]
     System { action: &'static str, error: io::Error },
-    #[error("can't restart: {0}; what was acknowledged is in the cluster: start raft-gate again")]
+    #[error(
+        "can't restart: {0}; acknowledged writes are stored in the cluster: start raft-gate again"
+    )]
     Restart(io::Error),
 }
 
@@ -83,7 +85,7 @@ mod tests {
             ExitReason::Forced { signal: SIGTERM },
             ExitReason::InvalidConfig(String::new()),
             ExitReason::Listen { address, error: error(), option: "--redis" },
-            ExitReason::System { action: "threads", error: error() },
+            ExitReason::System { action: "spawn a thread", error: error() },
         ] {
             assert!(
                 raft_gate_args::EXIT_CODES.iter().any(|(code, _)| *code == reason.code()),

@@ -37,7 +37,7 @@ pub fn parse_redis_stream(stream: &[u8], chunk_len: usize) -> ParsedRedisStream 
     let mut parsed = ParsedRedisStream::default();
     let mut scratch = vec![0; chunk_len];
     for mut chunk in stream.chunks(chunk_len) {
-        reader.fill(&mut chunk, &mut scratch).expect("bytes in memory can be read");
+        reader.fill(&mut chunk, &mut scratch).expect("reading from a slice can't fail");
         while let Some(request) = reader.next_request() {
             match request {
                 Request::Command(args) => parsed.requests.push(RedisRequest::Command(args)),

@@ -118,6 +118,6 @@ fn run_config_check() -> io::Result<()> {
     }
     match child.wait()? {
         status if status.success() => Ok(()),
-        status => Err(io::Error::other(format!("--check-config has ended with {status}"))),
+        status => Err(io::Error::other(format!("--check-config failed with {status}"))),
     }
 }

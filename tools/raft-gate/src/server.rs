@@ -187,8 +187,7 @@ impl Server {
                 .fold(self.poll_timeout(), Duration::min);
             let wait_result =
                 self.poller.wait(&mut events, timeout, self.upstreams.has_single_busy_batch());
-            wait_result
-                .map_err(|error| ExitReason::System { action: "to wait for events", error })?;
+            wait_result.map_err(|error| ExitReason::System { action: "wait for events", error })?;
             let now = now();
             for event in events.iter().flatten() {
                 self.handle_event(event, now)?;

@@ -50,10 +50,7 @@ fn invalid_arguments_are_rejected_with_explanation() {
 }
 
 #[test]
-#[cfg_attr(
-    not(debug_assertions),
-    ignore = "an optimised build can't explore: it ends with a panic"
-)]
+#[cfg_attr(not(debug_assertions), ignore = "`explore` panics in an optimized build")]
 fn invalid_scope_is_rejected() {
     assert_usage_errors(&[
         (&["explore", "everything"], "there is no scope \"everything\""),
@@ -124,7 +121,7 @@ fn sweep_reports_killed_worker_and_continues() {
     command.args(["-c", "ulimit -t 1 && exec \"$@\"", "sh", env!("CARGO_BIN_EXE_raft-sim")]);
     deadline::start();
     let output = command.args(args).output().unwrap();
-    let killed_count = utf8(&output.stdout).matches("the process of the simulation ended").count();
+    let killed_count = utf8(&output.stdout).matches("the simulation process exited").count();
     assert_eq!((output.status.code(), killed_count), (Some(1), 2), "{}", utf8(&output.stdout));
     assert_eq!(utf8(&output.stdout).matches("\"is_unfinished\":true").count(), 2);
 }
@@ -182,10 +179,7 @@ fn shrink_does_nothing_without_violation() {
 }
 
 #[test]
-#[cfg_attr(
-    not(debug_assertions),
-    ignore = "an optimised build can't explore: it ends with a panic"
-)]
+#[cfg_attr(not(debug_assertions), ignore = "`explore` panics in an optimized build")]
 fn explore_stops_at_state_limit() {
     let output = run(&["explore", "entries", "--states", "50", "--json"]);
     assert_eq!(output.status.code(), Some(0), "{}", utf8(&output.stderr));

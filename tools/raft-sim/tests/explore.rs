@@ -49,7 +49,7 @@ fn violation_includes_shortest_reproducing_script() {
     let scope = Scope { elections: 1, ..Scope::with_setup(&LOST_DISK_SCRIPT.join("\n\n")) };
     let Counterexample { message, script } = explore(&scope, &UNLIMITED).unwrap_err();
     assert_eq!(message, "node 3 leads term 2 without an entry that was committed before");
-    assert_eq!(script::run(&script), script, "it can be kept as it is");
+    assert_eq!(script::run(&script), script, "the script reproduces its own output");
     let commands: Vec<&str> = script.split("\n\n").filter_map(|part| part.lines().next()).collect();
     let expected = [
         "timeout 3",

@@ -64,11 +64,14 @@ fn every_patch_is_small_documented_and_changes_only_product_code() {
     let mutants = read_mutants(&workspace_root()).unwrap();
     let names: BTreeSet<_> =
         mutants.iter().map(|mutant| (&mutant.catalogue_id, &mutant.name)).collect();
-    assert_eq!(names.len(), mutants.len(), "each has a name of its own");
+    assert_eq!(names.len(), mutants.len(), "mutant names must be unique");
     for Mutant { catalogue_id, name, broken_behavior, user_impact, scope, path, .. } in &mutants {
         let exists = |scope: &String| predefined_scopes().iter().any(|preset| preset.name == scope);
         assert!(scope.iter().all(exists), "{name}: there is no scope {scope:?}");
-        assert!(catalogue_ids().contains(catalogue_id), "{name}: there is no row {catalogue_id}");
+        assert!(
+            catalogue_ids().contains(catalogue_id),
+            "{name}: unknown catalogue id {catalogue_id}"
+        );
         assert!(
             !broken_behavior.is_empty() && !user_impact.is_empty(),
             "{name} doesn't say what it breaks"
@@ -78,7 +81,10 @@ fn every_patch_is_small_documented_and_changes_only_product_code() {
         let is_product = |file: &str| {
             PRODUCT_DIRS.iter().any(|dir| file.starts_with(dir)) && !file.contains("tests")
         };
-        assert!(changed_files.into_iter().all(is_product), "{name} touches more than the product");
+        assert!(
+            changed_files.into_iter().all(is_product),
+            "{name} changes files outside the product code"
+        );
         let is_change = |line: &&str| line.starts_with(['+', '-']) && !line.starts_with("+++ ");
         assert!(patch.lines().filter(is_change).count() < 50, "{name} isn't small");
     }
@@ -89,7 +95,7 @@ fn required_markers_refer_to_existing_mutants_and_markers() {
     let mutants = read_mutants(&workspace_root()).unwrap();
     let names: BTreeSet<String> = mutants.iter().map(Mutant::full_name).collect();
     for (name, marker) in required_markers() {
-        assert!(names.contains(name), "there is no planted bug {name}");
+        assert!(names.contains(name), "unknown mutant {name}");
         assert!(marker_names().any(|known| known == marker), "{name}: no marker {marker:?}");
     }
 }
@@ -113,7 +119,7 @@ fn every_catalogue_entry_has_mutant_or_exemption() {
     exempt_ids.extend(listed_ids("unfit.md"));
     for id in catalogue_ids() {
         let count = exempt_ids.iter().filter(|exempt_id| **exempt_id == id).count();
-        assert_eq!(count + usize::from(covered_ids.contains(&id)), 1, "row {id}");
+        assert_eq!(count + usize::from(covered_ids.contains(&id)), 1, "catalogue entry {id}");
     }
 }
 
@@ -241,7 +247,7 @@ fn mutants_share_one_build_and_are_enabled_individually() {
     assert_eq!(repo.evaluate(&late), found_at_seed(9, 10));
     assert_eq!(repo.evaluate(&adds_function), found_at_seed(12, 13));
     assert_eq!(repo.build_count(), 1);
-    assert_eq!(repo.git(&["diff-files", "--patch"]), "", "the source itself has no bug");
+    assert_eq!(repo.git(&["diff-files", "--patch"]), "", "the source tree is unchanged");
 }
 
 #[test]
@@ -339,10 +345,14 @@ fn result_is_cached_until_sources_patch_or_limits_change() {
     assert_eq!(open_cache("one").get(&mutant, limits(20)).unwrap(), None);
     open_cache("one").insert(&report).unwrap();
     assert_eq!(open_cache("one").get(&mutant, limits(20)).unwrap(), Some(report));
-    assert_eq!(open_cache("one").get(&mutant, limits(3)).unwrap(), None, "it took more seeds");
-    assert_eq!(open_cache("two").get(&mutant, limits(20)).unwrap(), None, "other sources");
+    assert_eq!(
+        open_cache("one").get(&mutant, limits(3)).unwrap(),
+        None,
+        "detection needed more seeds than the limit"
+    );
+    assert_eq!(open_cache("two").get(&mutant, limits(20)).unwrap(), None, "the sources changed");
     repo.add_mutant("C1-fault", "false", "seed > 0");
-    assert_eq!(open_cache("one").get(&mutant, limits(20)).unwrap(), None, "another patch");
+    assert_eq!(open_cache("one").get(&mutant, limits(20)).unwrap(), None, "the patch changed");
 }
 
 #[test]
@@ -415,7 +425,7 @@ fn refresh_patch(source: &str, extra_files: &[(&str, &str)]) -> (RefreshResult, 
         assert_eq!(
             refresh(root, &mutant).unwrap(),
             RefreshResult::UpToDate,
-            "it fits from then on"
+            "a second refresh changes nothing"
         );
     }
     (result, fs::read_to_string(&mutant.path).unwrap())

@@ -153,7 +153,7 @@ fn modifying_any_file_changes_the_timestamps() {
         before = after;
     }
     fs::set_permissions(directory.path().join("own.key"), Permissions::from_mode(0o400)).unwrap();
-    assert_ne!(files.timestamps(), before, "a key that is no longer open to others can be loaded");
+    assert_ne!(files.timestamps(), before, "fixing the key's mode must trigger a reload");
 }
 
 #[test]

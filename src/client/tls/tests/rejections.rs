@@ -148,8 +148,8 @@ fn only_the_dialed_node_is_accepted() {
         let impostor = load_credentials(&authority, Some(&authority.issue(name, 2)));
         let [client, server] = connect(&node1, &impostor);
         assert_rejected(&client, expected_text, &server, "its log or message says why");
-        let Some(TlsError::Refused(text)) = client else { unreachable!("it was matched") };
-        assert!(text.contains("called node 2 of cluster raft"), "{text}");
+        let Some(TlsError::Refused(text)) = client else { unreachable!("asserted above") };
+        assert!(text.contains("dialed node 2 of cluster raft"), "{text}");
     }
 }
 

@@ -81,7 +81,7 @@ fn expiring_ca_is_reported_unless_replaced() {
         [validity(Some(old_ca.issue(NODE1_NAME, 1)), ca_bundle()), validity(None, old_ca.pem())]
     {
         assert_eq!(expiring.problem(now).unwrap(), "its CA expires in 3 days: renew it");
-        assert!(expiring.is_accepted(now + 4 * DAY), "a CA in ca.pem is trusted after its end");
+        assert!(expiring.is_accepted(now + 4 * DAY), "a CA in ca.pem is trusted after it expires");
     }
     assert_eq!(validity(Some(new_ca.issue(NODE1_NAME, 1)), ca_bundle()).problem(now), None);
     assert_eq!(validity(None, ca_bundle()).problem(now), None);

@@ -30,18 +30,18 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         ("key [start end [BYTE|BIT]]", "Counts the bits that are set.")),
     write("bitfield", -2, ONE_KEY, bitfield, (
         "key [GET type offset|SET type offset value|INCRBY type offset increment|OVERFLOW WRAP|SAT|FAIL ...]",
-        "Reads and changes numbers of any width in a value.",
+        "Reads and updates integers of any width in a string.",
     )),
     read("bitfield_ro", -2, ONE_KEY, bitfield_ro,
-        ("key [GET type offset ...]", "Reads numbers of any width in a value.")),
+        ("key [GET type offset ...]", "Reads integers of any width in a string.")),
     write("bitop", -4, KeySpec::Range(2, -1, 1), bitop,
         ("AND|OR|XOR|NOT destination key [key ...]", "Combines values bit by bit, and stores the result.")),
     read("bitpos", -3, ONE_KEY, bitpos,
-        ("key bit [start [end [BYTE|BIT]]]", "Finds the first bit that is 0, or 1.")),
+        ("key bit [start [end [BYTE|BIT]]]", "Finds the first set or clear bit.")),
     read("getbit", 3, ONE_KEY, getbit,
         ("key offset", "Reads a bit.")),
     write("setbit", 4, ONE_KEY, setbit,
-        ("key offset value", "Sets a bit and answers the old one.")),
+        ("key offset value", "Sets a bit and returns its previous value.")),
 ];
 
 /// Returns the mask that selects the bit at `offset` within its byte.

@@ -45,7 +45,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
     read("keys", 2, NO_KEYS, keys,
         ("pattern", "Lists the keys that match a pattern.")),
     read("randomkey", 1, NO_KEYS, randomkey,
-        ("", "Tells a random key.")),
+        ("", "Returns a random key.")),
     read("scan", -2, NO_KEYS, scan,
         ("cursor [MATCH pattern] [COUNT count] [TYPE type]", "Lists the keys page by page.")),
 ];
@@ -64,15 +64,16 @@ pub(super) const SERVER_COMMANDS: &[CommandSpec] = &[
 #[rustfmt::skip]
 pub(super) const INTERNAL_COMMANDS: &[CommandSpec] = &[
     read("raft.admin", 1, NO_KEYS, raft_admin,
-        ("", "Tells whether the user may do everything.")),
+        ("", "Checks whether the user is an admin.")),
     write("raft.flush", 3, NO_KEYS, raft_flush,
-        ("ALL|DB cursor", "Deletes a page of keys, and tells the next cursor.")),
+        ("ALL|DB cursor", "Deletes a page of keys and returns the next cursor.")),
     read("raft.keyspace", 1, NO_KEYS, raft_keyspace,
-        ("", "Tells the size of the store, and counts the keys that expire and those of each database.")),
+        ("", "Returns the store size, the number of keys with a TTL, and the number of keys in \
+             each database.")),
     write("raft.notifications", -1, NO_KEYS, raft_notifications,
-        ("[letters]", "Tells or sets which keyspace notifications are on.")),
+        ("[letters]", "Gets or sets the enabled keyspace notifications.")),
     read("raft.watch", -2, NO_KEYS, raft_watch,
-        ("key [key ...]", "Tells the two numbers that WATCH compares of each key.")),
+        ("key [key ...]", "Returns the last write index and the expiry of each key, which WATCH compares.")),
 ];
 
 fn read_cursor(args: &mut Args<'_>) -> Result<ScanCursor> {

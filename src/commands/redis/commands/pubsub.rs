@@ -28,7 +28,7 @@ const HELP: &[&str] = &[
     "NUMPAT",
     "    Count the patterns that have subscribers.",
     "NUMSUB [<channel> ...]",
-    "    Count the subscribers of channels, without those of patterns.",
+    "    Count the subscribers of channels, excluding pattern subscribers.",
     "SHARDCHANNELS [<pattern>]",
     "    List the shard channels that have subscribers.",
     "SHARDNUMSUB [<shardchannel> ...]",

@@ -24,9 +24,9 @@ const EVALSHA_USAGE: &str = "sha1 numkeys [key ...] [arg ...]";
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[CommandSpec] = &[
     write("evalsha", -3, KeySpec::Counted(2), evalsha,
-        (EVALSHA_USAGE, "Runs a script that was loaded.")),
+        (EVALSHA_USAGE, "Runs a loaded script.")),
     read("evalsha_ro", -3, KeySpec::Counted(2), evalsha_ro,
-        (EVALSHA_USAGE, "Runs a script that was loaded, and lets it only read.")),
+        (EVALSHA_USAGE, "Runs a loaded script in read-only mode.")),
     read("raft.compile", 2, NO_KEYS, raft_compile,
         ("sha1", "Checks the syntax of a script.")),
 ];
@@ -261,7 +261,9 @@ fn run_script(
                 Ok(error)
             }
             Err(CommandError::Blocked(_)) => Ok(Reply::NullArray),
-            Err(CommandError::ChunkedReply(_)) => unreachable!("a script gets whole replies"),
+            Err(CommandError::ChunkedReply(_)) => {
+                unreachable!("replies to a script are never chunked")
+            }
             Err(CommandError::Abort(reason)) => Err(reason),
         });
 

@@ -12,19 +12,19 @@ use crate::redis::{ArgError, Args, Database, Reply, quote_arg};
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[CommandSpec] = &[
     read("memory", -2, KeySpec::Range(2, 2, 1), memory,
-        ("USAGE key [SAMPLES count]", "Tells about how many bytes a key takes.")),
+        ("USAGE key [SAMPLES count]", "Estimates the memory usage of a key in bytes.")),
     read("time", 1, NO_KEYS, time,
-        ("", "Tells the time of the gate.")),
+        ("", "Returns the gate's current time.")),
 ];
 
 #[rustfmt::skip]
 pub(super) const CONNECTION_COMMANDS: &[CommandSpec] = &[
     read("echo", 2, NO_KEYS, ping,
-        ("message", "Answers the message.")),
+        ("message", "Returns the message.")),
     read("ping", -1, NO_KEYS, ping,
-        ("[message]", "Answers PONG, or the message.")),
+        ("[message]", "Returns PONG, or the message.")),
     read("select", 2, NO_KEYS, select,
-        ("index", "Chooses a database.")),
+        ("index", "Selects a database.")),
 ];
 
 /// `UNWATCH` reaches a node only inside a transaction. The watched keys have already been checked
@@ -50,7 +50,7 @@ fn select(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
 }
 
 /// `TIME`
-#[expect(clippy::unnecessary_wraps, reason = "all commands have one signature")]
+#[expect(clippy::unnecessary_wraps, reason = "all handlers share one signature")]
 fn time(keyspace: &mut Keyspace<'_>, _: &mut Args<'_>) -> Result {
     let unix_milliseconds = keyspace.batch.wall_clock_ms;
     let seconds = unix_milliseconds / 1000;

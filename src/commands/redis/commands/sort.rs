@@ -20,11 +20,11 @@ use crate::redis::{ArgError, Args, Reply};
 pub(super) const COMMANDS: &[CommandSpec] = &[
     write("sort", -2, ONE_KEY, sort, (
         "key [BY pattern] [LIMIT offset count] [GET pattern ...] [ASC|DESC] [ALPHA] [STORE destination]",
-        "Sorts a list, set or sorted set, and answers or stores the result.",
+        "Sorts a list, set or sorted set, and returns or stores the result.",
     )),
     read("sort_ro", -2, ONE_KEY, sort_ro, (
         "key [BY pattern] [LIMIT offset count] [GET pattern ...] [ASC|DESC] [ALPHA]",
-        "Sorts a list, set or sorted set, and answers the result.",
+        "Sorts a list, set or sorted set, and returns the result.",
     )),
 ];
 
@@ -239,7 +239,8 @@ fn sort_by_weight(
             weighted.push(WeightedElement { numeric_weight, alpha_weight: None, element });
         }
     }
-    weighted.sort_unstable_by(|left, right| left.partial_cmp(right).expect("no weight is NaN"));
+    weighted
+        .sort_unstable_by(|left, right| left.partial_cmp(right).expect("weights are never NaN"));
     Ok(weighted.into_iter().map(|weighted| weighted.element).collect())
 }
 

@@ -187,7 +187,10 @@ impl Loader<'_> {
             self.report.error(&origin, message);
         }
         let http = settings.http.take();
-        self.priorities.insert(id, u16::try_from(settings.priority).expect("its range is checked"));
+        self.priorities.insert(
+            id,
+            u16::try_from(settings.priority).expect("the priority's range was checked"),
+        );
         let node = NodeConfig {
             id,
             label,
@@ -235,7 +238,7 @@ impl Loader<'_> {
                 let label = node.map(|(_, label)| label);
                 label.ok_or_else(|| format!("there is no node {} in {list_name}", sanitize(name)))
             }
-            None => Err("is about one node; name that node with -n".to_owned()),
+            None => Err("applies to a single node; select that node with -n".to_owned()),
         };
         self.flags.assign_node(label, &mut self.report);
     }

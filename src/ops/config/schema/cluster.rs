@@ -56,7 +56,7 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
             },
             format: |section| Some(section.cluster.name.clone()),
         },
-        doc: "Nodes refuse peers with another name, which keeps clusters apart if addresses are \
+        doc: "Nodes reject peers with another name, which keeps clusters apart if addresses are \
               mixed up.",
     },
     KeySpec {
@@ -69,8 +69,8 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
             },
             format: |section| section.cluster.cluster_id.map(|id| id.to_string()),
         },
-        doc: "Nodes, gates and `raft-ctl` refuse a cluster with another id. With this key, a \
-              cluster forms only when all nodes are up.",
+        doc: "Nodes, gates and `raft-ctl` reject a cluster with another id. With this key, a \
+              cluster bootstraps only when all nodes are up.",
     },
     KeySpec {
         name: "AutoJoin",
@@ -84,8 +84,8 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
         name: "FormCluster",
         default: Given("True"),
         kind: ValueKind::Bool(|section| &mut section.form_cluster),
-        doc: "Empty nodes may form a new cluster. Turn it off once yours exists, so that \
-              [missing volumes](copies.md#missing-volumes) can't begin a second one. \
+        doc: "Empty nodes may bootstrap a new cluster. Turn it off once yours exists, so that \
+              [missing volumes](copies.md#missing-volumes) can't start a second one. \
               `--restore` still works.",
     },
     KeySpec {
@@ -134,7 +134,7 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
             millis(10)..=HOUR,
         ),
         doc: "A follower starts an election when the leader is silent for this long, or at once if \
-              the leader's process ends. It must be at least 3 times HeartbeatInterval, better 10 \
+              the leader's process exits. It must be at least 3 times HeartbeatInterval, better 10 \
               times. Set it well above the round-trip time and the longest disk sync.",
     },
     KeySpec {
@@ -157,17 +157,17 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
         name: "CheckQuorum",
         default: Given("True"),
         kind: ValueKind::Bool(|section| &mut section.cluster.check_quorum),
-        doc: "A leader that hears from no majority for an election timeout steps down.",
+        doc: "A leader that loses contact with the majority for an election timeout steps down.",
     },
     KeySpec {
         name: "LeaseReads",
         default: Given("False"),
         kind: ValueKind::Bool(|section| &mut section.cluster.lease_reads),
-        doc: "The leader answers gates and `--consistency lease` reads without asking a majority. \
-              Clock speeds may then differ by at most 10 %, and no clock may stop, as in a paused \
-              virtual machine. A node doesn't vote for one election timeout after it starts or \
-              hears from the leader, so replacing a crashed leader takes that long. Needs \
-              CheckQuorum.",
+        doc: "The leader serves gates and `--consistency lease` reads without contacting a \
+              majority. Clock speeds may then differ by at most 10 %, and no clock may stop, as \
+              in a paused virtual machine. A node doesn't vote for one election timeout after it \
+              starts or hears from the leader, so replacing a crashed leader takes that long. \
+              Needs CheckQuorum.",
     },
     KeySpec {
         name: "ShutdownTimeout",
@@ -176,7 +176,7 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
             |section| &mut section.cluster.shutdown_timeout,
             millis(100)..=HOUR,
         ),
-        doc: "How long a stopping node may take to transfer leadership and answer open requests.",
+        doc: "How long a stopping node may take to transfer leadership and finish pending requests.",
     },
     KeySpec {
         name: "StorageClass",
@@ -200,15 +200,15 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
         name: "MaxInflightBytes",
         default: Given("16MiB"),
         kind: ValueKind::Size(|section| &mut section.cluster.max_inflight_bytes, 64 * KIB..=GIB),
-        doc: "The limit of unacknowledged entries per follower. To fill a link, set at least its \
-              bandwidth times its round-trip time.",
+        doc: "The maximum size of unacknowledged entries per follower. To fill a link, set at \
+              least its bandwidth times its round-trip time.",
     },
     KeySpec {
         name: "MaxBatchBytes",
         default: Given("4MiB"),
         kind: ValueKind::Size(|section| &mut section.cluster.max_batch_bytes, 64 * KIB..=256 * MIB),
-        doc: "The limit of entries that are synced together. SegmentSize must be at least 9MiB \
-              larger.",
+        doc: "The maximum size of the entries that are synced together. SegmentSize must be at \
+              least 9MiB larger.",
     },
     KeySpec {
         name: "MaxUnpersistedBytes",
@@ -217,8 +217,8 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
             |section| &mut section.cluster.max_unpersisted_bytes,
             MAX_ENTRY_BYTES as u64..=16 * GIB,
         ),
-        doc: "If more than this waits for the disk, the leader answers `busy`. It must be at least \
-              MaxBatchBytes.",
+        doc: "If more than this waits for the disk, the leader responds with `busy`. It must be \
+              at least MaxBatchBytes.",
     },
     KeySpec {
         name: "RecentBytes",

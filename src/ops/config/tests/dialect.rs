@@ -88,7 +88,7 @@ fn extract_content(document: &Document) -> Option<IniContent> {
         assert_eq!(section.state, SectionState::Valid);
         content.insert((section.name.clone(), None));
         for entry in &section.entries {
-            let value = entry.value.clone().expect("a document without mistakes has all values");
+            let value = entry.value.clone().expect("a document without errors has all values");
             content.insert((section.name.clone(), Some((normalize_key(&entry.key), value))));
         }
     }
@@ -262,7 +262,7 @@ fn accepted_files_parse_the_same_in_python() {
         accepted += 1;
         assert_eq!(Some(rust_content), python_content, "{file:?}");
     }
-    assert!(accepted > 500, "only {accepted} files said something");
+    assert!(accepted > 500, "only {accepted} files were accepted");
 }
 
 proptest! {

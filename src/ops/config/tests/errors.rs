@@ -253,12 +253,12 @@ fn conflicting_values_are_errors() {
         "[Cluster]\nLeaseReads = yes\nCheckQuorum = no",
         14,
         "LeaseReads = True: needs CheckQuorum = True; without it, a leader that is cut off \
-         keeps its lease for ever",
+         keeps its lease forever",
     );
     assert_single_error(
         "[Cluster]\nMaxBatchBytes = 60MiB",
         17,
-        "SegmentSize = 64MiB with MaxBatchBytes = 60MiB: must be at least 69MiB, a batch and \
+        "SegmentSize = 64MiB with MaxBatchBytes = 60MiB: must be at least 69MiB, one batch plus \
          9MiB",
     );
     assert_single_error(
@@ -279,7 +279,7 @@ fn malformed_gate_addresses_are_errors() {
     assert_single_error(
         "[Gate]\nEtcdUrls = 10.0.0.1:2379",
         12,
-        "EtcdUrls = 10.0.0.1:2379: must be URLs with commas between them, such as \
+        "EtcdUrls = 10.0.0.1:2379: must be comma-separated URLs, such as \
          http://10.0.0.1:2379,http://10.0.0.2:2379",
     );
 }
@@ -299,14 +299,14 @@ fn unknown_names_get_suggestions() {
     assert_single_error(
         "[Snapshot]\nColour = red",
         1,
-        "unknown key \"Colour\" in [Snapshot]; known are MinLogSize, LogRatio, KeepEntries, \
+        "unknown key \"Colour\" in [Snapshot]; valid keys are MinLogSize, LogRatio, KeepEntries, \
          MaxLagSize, MaxAge",
     );
     assert_single_error("[cluster]", 1, "unknown section [cluster]; did you mean [Cluster]?");
     assert_single_error(
         "[Logging]",
         1,
-        "unknown section [Logging]; known are [Cluster], [Storage], [Snapshot], [Client], \
+        "unknown section [Logging]; valid sections are [Cluster], [Storage], [Snapshot], [Client], \
          [Tls], [Gate], [Nodes] and [Node.X]",
     );
 }
@@ -477,7 +477,8 @@ fn wrong_encoding_size_or_format_is_detected() {
         "raft.ini:2:9: error: byte 0xf6 isn't UTF-8; save the file as UTF-8\n    2 | Name = K"
     ));
     assert!(
-        errors_for(&vec![b'\n'; (256 << 10) + 1]).contains("is longer than 256KiB; no raft.ini is")
+        errors_for(&vec![b'\n'; (256 << 10) + 1])
+            .contains("is longer than 256KiB, the limit for a raft.ini")
     );
     let json = errors_for(b"{\n  \"nodes\": 3,\n  \"x\": 1\n}\n");
     let expected = "raft.ini:1:1: error: this is before the first section, such as [Cluster]";

@@ -192,7 +192,7 @@ fn every_key_sets_its_field() {
     let users = [&tls.names, &gate.client_names].map(|rules| rules.match_user(&names).unwrap().0);
     assert_eq!(users, ["bob", "ann"]);
     assert_eq!(loaded.http(node2), Some(&"[::]:8111".parse().unwrap()));
-    assert_eq!(loaded.http(NodeId::new(10).unwrap()), None, "off unless it is given");
+    assert_eq!(loaded.http(NodeId::new(10).unwrap()), None, "HTTP is off by default");
     assert_eq!([node2, NodeId::new(10).unwrap()].map(|id| loaded.priority(id)), [1000, 0]);
 }
 
@@ -374,7 +374,7 @@ fn unusual_settings_cause_warnings() {
     assert_eq!(
         load_warnings(&text),
         "raft.ini:2:19: warning: ElectionTimeout = 40ms with HeartbeatInterval = 10ms: two late \
-         heartbeats start an election; 10 heartbeats are good\n    2 | ElectionTimeout = 40\n\
+         heartbeats start an election; 10 heartbeats are recommended\n    2 | ElectionTimeout = 40\n\
          raft.ini:2:19: warning: ElectionTimeout = 40ms: a slow sync or a busy host will start \
          elections\n    2 | ElectionTimeout = 40"
     );

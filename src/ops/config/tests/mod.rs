@@ -30,7 +30,7 @@ fn load_config(text: &str) -> Config {
 /// Loads an invalid file, and returns its formatted errors.
 fn load_errors(text: &str) -> String {
     match load(text) {
-        Ok(_) => panic!("no mistake was found in\n{text}"),
+        Ok(_) => panic!("expected an error in\n{text}"),
         Err(errors) => errors.to_string(),
     }
 }

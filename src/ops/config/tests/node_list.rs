@@ -54,7 +54,8 @@ fn variables_and_flags_for_one_node_override_the_list() {
 
     (overrides.node, overrides.host) = (None, None);
     let errors = parse("raft.ini", b"", &overrides, environment).unwrap_err().format_list();
-    let expected = "--set Node.Listen=0.0.0.0: error: is about one node; name that node with -n";
+    let expected =
+        "--set Node.Listen=0.0.0.0: error: applies to a single node; select that node with -n";
     assert_eq!(errors, expected);
 }
 

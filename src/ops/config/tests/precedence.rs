@@ -19,7 +19,7 @@ fn load_with(text: &str, overrides: &Overrides, variables: &[(&str, &str)]) -> L
 
 fn load_errors_with(text: &str, overrides: &Overrides, variables: &[(&str, &str)]) -> String {
     match parse("raft.ini", text.as_bytes(), overrides, variables.iter().copied()) {
-        Ok(_) => panic!("no mistake was found"),
+        Ok(_) => panic!("expected an error"),
         Err(errors) => errors.to_string(),
     }
 }
@@ -223,7 +223,8 @@ fn per_node_flags_require_a_node() {
     let mut overrides = Overrides { data: Some("/x".to_owned()), ..Overrides::default() };
     assert_eq!(
         load_errors_with(&three_node_ini(""), &overrides, &[]),
-        "--data /x: error: is about one node; name that node with -n\n1 error; nothing was started"
+        "--data /x: error: applies to a single node; select that node with -n\n1 error; nothing \
+         was started"
     );
     overrides.node = Some("7".to_owned());
     assert_eq!(

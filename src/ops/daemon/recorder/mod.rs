@@ -281,7 +281,7 @@ impl RecorderState {
         for class in QuotaClass::ALL {
             while self.class_bytes[class as usize] > QUOTA_BYTES {
                 let oldest = self.lines.iter().position(|line| line.class == Some(class));
-                self.evict(oldest.expect("there are bytes, so there is a line"));
+                self.evict(oldest.expect("a class over its quota has a line"));
             }
         }
         while self.total_bytes > MAX_BUFFER_BYTES {
@@ -302,7 +302,7 @@ impl RecorderState {
 
     /// Removes the line at `position`, and returns its sequence number.
     fn evict(&mut self, position: usize) -> u64 {
-        let line = self.lines.remove(position).expect("there are bytes, so there is a line");
+        let line = self.lines.remove(position).expect("the position is in range");
         self.total_bytes -= line.text.len();
         if let Some(class) = line.class {
             self.class_bytes[class as usize] -= line.text.len();
@@ -473,7 +473,7 @@ mod tests {
             assert!(retained.ends_with(&rejection(3999)) && !retained.contains(&rejection(0)));
             assert!(
                 retained.starts_with(&direct_rejection),
-                "reports push out no refusal of the node itself"
+                "reported rejections must not evict direct ones"
             );
         }
     }
@@ -515,7 +515,7 @@ mod tests {
         record_lines(&previous, numbered_events(2..4));
         previous.finish();
         previous.join();
-        assert_eq!(Arc::strong_count(&previous.0), 1, "the thread for the files has ended");
+        assert_eq!(Arc::strong_count(&previous.0), 1, "the writer thread has exited");
         let recorder = start_recorder(&directory);
         record_lines(&recorder, numbered_events(4..5));
         assert_eq!(read_all(&recorder), numbered_events(0..5).collect::<String>());

@@ -80,13 +80,16 @@ mod tests {
         };
         assert!(!is_repeat(0, "connection_dropped", 1));
         assert!(is_repeat(10, "connection_dropped", 1) && is_repeat(65, "connection_dropped", 1));
-        assert!(!is_repeat(66, "connection_dropped", 2), "that is another node");
-        assert!(!is_repeat(200, "connection_dropped", 1), "a minute without any is a pause");
+        assert!(!is_repeat(66, "connection_dropped", 2), "a different peer");
+        assert!(!is_repeat(200, "connection_dropped", 1), "the series has timed out");
         assert!(!is_repeat(201, "connected", 1) && !is_repeat(202, "connection_dropped", 1));
         assert!(!is_repeat(0, "slow_sync", 1) && !is_repeat(1, "slow_sync", 1));
         assert!(!is_repeat(0, "peer_silent", 1) && !is_repeat(1, "peer_silent", 1));
         assert!(!is_repeat(300, "role", 0) && is_repeat(301, "role", 0));
-        assert!(!is_repeat(302, "leader", 0) && !is_repeat(303, "role", 0), "it was lost again");
+        assert!(
+            !is_repeat(302, "leader", 0) && !is_repeat(303, "role", 0),
+            "a new leader ends the series"
+        );
     }
 
     #[test]

@@ -272,14 +272,17 @@ impl ModelState {
             nodes[index].join(cluster, last_term);
         }
         let cluster = nodes[0].cluster;
-        assert!(nodes.iter().all(|node| node.cluster == cluster), "a node is left out: {self:#?}");
+        assert!(
+            nodes.iter().all(|node| node.cluster == cluster),
+            "the nodes didn't converge: {self:#?}"
+        );
         let next_leader =
-            nodes.iter().max_by_key(|node| node.last_log_id()).expect("there are three");
+            nodes.iter().max_by_key(|node| node.last_log_id()).expect("there are three nodes");
         if let Some((committed_cluster, entries)) = &self.committed {
             assert_eq!(
                 Some(*committed_cluster),
                 cluster,
-                "committed entries were given up: {self:#?}"
+                "committed entries were abandoned: {self:#?}"
             );
             assert!(next_leader.log.starts_with(entries), "a committed entry was lost: {self:#?}");
         }
@@ -367,6 +370,6 @@ fn explore(crashes: u8, elections: u8) -> BTreeSet<Cluster> {
 #[test]
 fn at_most_one_cluster_commits_and_nodes_converge_in_every_interleaving() {
     for (crashes, elections) in [(1, 2), (0, 3)] {
-        assert_eq!(explore(crashes, elections), BTreeSet::from([1, 2]), "either may be the one");
+        assert_eq!(explore(crashes, elections), BTreeSet::from([1, 2]), "either cluster can win");
     }
 }

@@ -45,9 +45,9 @@ fn bootstrap_at(bootstrapper: &Bootstrapper, millis: u64) -> Option<Bootstrap> {
 fn lowest_voter_bootstraps_when_all_nodes_are_up() {
     let mut bootstrapper = bootstrapper(1, 3, false);
     bootstrapper.on_connected(member(2), false, Time::ZERO);
-    assert!(bootstrap_at(&bootstrapper, 60_000).is_none(), "node 3 isn't there");
+    assert!(bootstrap_at(&bootstrapper, 60_000).is_none(), "node 3 is down");
     bootstrapper.on_connected(member(3), false, Time::ZERO);
-    let bootstrap = bootstrap_at(&bootstrapper, 0).expect("all are there");
+    let bootstrap = bootstrap_at(&bootstrapper, 0).expect("all nodes are up");
     assert_eq!((bootstrap.cluster, bootstrap.founder), (ClusterId(77), id(1)));
     let members = bootstrap.configuration.members();
     assert!(members.iter().all(|info| info.identity() == Some(member(info.id.number()))));
@@ -74,11 +74,11 @@ fn no_node_bootstraps_while_a_member_of_a_cluster_is_connected() {
 #[test]
 fn quorum_bootstrap_leaves_vacancies_for_absent_nodes() {
     let mut bootstrapper = bootstrapper(2, 3, true);
-    assert!(bootstrap_at(&bootstrapper, 60_000).is_none(), "one of three is no quorum");
+    assert!(bootstrap_at(&bootstrapper, 60_000).is_none(), "one of three is not a quorum");
     bootstrapper.on_connected(member(3), false, Time::ZERO);
-    assert!(bootstrap_at(&bootstrapper, 999).is_none(), "others may be about to come");
+    assert!(bootstrap_at(&bootstrapper, 999).is_none(), "more nodes may still connect");
     assert_eq!(bootstrapper.deadline(), Some(Time::ZERO + SETTLE_DELAY));
-    let bootstrap = bootstrap_at(&bootstrapper, 1000).expect("a quorum is there");
+    let bootstrap = bootstrap_at(&bootstrapper, 1000).expect("a quorum is up");
     let identities: Vec<_> =
         bootstrap.configuration.members().iter().map(MemberInfo::identity).collect();
     assert_eq!(identities, [None, Some(member(2)), Some(member(3))]);
@@ -118,9 +118,9 @@ fn offer_is_accepted_if_it_matches_the_config() {
     founder.on_connected(member(2), false, Time::ZERO);
     let offer = bootstrap_at(&founder, 1000).unwrap();
     assert_eq!(bootstrapper(2, 3, false).check_offer(&offer), Ok(()));
-    assert_eq!(bootstrapper(3, 3, false).check_offer(&offer), Ok(()), "the member is vacant");
+    assert_eq!(bootstrapper(3, 3, false).check_offer(&offer), Ok(()), "the node has a vacancy");
     let added = Bootstrapper::new(member(4), plan(4, false), Time::ZERO);
-    assert_eq!(added.check_offer(&offer), Ok(()), "a member that came after the bootstrap");
+    assert_eq!(added.check_offer(&offer), Ok(()), "a member added after the bootstrap");
     let renamed = BootstrapPlan { cluster_name: "other".to_owned(), ..plan(3, false) };
     let renamed = Bootstrapper::new(member(2), renamed, Time::ZERO);
     assert!(renamed.check_offer(&offer).unwrap_err().contains("other"));
@@ -154,7 +154,7 @@ fn joining_node_never_bootstraps_and_reports_rejections() {
         joining.mark_missing(id(3), "node 1 is no member".to_owned(), Time::ZERO);
         assert!(bootstrap_at(&joining, 60_000).is_none());
         joining.on_connected(member(3), false, Time::ZERO);
-        assert!(bootstrap_at(&joining, 60_000).is_none(), "not even when all are there and empty");
+        assert!(bootstrap_at(&joining, 60_000).is_none(), "even if all nodes are up and empty");
         assert_eq!(joining.deadline(), None);
         joining.mark_missing(id(3), "node 1 is no member".to_owned(), Time::ZERO);
         let missing = joining.missing_nodes();
@@ -220,7 +220,7 @@ fn initial_members_must_restore_the_same_snapshot() {
     };
     let mut founder = restoring_node(1, Some(snapshot(1)));
     founder.on_connected(member(2), false, Time::ZERO);
-    let restored = bootstrap_at(&founder, 0).expect("all are there");
+    let restored = bootstrap_at(&founder, 0).expect("all nodes are up");
     assert_eq!(restored.restored, Some(snapshot(1)));
     assert_eq!(restoring_node(2, Some(snapshot(1))).check_offer(&restored), Ok(()));
     let missing_error = restoring_node(2, None).check_offer(&restored).unwrap_err();
@@ -229,7 +229,7 @@ fn initial_members_must_restore_the_same_snapshot() {
     assert!(mismatch_error.contains("start all nodes with the same file"), "{mismatch_error}");
     let mut founder = restoring_node(1, None);
     founder.on_connected(member(2), false, Time::ZERO);
-    let empty = bootstrap_at(&founder, 0).expect("all are there");
+    let empty = bootstrap_at(&founder, 0).expect("all nodes are up");
     let unexpected_error = restoring_node(2, Some(snapshot(1))).check_offer(&empty).unwrap_err();
     assert!(unexpected_error.contains("wasn't restored"), "{unexpected_error}");
 }
@@ -310,7 +310,7 @@ fn learner_neither_bootstraps_nor_blocks_the_lowest_voter() {
     voter.on_connected(member(1), false, Time::ZERO);
     assert!(bootstrap_at(&voter, 60_000).is_none(), "the learner doesn't count");
     voter.on_connected(member(3), false, Time::ZERO);
-    let bootstrap = bootstrap_at(&voter, 1000).expect("two of three voters are there");
+    let bootstrap = bootstrap_at(&voter, 1000).expect("two of three voters are up");
     assert_eq!(bootstrap.founder, id(2));
 }
 
@@ -320,7 +320,7 @@ fn bootstrapped_by(nodes_up: u16) -> Configuration {
     for peer in 2..=nodes_up {
         bootstrapper.on_connected(member(peer), false, Time::ZERO);
     }
-    bootstrap_at(&bootstrapper, 1000).expect("a quorum is there").configuration
+    bootstrap_at(&bootstrapper, 1000).expect("a quorum is up").configuration
 }
 
 #[test]
@@ -366,7 +366,7 @@ fn bootstrap_records_feature_level_only_if_all_members_can_read_it() {
         }
         bootstrapper.on_connected(member(2), false, Time::ZERO);
         bootstrapper.on_connected(member(3), false, Time::ZERO);
-        let bootstrap = bootstrap_at(&bootstrapper, 0).expect("all are there");
+        let bootstrap = bootstrap_at(&bootstrapper, 0).expect("all nodes are up");
         assert_eq!(bootstrap.settings, expected_settings);
         bootstrapper.mark_missing(id(3), "lost".to_owned(), Time::ZERO);
         assert_eq!(bootstrapper.common_feature_level(&bootstrap.configuration), third_level);

@@ -164,7 +164,7 @@ impl Handshaker {
             let non_members = self.starts.iter().filter(|(member, _)| is_non_member(member));
             let oldest =
                 non_members.min_by_key(|(_, start)| start.hello_seq).map(|(member, _)| *member);
-            self.starts.remove(&oldest.expect("there are several"));
+            self.starts.remove(&oldest.expect("the count is above the limit"));
         }
     }
 }

@@ -476,7 +476,7 @@ impl CapacityTracker {
         match estimate {
             _ if estimate >= limit || excessive_usage.is_some() => Some(("memory_full", message)),
             _ if estimate >= limit - limit / 10 => {
-                Some(("memory_low", format!("{message}: soon the leader refuses more data")))
+                Some(("memory_low", format!("{message}: the leader will soon reject new data")))
             }
             _ => None,
         }
@@ -509,8 +509,8 @@ fn describe_usage(estimate: u64, excessive_usage: Option<u64>, limit: u64) -> St
         format!("the data needs {estimate} of memory, and the node may take {limit} (MaxMemory)");
     match excessive_usage.map(format_mib) {
         Some(usage) => format!(
-            "{message}; the process takes {usage}: the node moves its values together, in case \
-             freed memory is scattered between them; if that doesn't help, clients take the rest"
+            "{message}; the process takes {usage}: the node is defragmenting its memory; if \
+             that doesn't help, the excess is used by clients"
         ),
         None => message,
     }

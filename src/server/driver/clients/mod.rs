@@ -259,8 +259,9 @@ impl Clients {
 
     pub(crate) fn health_problem(&self) -> Option<HealthProblem> {
         if self.is_full {
-            let message = "clients have taken all places (MaxConnections, or the file descriptors \
-                           that the process may have): others can neither read nor write here";
+            let message = "the client connection limit is reached (MaxConnections, or the file \
+                           descriptor limit of the process): further clients can neither read nor \
+                           write here";
             return Some(("clients_full", message.to_owned()));
         }
         let count = u64::from(self.count());
@@ -268,8 +269,8 @@ impl Clients {
             .descriptor_limit
             .filter(|limit| count >= limit - limit / LOW_DESCRIPTORS_DIVISOR)?;
         let message = format!(
-            "{count} of the {limit} clients are connected for which the process has file \
-             descriptors: raise its limit (LimitNOFILE, `ulimit -Hn`)"
+            "{count} of the {limit} clients that the file descriptor limit allows are \
+             connected: raise the limit (LimitNOFILE, `ulimit -Hn`)"
         );
         Some(("few_descriptors", message))
     }

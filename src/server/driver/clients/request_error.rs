@@ -38,7 +38,7 @@ pub enum RequestError {
     #[error("{WRONG_STATE_MACHINE}{actual}, not {expected}; nothing was done")]
     WrongMachine { actual: String, expected: String },
     /// A custom state machine rejected the command with this error.
-    #[error("the state machine refuses the command: {0}; nothing was changed")]
+    #[error("the state machine rejected the command: {0}; nothing was changed")]
     CommandFailed(String),
     #[error(
         "the command holds only in term {expected}, and this is term {current}; nothing was \
@@ -86,7 +86,7 @@ pub enum RequestError {
     NoLeader,
     #[error("node {leader} leads")]
     NotLeader { leader: NodeId },
-    #[error("the node hears from no leader, so it may miss changes; watch at another node")]
+    #[error("the node has no contact with a leader, so it may miss changes; watch at another node")]
     Isolated,
     #[error("the node loads a snapshot in place of its data; nothing was done: ask another node")]
     LoadingSnapshot,
@@ -117,9 +117,9 @@ pub enum RequestError {
     // Load.
     #[error("the node has too much unfinished work; try again in a moment")]
     Busy,
-    #[error("this node has {max} clients, as many as may read and write; nothing was done")]
+    #[error("this node has reached its limit of {max} clients; nothing was done")]
     TooManyClients { max: u64 },
-    #[error("too many questions about this node at once")]
+    #[error("too many concurrent admin requests")]
     TooManyAdminRequests,
     #[error("too many scans are under way; try again in a moment")]
     TooManyScans,
@@ -140,8 +140,8 @@ pub enum RequestError {
     #[error("{MEMORY_FULL}{shortage}; nothing was written")]
     MemoryFull { shortage: String },
     #[error(
-        "until a snapshot is written, long replies are read, or the log of before the start is \
-         applied, there is no memory for more data; nothing was written: try again in a moment"
+        "there is no memory for more data until a snapshot is written, large replies are read, \
+         or the log is replayed; nothing was written: try again in a moment"
     )]
     MemoryTemporarilyFull,
     #[error("the request needs more memory than the node has left (MaxMemory); nothing was done")]

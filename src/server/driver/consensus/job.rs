@@ -33,7 +33,7 @@ impl Job {
 
 impl JobReport {
     pub(crate) fn downcast<R: Any>(self) -> R {
-        *self.0.downcast().expect("a thread reports only on the job that it was given")
+        *self.0.downcast().expect("the report matches the result type of the submitted job")
     }
 }
 

@@ -75,8 +75,8 @@ impl RaftHandle {
     #[inline]
     pub(crate) fn take_proposal(&mut self, id: u64) -> Proposal {
         let oldest_id = self.proposals.next_id - self.pending_proposals() as u64;
-        assert!(id == oldest_id, "the core answered proposal {id} before {oldest_id}");
-        self.proposals.pending.pop_front().expect("the core answers each proposal once")
+        assert!(id == oldest_id, "the core responded to proposal {id} before {oldest_id}");
+        self.proposals.pending.pop_front().expect("the core responds to each proposal once")
     }
 
     pub(crate) fn pending_proposals(&self) -> usize {

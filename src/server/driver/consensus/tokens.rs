@@ -34,7 +34,7 @@ impl TokenKind {
     /// Returns the id in `token`. Panics if the token isn't of the given kind.
     pub(crate) fn expect_id(token: RequestToken, kind: fn(u64) -> TokenKind) -> u64 {
         let id = token.0 >> 2;
-        assert_eq!(TokenKind::from_token(token), kind(id), "the core answers what it was asked");
+        assert_eq!(TokenKind::from_token(token), kind(id), "the token kind must match the request");
         id
     }
 

@@ -157,7 +157,7 @@ impl JobScheduler {
         report: JobReport,
     ) -> Result<Option<MachineResult>, FatalError> {
         let Some(RunningJob::Machine(job)) = self.running.take() else {
-            unreachable!("a program's own machine has no other jobs")
+            unreachable!("a custom state machine runs only machine jobs")
         };
         // Log replay keeps any state machine busy, and is reported by separate events.
         if let Some(busy_for) = self.slow_jobs.finish_job(outbox.now())
@@ -240,7 +240,7 @@ pub(crate) fn is_machine_overloaded(consensus: &RaftHandle, replica: &Replica) -
 }
 
 fn custom_machine(replica: &Replica) -> &dyn CustomMachineService {
-    replica.machine().as_custom().expect("only a program's own machine has these jobs")
+    replica.machine().as_custom().expect("only a custom state machine runs machine jobs")
 }
 
 fn entries_for_job(consensus: &RaftHandle, log: &mut Log, replica: &mut Replica) -> Vec<Batch> {

@@ -309,7 +309,7 @@ impl JobScheduler {
         self.clear_suspect(clients, replica);
         self.job_bytes = 0;
         let results = report.downcast();
-        match self.running.take().expect("a job was given") {
+        match self.running.take().expect("a job is running") {
             RunningJob::Writes(job) => {
                 self.propose_job_results(consensus, clients, replica, job, results)
             }
@@ -319,7 +319,7 @@ impl JobScheduler {
             RunningJob::HeavyEntry(id) => {
                 replica.on_entry_prepared(consensus.outbox(), id, results)
             }
-            RunningJob::Machine(job) => unreachable!("{job:?} isn't a job of the store"),
+            RunningJob::Machine(job) => unreachable!("{job:?} isn't a key-value store job"),
         }
     }
 
@@ -341,7 +341,10 @@ impl JobScheduler {
 }
 
 fn executor(replica: &Replica) -> &dyn Executor {
-    replica.machine().executor().expect("only a machine with an executor has such requests")
+    replica
+        .machine()
+        .executor()
+        .expect("only a state machine with an executor has executed requests")
 }
 
 fn executor_request(

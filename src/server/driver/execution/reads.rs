@@ -105,7 +105,7 @@ impl JobScheduler {
             return clients.reject_read(read, &RequestError::LoadingSnapshot);
         }
         let Some(ExecutionResult::Read(output)) = results.into_iter().next() else {
-            unreachable!("the job of a read answers it")
+            unreachable!("a read job always returns a read result")
         };
         self.send_read_reply(consensus, clients, replica, read, output);
     }
@@ -147,7 +147,7 @@ pub(crate) fn to_executor_read(
     memory_budget: MemoryBudget,
     memory_gauge: (u64, Option<u64>),
 ) -> ExecutorRead {
-    let mut log_time = read.log_time.expect("the read is being answered");
+    let mut log_time = read.log_time.expect("a read has a log time once it is being served");
     // A stale read doesn't wait for an entry that deletes expired keys. It reads as of just
     // before the first expiry.
     if read.consistency == Consistency::Stale

@@ -106,17 +106,22 @@ impl ArchiveMonitor {
         };
         let alarm = self.alarm.map(|report| report.status).unwrap_or_default();
         if alarm.is_broken {
-            add_reason("archive_broken", "can't restore the present", CHECK_ARCHIVER_HINT);
+            add_reason("archive_broken", "can't restore the current state", CHECK_ARCHIVER_HINT);
         }
         if alarm.is_base_overdue {
-            add_reason("archive_base_overdue", "fails to store a base", CHECK_ARCHIVER_HINT);
+            add_reason(
+                "archive_base_overdue",
+                "is failing to store a full backup",
+                CHECK_ARCHIVER_HINT,
+            );
         }
         if let Some(mut problem) = self.staleness_message(now) {
             if self.furthest.is_some_and(|report| report.status.last < compacted) {
                 problem.push_str(", and will have a gap, since the log has outgrown MaxLagSize");
             }
-            let advice =
-                format!("{CHECK_ARCHIVER_HINT}. If it was ended for good, set MaxArchiveAge = off");
+            let advice = format!(
+                "{CHECK_ARCHIVER_HINT}. If it was stopped permanently, set MaxArchiveAge = off"
+            );
             add_reason("archive_old", &problem, &advice);
         }
         reasons

@@ -42,7 +42,10 @@ impl EntryCache {
     pub(super) fn truncate_and_append(&mut self, keep: Index, batch: Batch) {
         self.truncate(keep);
         if let Some(last) = self.batches.back() {
-            assert!(last.last().index.next() == batch.first().index, "entries without a gap");
+            assert!(
+                last.last().index.next() == batch.first().index,
+                "cached entries must be contiguous"
+            );
         }
         self.push(batch);
     }

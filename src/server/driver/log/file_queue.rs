@@ -447,7 +447,7 @@ mod tests {
         for expected in [10, 20] {
             let Some(FileWork::ReadEntries { request_id, first, .. }) = files.next_work(Time::ZERO)
             else {
-                panic!("a read is next");
+                panic!("expected a read");
             };
             assert_eq!(first, Index(expected));
             assert!(files.next_work(Time::ZERO).is_none());
@@ -468,7 +468,7 @@ mod tests {
         files.continue_spare(later);
         files.reads.push(entries_read(ReadRequester::StateMachine, 10));
         let Some(FileWork::ReadEntries { request_id, .. }) = files.next_work(later) else {
-            panic!("the read is next");
+            panic!("expected the read");
         };
         files.finish_read(request_id);
         assert!(files.next_work(later).is_none());
@@ -488,7 +488,7 @@ mod tests {
         files.reads.cancel_for_peer(peer(3));
         let Some(FileWork::ReadEntries { first, request_id, .. }) = files.next_work(Time::ZERO)
         else {
-            panic!("a read is next");
+            panic!("expected a read");
         };
         assert_eq!(first, Index(25));
         files.finish_read(request_id);
@@ -526,7 +526,7 @@ mod tests {
         files.retain_snapshots(vec![snapshot(30)]);
         files.finish_snapshot(snapshot(50));
         let Some(FileWork::DropSnapshots { keep }) = files.next_work(Time::ZERO) else {
-            panic!("the others are dropped");
+            panic!("expected the other snapshots to be deleted");
         };
         assert_eq!(keep, [snapshot(30), snapshot(50)]);
     }
@@ -568,13 +568,13 @@ mod tests {
         while completed.len() < 2 {
             files.reads.push(entries_read(ReadRequester::LogFetch(fetch), 10));
             files.reads.push(chunk);
-            match files.next_work(Time::ZERO).expect("there is always something") {
+            match files.next_work(Time::ZERO).expect("the queue is never empty") {
                 FileWork::Compact { .. } => completed.push("the log"),
                 FileWork::Free(_) => completed.push("memory"),
                 _ => {}
             }
             files.finish_task();
-            assert!(files.last_ticket < 10, "only clients have their turn: {completed:?}");
+            assert!(files.last_ticket < 10, "client reads starved other work: {completed:?}");
         }
         assert_eq!(completed, ["the log", "memory"]);
     }
@@ -588,14 +588,14 @@ mod tests {
         let mut completed = Vec::new();
         while completed.len() < 3 {
             files.reads.push(entries_read(ReadRequester::Peer { peer: peer(2), ticket: 2 }, 10));
-            match files.next_work(Time::ZERO).expect("there is always something") {
-                FileWork::ReadChunk { .. } => completed.push("a piece"),
+            match files.next_work(Time::ZERO).expect("the queue is never empty") {
+                FileWork::ReadChunk { .. } => completed.push("a chunk"),
                 FileWork::Compact { .. } => completed.push("the log"),
                 FileWork::DropSnapshots { .. } => completed.push("snapshots"),
                 _ => {}
             }
             files.finish_task();
-            assert!(files.last_ticket < 10, "only one peer has its turn: {completed:?}");
+            assert!(files.last_ticket < 10, "one peer starved other work: {completed:?}");
         }
     }
 }

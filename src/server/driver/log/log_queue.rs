@@ -454,7 +454,7 @@ mod tests {
         assert_eq!(queue.deadline(), Some(later));
         for expected_seq in 1..=3 {
             let Some(LogWork::Write { seq, .. }) = queue.next_work(later) else {
-                panic!("write {expected_seq} still waits");
+                panic!("write {expected_seq} is still delayed");
             };
             queue.push(entry_write(expected_seq + 3));
             let outcome = LogOutcome::Written { seq, bytes: 1, rotation: SegmentRotation::None };

@@ -202,7 +202,7 @@ impl Log {
 }
 
 pub(crate) fn sync_problem(consensus: &RaftHandle) -> Option<HealthProblem> {
-    let message = "writes aren't synced: a power cut may lose some";
+    let message = "writes aren't synced: some may be lost on power loss";
     (consensus.metadata().storage == StorageKind::Unsynced)
         .then(|| ("sync_none", message.to_owned()))
 }

@@ -61,7 +61,7 @@ impl Log {
             for append in split_append(last_sent, commit, slice) {
                 encode_append_header(term, &append, header_buf);
                 let header = header_buf.split().freeze();
-                let entries = append.batch.expect("a piece of a batch has entries").bytes();
+                let entries = append.batch.expect("a slice of a batch has entries").bytes();
                 consensus.send_entries(to, header, entries);
             }
             last_sent = last;

@@ -30,17 +30,17 @@ pub(crate) struct JoiningNode<'a> {
 /// Why a node can't join now. The node retries with its next hello.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub(crate) enum JoinError {
-    #[error("the leader decides that, and this node doesn't lead")]
+    #[error("only the leader can add nodes, and this node isn't the leader")]
     NotLeader,
     #[error("nodes join one at a time, and {}", unfinished_change_advice(*.0))]
     ChangeInProgress(NodeId),
     #[error("only {live} of the {voters} other voters are up, and a majority is needed")]
     NoMajority { live: usize, voters: usize },
-    #[error("the member with its number may still be running")]
+    #[error("the member with the same node id may still be running")]
     MemberMayBeRunning,
     #[error("node {0} has the same address")]
     AddressInUse(NodeId),
-    #[error("the leader can't change the members at the moment")]
+    #[error("the leader can't change the membership at the moment")]
     ChangeRejected,
 }
 

@@ -70,7 +70,10 @@ impl ApplyQueue {
     }
 
     pub(super) fn mark_applied(&mut self, index: Index) {
-        assert!(index == self.applied.next() && index <= self.committed, "in order, once");
+        assert!(
+            index == self.applied.next() && index <= self.committed,
+            "committed entries must be applied once and in order"
+        );
         self.applied = index;
     }
 
@@ -88,7 +91,7 @@ impl ApplyQueue {
     /// Skips the entries up to `index`, because the state machine has received the state as of that
     /// index.
     pub(super) fn skip_to(&mut self, index: Index) {
-        assert!(index > self.applied, "the state never goes back");
+        assert!(index > self.applied, "the applied index must increase");
         self.applied = index;
         self.committed = index;
     }
@@ -146,7 +149,7 @@ mod tests {
     fn next_read(queue: &mut ApplyQueue) -> Option<RangeInclusive<u64>> {
         let ReadSource::Entries { first, last } = queue.next_read(&EntryCache::default())?.source
         else {
-            panic!("it reads no entries");
+            panic!("expected a log read");
         };
         Some(first.0..=last.0)
     }

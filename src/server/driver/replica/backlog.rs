@@ -38,7 +38,7 @@ pub(crate) struct ReplayProgress {
 
 impl fmt::Display for ReplayProgress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "replays its log: {} of {} entries are applied", self.applied, self.entries)
+        write!(f, "is replaying its log: {} of {} entries are applied", self.applied, self.entries)
     }
 }
 
@@ -227,7 +227,7 @@ impl Replica {
 
     pub(crate) fn replay_problem(&self) -> Option<HealthProblem> {
         let message = if self.is_loading_in_place {
-            "the node loads a snapshot in place of its data".to_owned()
+            "the node is loading a snapshot in place of its data".to_owned()
         } else {
             format!("the node {}", self.replay_progress()?)
         };

@@ -390,7 +390,7 @@ mod tests {
         let mut checkpoints = CheckpointTracker::default();
         let next_expiry = || Some(at(5700));
         assert_eq!(checkpoints.propose_if_due(at(5000), next_expiry), None);
-        assert_eq!(checkpoints.deadline(next_expiry), Some(at(6000)), "nobody reads");
+        assert_eq!(checkpoints.deadline(next_expiry), Some(at(6000)), "there are no reads");
         checkpoints.on_read(at(5500));
         assert_eq!(checkpoints.deadline(next_expiry), Some(at(5700)));
         assert_eq!(checkpoints.propose_if_due(at(5699), next_expiry), None);
@@ -434,7 +434,7 @@ mod tests {
         assert_eq!(checkpoints.propose_for_snapshot(), snapshot);
         assert_eq!(checkpoints.propose_for_snapshot(), None, "one at a time");
         checkpoints.abandon_proposal(at(2));
-        assert_eq!(checkpoints.propose_for_snapshot(), snapshot, "the last one was refused");
+        assert_eq!(checkpoints.propose_for_snapshot(), snapshot, "the last one was rejected");
         checkpoints.on_entry_applied(EntryKind::CHECKPOINT, at(3));
         assert_eq!(checkpoints.propose_for_snapshot(), snapshot);
     }
@@ -485,7 +485,7 @@ mod tests {
     fn dispute_ends_when_diverging_member_is_removed() {
         let mut checkpoints = tracker_with_long_dispute(&voters(&[1, 2, 3]));
         checkpoints.compare_reports(member(1), Index(10), &voters(&[1, 2, 3, 4]));
-        assert_eq!(checkpoints.dispute_start(), Some(Index(10)), "it is still there");
+        assert_eq!(checkpoints.dispute_start(), Some(Index(10)), "node 2 is still a member");
         checkpoints.compare_reports(member(1), Index(10), &voters(&[1, 3]));
         assert_eq!(checkpoints.dispute_start(), None);
     }

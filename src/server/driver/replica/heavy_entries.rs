@@ -50,7 +50,7 @@ impl Replica {
         if had_job || !executor.is_some_and(|executor| executor.is_heavy(entry, min_effects)) {
             return false;
         }
-        let batch = entries.slice(id.index, id.index).expect("the entry is one of them");
+        let batch = entries.slice(id.index, id.index).expect("the batch contains the entry");
         self.heavy_entry = Some(HeavyEntry { batch, is_prepared: false });
         true
     }

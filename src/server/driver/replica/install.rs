@@ -26,7 +26,7 @@ impl Replica {
         self.checkpoints.on_snapshot_installed(consensus.local_member());
         for waiter in self.writes.take_through(index) {
             let message = "this node has installed a snapshot from another node; the write may \
-                           have been carried out";
+                           have been applied";
             clients.reply_unknown_outcome(waiter, message);
         }
     }

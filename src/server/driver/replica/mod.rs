@@ -108,7 +108,7 @@ impl Replica {
 
     /// Builds the event for a custom state machine that has been busy in `method`.
     pub(crate) fn slow_machine_event(&self, method: &'static str, busy_for: Duration) -> NodeEvent {
-        let machine = self.machine_name.expect("only a program's own machine has methods");
+        let machine = self.machine_name.expect("only a custom state machine has methods to report");
         NodeEvent::SlowStateMachine { machine, busy_for, method }
     }
 

@@ -104,7 +104,7 @@ impl PendingReads {
         while let Some((read_index, _)) = self.confirmed.front()
             && *read_index <= applied
         {
-            let (_, mut group) = self.confirmed.pop_front().expect("there is one");
+            let (_, mut group) = self.confirmed.pop_front().expect("the queue isn't empty");
             self.waiting_count -= group.len();
             self.ready.extend(group.drain(..));
             if self.spare_groups.len() < 16 {
@@ -196,8 +196,8 @@ impl PendingReads {
 
     fn take_group(&mut self, group_id: u64) -> Vec<ClientRead> {
         let position = self.unconfirmed.iter().position(|(id, _)| *id == group_id);
-        let position = position.expect("the core answers each read once");
-        let (_, group) = self.unconfirmed.remove(position).expect("its position is known");
+        let position = position.expect("the core responds to each read once");
+        let (_, group) = self.unconfirmed.remove(position).expect("the position is in bounds");
         group
     }
 }

@@ -28,7 +28,7 @@ impl Replica {
         job_response: Option<Result<BytesMut, Error>>,
         max_bytes: usize,
     ) -> usize {
-        let log_time = read.log_time.expect("the read is being answered");
+        let log_time = read.log_time.expect("a read has a log time once it is being served");
         let client_level = clients.legacy_feature_level(read.client);
         let machine = self.machine();
         // The state machine may have applied more than the index that the read waited for.

@@ -74,8 +74,8 @@ impl Replica {
         while let Some(waiter) =
             self.writes.pop_undecided(self.commit_index(), consensus.leader_term())
         {
-            let message = "the node stopped leading before the write was committed; it may or may \
-                           not be carried out";
+            let message = "the node lost leadership before the write was committed; the write may \
+                           or may not be applied";
             clients.reply_unknown_outcome(waiter, message);
         }
     }

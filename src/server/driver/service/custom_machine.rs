@@ -253,7 +253,7 @@ impl<M: Machine> MachineService for MachineAdapter<M> {
     }
 
     fn install(&mut self, loaded: &mut dyn Any) {
-        std::mem::swap(self, loaded.downcast_mut().expect("it is of the same type"));
+        std::mem::swap(self, loaded.downcast_mut().expect("the loaded service has the same type"));
     }
 
     fn advance_to(mut self: Box<Self>, index: Index, time: LogTime) -> Box<dyn MachineService> {

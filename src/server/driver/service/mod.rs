@@ -191,7 +191,7 @@ pub struct MachineState(pub(crate) Box<dyn MachineService>);
 impl MachineState {
     /// Returns the same state as of a later index, without any history before that index.
     pub(crate) fn advance_to(self, index: Index) -> MachineState {
-        assert!(index > self.0.common().applied().index, "the state never goes back");
+        assert!(index > self.0.common().applied().index, "the applied index must increase");
         let time = self.0.common().log_time();
         MachineState(self.0.advance_to(index, time))
     }
@@ -216,7 +216,7 @@ impl fmt::Debug for MachineState {
 
 impl fmt::Debug for dyn DynLoader {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Load")
+        f.write_str("DynLoader")
     }
 }
 

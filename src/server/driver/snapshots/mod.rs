@@ -149,7 +149,7 @@ impl SnapshotManager {
                 files.finish_task()
             }
 
-            other => unreachable!("{other:?} isn't about snapshots"),
+            other => unreachable!("{other:?} isn't a snapshot report"),
         }
         None
     }

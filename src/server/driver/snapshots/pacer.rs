@@ -184,7 +184,7 @@ mod tests {
             let mut pacer = SnapshotPacer::new(8000, 100 * SNAPSHOT_STEP_BYTES);
             pacer.on_step(NOW);
             pacer.record_copies(1 << 30);
-            assert!(pacer.can_pause_snapshot(), "they aren't limited yet");
+            assert!(pacer.can_pause_snapshot(), "copies aren't limited yet");
 
             pacer.limit_copies(free_steps * SNAPSHOT_STEP_BYTES);
             pacer.record_copies((COPY_BURST_STEPS + 2) * per_step);

@@ -81,7 +81,7 @@ impl SnapshotManager {
                 }
                 consensus.handle(Input::ChunkRead { peer, ticket, bytes: len });
             }
-            _ => unreachable!("{read:?} isn't for a chunk of a snapshot"),
+            _ => unreachable!("{read:?} isn't a snapshot chunk read"),
         }
     }
 

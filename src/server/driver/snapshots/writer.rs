@@ -76,7 +76,7 @@ impl SnapshotManager {
     }
 
     pub(crate) fn set_image(&mut self, image: SnapshotImage) {
-        let pending = self.pending.as_mut().expect("only an install drops it");
+        let pending = self.pending.as_mut().expect("only an install drops the pending snapshot");
         pending.image = Some(image);
     }
 

@@ -145,6 +145,10 @@ mod tests {
         assert_eq!(limiter.route(at(1000), "was_away", "", "log"), Some(("log", 9)));
         limiter.reset_recorded_counts();
         assert_eq!(count_recorded(&mut limiter, 1001..2000), MAX_RECORDED as usize);
-        assert_eq!(count_recorded(&mut limiter, 2010..2013), 2, "a pause has ended the series");
+        assert_eq!(
+            count_recorded(&mut limiter, 2010..2013),
+            2,
+            "an idle interval resets the limit"
+        );
     }
 }

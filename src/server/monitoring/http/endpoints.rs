@@ -17,15 +17,19 @@ use crate::driver::{Metrics, PeerMetrics};
 /// The content type of the Prometheus text format.
 const METRICS_CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-pub(super) const LEADER_CHANGES: Metric =
-    Metric::new("raft_leader_changes_total", "Leaders that the node has found since its start.");
+pub(super) const LEADER_CHANGES: Metric = Metric::new(
+    "raft_leader_changes_total",
+    "Leader changes that the node has seen since it started.",
+);
 pub(super) const PENDING_WRITES: Metric =
     Metric::new("raft_pending_writes", "Writes whose outcome isn't known yet.");
-const NEEDED_MEMORY: Metric =
-    Metric::new("raft_memory_needed_bytes", "About how much memory the node needs for its data.");
+const NEEDED_MEMORY: Metric = Metric::new(
+    "raft_memory_needed_bytes",
+    "The estimated memory that the node needs for its data.",
+);
 const MAX_MEMORY: Metric = Metric::new(
     "raft_memory_limit_bytes",
-    "How much memory the node may need before the leader refuses more data.",
+    "How much memory the node may need before the leader rejects more data.",
 );
 pub(super) const FAILED_WRITES: Metric = Metric::new(
     "raft_failed_writes_total",
@@ -33,23 +37,25 @@ pub(super) const FAILED_WRITES: Metric = Metric::new(
 );
 const DENIED_REQUESTS: Metric = Metric::new(
     "raft_denied_requests_total",
-    "Requests that were refused for lack of a permission.",
+    "Requests that were rejected for lack of permission.",
 );
 const FAILED_LOGINS: Metric = Metric::new(
     "raft_failed_logins_total",
-    "Tokens, passwords and certificates that were refused.",
+    "Tokens, passwords and certificates that were rejected.",
 );
 const ADMIN_CHANGES: Metric = Metric::new(
     "raft_admin_changes_total",
-    "Changes of users and roles, or of members, that the node has written for clients.",
+    "User, role and membership changes that the node has written for clients.",
 );
 const AUTO_JOIN_TIMESTAMP: Metric = Metric::new(
     "raft_auto_join_timestamp_seconds",
-    "When the node has formed or joined its cluster by AutoJoin, if it started with an empty directory.",
+    "When the node bootstrapped or joined its cluster through AutoJoin, if it started with an \
+     empty directory.",
 );
 const QUARANTINED_DIRECTORIES: Metric = Metric::new(
     "raft_set_aside_folders",
-    "Folders in set-aside/: superseded directories, and entries that the cluster has lost.",
+    "Directories quarantined in set-aside/: superseded data directories, and entries that the \
+     cluster has lost.",
 );
 const MAX_FEATURE_LEVEL: Metric = Metric::new(
     "raft_max_feature_level",
@@ -59,21 +65,19 @@ pub(super) const UNSENT_MESSAGES: Metric = Metric::new(
     "raft_unsent_messages_total",
     "Messages to another node that weren't sent, because it wasn't connected.",
 );
-pub(super) const SYNC_DURATION: Metric = Metric::new(
-    "raft_sync_duration_seconds",
-    "The time that a write of the log and its sync take.",
-);
+pub(super) const SYNC_DURATION: Metric =
+    Metric::new("raft_sync_duration_seconds", "The time to write and sync the log.");
 const COMMIT_DURATION: Metric = Metric::new(
     "raft_commit_duration_seconds",
     "The time from a client's write until a majority has stored it. Only on the leader.",
 );
 const REQUEST_DURATION: Metric = Metric::new(
     "raft_request_duration_seconds",
-    "The time until a client's read or write is answered, without refused requests.",
+    "The response time of client reads and writes, excluding rejected requests.",
 );
 const ROUND_TRIP_TIME: Metric = Metric::new(
     "raft_heartbeat_round_trip_seconds",
-    "The round trip of a heartbeat to another node. Only on the leader.",
+    "The round-trip time of a heartbeat to another node. Only on the leader.",
 );
 
 /// The node state from which the metrics pages are rendered.
@@ -264,9 +268,9 @@ pub(super) fn write_metric(
     metric: Metric,
     samples: impl IntoIterator<Item = Sample>,
 ) {
-    writeln!(page, "{metric}").expect("a string takes any text");
+    writeln!(page, "{metric}").expect("writing to a String cannot fail");
     for sample in samples {
-        writeln!(page, "{sample}").expect("a string takes any text");
+        writeln!(page, "{sample}").expect("writing to a String cannot fail");
     }
 }
 

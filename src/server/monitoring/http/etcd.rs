@@ -7,7 +7,7 @@ use super::process;
 
 const HAS_LEADER: Metric =
     Metric::new("etcd_server_has_leader", "Whether the node knows a leader.");
-const IS_LEADER: Metric = Metric::new("etcd_server_is_leader", "Whether the node leads.");
+const IS_LEADER: Metric = Metric::new("etcd_server_is_leader", "Whether the node is the leader.");
 const LEADER_CHANGES: Metric =
     Metric::new("etcd_server_leader_changes_seen_total", endpoints::LEADER_CHANGES.help);
 const FAILED_PROPOSALS: Metric =
@@ -20,7 +20,7 @@ const FSYNC_DURATION: Metric =
     Metric::new("etcd_disk_wal_fsync_duration_seconds", endpoints::SYNC_DURATION.help);
 const ROUND_TRIP_TIME: Metric = Metric::new(
     "etcd_network_peer_round_trip_time_seconds",
-    "The round trip of a heartbeat to another node.",
+    "The round-trip time of a heartbeat to another node.",
 );
 
 /// Renders the etcd-compatible metrics page.

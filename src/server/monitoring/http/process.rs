@@ -50,7 +50,7 @@ mod tests {
 
     #[test]
     fn resident_memory_size_is_plausible() {
-        let resident = resident_bytes().expect("Linux has it");
+        let resident = resident_bytes().expect("Linux reports the resident set size");
         assert!((1 << 20..1 << 40).contains(&resident), "{resident}");
     }
 }

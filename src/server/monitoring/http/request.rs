@@ -93,7 +93,7 @@ pub(super) fn parse_request(head: &[u8]) -> Option<Result<HttpEndpoint, HttpResp
         Err(error) => return reject(StatusCode::BadRequest, &format!("not HTTP/1.1: {error}")),
     }
     if !matches!(request.method, Some("GET" | "HEAD")) {
-        return reject(StatusCode::MethodNotAllowed, "only GET and HEAD are possible");
+        return reject(StatusCode::MethodNotAllowed, "only GET and HEAD are allowed");
     }
     Some(route(request.path.unwrap_or_default()))
 }
@@ -162,7 +162,7 @@ mod tests {
             assert_eq!(error_status(&format!("GET {target} HTTP/1.1\r\n\r\n")), "404", "{target}");
         }
         assert_eq!(error_status("GET /metrics?names=redis HTTP/1.1\r\n\r\n"), "400");
-        assert_eq!(error_status("\u{16}\u{3}\u{1}"), "400", "TLS isn't spoken here");
+        assert_eq!(error_status("\u{16}\u{3}\u{1}"), "400", "TLS is not supported");
         let headers = "A: b\r\n".repeat(MAX_HEADERS + 1);
         assert_eq!(error_status(&format!("GET /livez HTTP/1.1\r\n{headers}\r\n")), "431");
         let oversized = format!("GET /livez HTTP/1.1\r\nA: {}", "b".repeat(MAX_HEAD_BYTES));

@@ -116,7 +116,7 @@ fn idle_connections_do_not_block_others_and_time_out() {
         (0..2 * MAX_CONNECTIONS).map(|_| server.connect()).collect();
     assert!(server.read_response(&mut server.send_request(REQUEST)).contains("the answer"));
     let one_second = Time::ZERO + Duration::from_secs(1);
-    assert!(server.now < one_second, "it had to wait until {:?}", server.now);
+    assert!(server.now < one_second, "the request had to wait until {:?}", server.now);
     for client in &mut idle_clients {
         assert_eq!(server.read_response(client), "");
     }
@@ -138,7 +138,7 @@ fn each_round_serves_one_request() {
     server.now = server.http.next_round;
     server.run_iteration();
     let after = server.response_count;
-    assert_eq!((before, after), (1, 2), "one in each round");
+    assert_eq!((before, after), (1, 2), "one response per round");
     // The clock doesn't advance, so no further round runs.
     (0..10).for_each(|_| server.run_iteration());
     assert_eq!(server.response_count, after);

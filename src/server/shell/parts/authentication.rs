@@ -65,11 +65,11 @@ impl Authenticator<'_> {
         // The TLS handshake may have started with previous credentials.
         if self.tls.is_no_longer_trusted(self.connection_id, session) {
             let text =
-                "the caller's certificate was revoked, or its CA or its name is no longer trusted";
+                "the presented certificate was revoked, or its CA or its name is no longer trusted";
             return auth_error(text.to_owned());
         }
         if session.peer().is_some_and(|peer| peer.is_expired(self.now)) {
-            return auth_error("the caller's certificate has expired: renew it".to_owned());
+            return auth_error("the presented certificate has expired: renew it".to_owned());
         }
         let cluster = &self.local_node.cluster_name;
         let is_token_sufficient = |(_, is_known)| is_known || self.phase.is_waiting_to_join();
@@ -101,7 +101,7 @@ impl Authenticator<'_> {
         let Transport::Tls(session) = transport else {
             // The mode may have changed since the connection was dialed.
             return match self.tls.mode() {
-                TlsMode::Require => auth_error("it was called without TLS".to_owned()),
+                TlsMode::Require => auth_error("the connection was opened without TLS".to_owned()),
                 _ => Ok(()),
             };
         };
@@ -109,7 +109,7 @@ impl Authenticator<'_> {
         match (session.peer(), member) {
             (Some(certificate), Some(member)) if !certificate.is_for_node(&cluster, member.id) => {
                 auth_error(format!(
-                    "it says that it is node {}, but its certificate names {certificate}",
+                    "it claims to be node {}, but its certificate names {certificate}",
                     member.id
                 ))
             }
@@ -143,8 +143,9 @@ fn check_certificate(
             Ok(ClientIdentity::Anonymous)
         } else {
             Err(format!(
-                "the sender says that it is node {} of the cluster {cluster}, but its certificate \
-                 names {certificate}: use the certificate of that node there, or see NodeNames in [Tls]",
+                "the sender claims to be node {} of the cluster {cluster}, but its certificate \
+                 names {certificate}: use the certificate of that node there, or see NodeNames \
+                 in [Tls]",
                 node.id
             ))
         };

@@ -130,7 +130,7 @@ mod tests {
         assert_eq!(
             clocks.detect_step(at(5000), wall_time(1_005_050)),
             None,
-            "it runs a little fast"
+            "slight drift is not a step"
         );
         assert_eq!(clocks.detect_step(at(6000), wall_time(1_009_050)), Some(3.0));
         assert_eq!(clocks.detect_step(at(7000), wall_time(1_010_050)), None);

@@ -221,5 +221,7 @@ fn build_bootstrap_plan(
 }
 
 pub(crate) fn rejection_exit(peer: NodeId, text: &str) -> ExitReason {
-    ExitReason::Rejected(format!("node {peer} refuses this node: {text}. Nothing was changed here"))
+    ExitReason::Rejected(format!(
+        "node {peer} rejected this node: {text}. Nothing was changed here"
+    ))
 }

@@ -128,8 +128,11 @@ impl BatchChanges {
         entries.map(move |entry| {
             let count = unread.get_u32_le() as usize;
             let copied_bytes = unread.get_u32_le() as usize;
-            let encoded = unread.split_off(..count * CHANGE_BYTES).expect("they were counted");
-            let copied = unread.split_off(..copied_bytes).expect("so were these");
+            let encoded = unread
+                .split_off(..count * CHANGE_BYTES)
+                .expect("the header's change count is valid");
+            let copied =
+                unread.split_off(..copied_bytes).expect("the header's byte count is valid");
             let resolver = SpanResolver { payload: entry.payload(), copied };
             let with_positions = encoded.chunks_exact(CHANGE_BYTES).zip(0..);
             let changes = with_positions.filter_map(move |(encoded, position)| {
@@ -156,7 +159,7 @@ fn encode(packed: &PackedChange) -> [u8; CHANGE_BYTES] {
         PackedChange::NonWrite { key, kind } => {
             let position = NON_WRITE_KINDS.iter().position(|other| *other == kind);
             (
-                FIRST_NON_WRITE_TAG + position.expect("it is no write") as u8,
+                FIRST_NON_WRITE_TAG + position.expect("every non-write kind is listed") as u8,
                 [pack_span(key), 0, 0, 0, 0],
             )
         }

@@ -112,7 +112,7 @@ impl<'a> Change<'a> {
     pub fn to_event(&self) -> Option<DetailedEvent<'a>> {
         let kind = match self.kind {
             ChangeKind::Put | ChangeKind::Replaced => {
-                let written = self.new_version.expect("a write tells the new version");
+                let written = self.new_version.expect("a write records the new version");
                 let value = Cow::Borrowed(written.value.bytes());
                 EventKind::Put { version: written.version, value }
             }

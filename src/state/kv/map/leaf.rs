@@ -54,7 +54,7 @@ impl<'a> LeafRef<'a> {
     }
 
     pub(super) fn hash_sum(self) -> u64 {
-        u64::from_le_bytes(*self.0.first_chunk().expect("every leaf has a head"))
+        u64::from_le_bytes(*self.0.first_chunk().expect("every leaf has a header"))
     }
 
     /// The bytes of all items.
@@ -199,7 +199,7 @@ pub(super) fn try_overwrite(packed: &mut PackedLeaf, position: usize, value: &[u
         *packed = ThinArc::from_header_and_slice((), &packed.slice);
     }
     packed.with_arc_mut(|packed| {
-        let bytes = Arc::get_mut(packed).expect("no clone shares it").slice_mut();
+        let bytes = Arc::get_mut(packed).expect("the leaf is not shared").slice_mut();
         bytes[..HASH_SUM_BYTES].copy_from_slice(&hash_sum.to_le_bytes());
         bytes[value_end - value.len()..value_end].copy_from_slice(value);
     });

@@ -429,7 +429,7 @@ impl Child {
                 children[left_count].lower_bound = right.lower_bound.clone();
                 Some(MapNode::new_branch(children))
             }
-            _ => unreachable!("all leaves are equally deep"),
+            _ => unreachable!("all leaves are at the same depth"),
         }
     }
 }

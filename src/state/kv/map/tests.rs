@@ -140,5 +140,5 @@ fn builder_rejects_unordered_fields_and_mixed_kinds() {
     assert!(!builder.push(MapKind::Hash, b"c", b""));
     assert!(builder.finish().is_some());
     assert!(builder.finish().is_none());
-    assert!(builder.push(MapKind::Hash, b"", b""), "the next map begins anew");
+    assert!(builder.push(MapKind::Hash, b"", b""), "the builder should reset for the next map");
 }

@@ -257,12 +257,13 @@ impl Page {
             self.reallocate(byte_len.max(self.byte_len()));
         }
         self.packed.with_arc_mut(|packed| {
-            let unshared = Arc::get_mut(packed).expect("no clone shares it");
+            let unshared = Arc::get_mut(packed).expect("the page is not shared");
             let mut external = mem::take(unshared.header_mut());
             update(unshared.slice_mut(), &mut external);
             *unshared.header_mut() = external;
         });
-        self.byte_len = u16::try_from(byte_len).expect("a page is split in time");
+        self.byte_len =
+            u16::try_from(byte_len).expect("a page is split before its size overflows a u16");
         if has_shrunk && capacity_for(byte_len) < self.packed.slice.len() {
             self.reallocate(byte_len);
         }
@@ -387,7 +388,7 @@ impl Page {
 
         let mut out = Vec::with_capacity(2 * MAX_PAGE_BYTES);
         out.resize(header_len(len), 0);
-        out[0] = u8::try_from(len).expect("a page is split in time");
+        out[0] = u8::try_from(len).expect("a page is split before its key count overflows a u8");
         let mut table_offset = COUNT_BYTES;
         for (source, cells) in key_cells.chain(record_cells) {
             // The cells are copied as one block, so all their ends shift by the same distance.
@@ -406,7 +407,8 @@ impl Page {
     fn from_bytes(buffer: &mut Vec<u8>, mut external: Vec<Value>) -> Page {
         let len = buffer[0];
         let keys_end = PageCells(buffer).start_offset(len.into()) as u16;
-        let byte_len = u16::try_from(buffer.len()).expect("a page is split in time");
+        let byte_len =
+            u16::try_from(buffer.len()).expect("a page is split before its size overflows a u16");
         buffer.resize(capacity_for(buffer.len()), 0);
         trim_external_values(&mut external);
         Page { len, keys_end, byte_len, packed: ThinArc::from_header_and_slice(external, buffer) }

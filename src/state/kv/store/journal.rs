@@ -187,7 +187,7 @@ impl ChangeJournal {
             (0..=u8::MAX).max_by_key(|section| self.sections[usize::from(*section)].bytes);
         let start = (largest.expect("there are sections"), ChangeId::first_in_entry(Index::ZERO));
         let mut changes = self.by_section.iter_from(Bound::Included(&start));
-        let ((_, oldest), ()) = changes.next().expect("its bytes are counted");
+        let ((_, oldest), ()) = changes.next().expect("the largest section isn't empty");
         *oldest
     }
 

@@ -149,7 +149,7 @@ fn nested_actions_count_toward_branch_limit() {
     }
     let mut builder = repeat_action(&three_actions, 42);
     assert!(fits(builder.then_do(&get).then_do(&get)), "42 * 3 + 2 steps");
-    assert!(fits(builder.otherwise_do(&three_actions)), "the other list has its own");
+    assert!(fits(builder.otherwise_do(&three_actions)), "each branch has its own limit");
     assert!(!fits(builder.then_do(&get)));
 }
 
@@ -189,7 +189,7 @@ pub(super) fn produce_longest_response(replica: &mut TestReplica) -> Vec<u8> {
     let session = Some(SessionHeader { id: session("s", 1), number: 1, lowest: 1 });
     let command = Command::Transact { session, transaction: builder.transaction().unwrap() };
     let first = replica.apply_command(&command);
-    assert_eq!(replica.apply_command(&command), first, "it is remembered");
+    assert_eq!(replica.apply_command(&command), first, "a retry returns the cached response");
     first.1
 }
 

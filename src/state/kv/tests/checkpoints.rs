@@ -142,7 +142,7 @@ fn member_that_differs_from_majority_is_detected() {
     assert_eq!(verdicts(&three_voters, &[Some(7), Some(8), Some(7)]), [Agrees, differs, Agrees]);
     assert_eq!(verdicts(&three_voters, &[Some(7), Some(8), Some(9)]), [Disputed; 3]);
     let reports = [Some(7), Some(7), Some(8), Some(8)];
-    assert_eq!(verdicts(&[Voter; 4], &reports), [Disputed; 4], "half is no majority");
+    assert_eq!(verdicts(&[Voter; 4], &reports), [Disputed; 4], "half isn't a majority");
     let with_learners = [Voter, Voter, Learner, Learner];
     let reports = [Some(7), Some(7), Some(8), Some(8)];
     assert_eq!(verdicts(&with_learners, &reports), [Agrees, Agrees, differs, differs]);

@@ -50,7 +50,7 @@ fn snapshot_preserves_create_index_of_overwritten_keys() {
     assert_eq!(
         create_indexes(&loaded.machine)[&b"other"[..]],
         6,
-        "the loaded machine keeps it, too"
+        "the restored replica also tracks creation indexes"
     );
 }
 

@@ -433,9 +433,9 @@ fn encodings_round_trip_and_reject_truncated_or_trailing_bytes() {
 
 fn assert_rejects_wrong_lengths(bytes: &[u8], decodes: impl Fn(&[u8]) -> bool) {
     for length in 0..bytes.len() {
-        assert!(!decodes(&bytes[..length]), "{} cut at {length}", hex(bytes));
+        assert!(!decodes(&bytes[..length]), "{} truncated at {length}", hex(bytes));
     }
-    assert!(!decodes(&[bytes, &[0]].concat()), "{} and a byte", hex(bytes));
+    assert!(!decodes(&[bytes, &[0]].concat()), "{} with a trailing byte", hex(bytes));
 }
 
 #[test]

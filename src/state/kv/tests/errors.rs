@@ -138,7 +138,7 @@ fn validation_rejects_oversized_and_malformed_commands() {
     let long_value_put = Operation::Put { key: b"k", value: &long[..1001] };
     assert_eq!(
         error_text(&encode_write(long_value_put)),
-        "the value has 1001 bytes, 1000 are allowed; nothing was changed"
+        "the value has 1001 bytes, but the limit is 1000; nothing was changed"
     );
     let swap = Operation::CompareAndSwap {
         key: b"k",

@@ -18,7 +18,7 @@ fn replay_events(map: &mut Contents, events: &[Event<'_>]) {
                 map.insert(key.to_vec(), (value.to_vec(), *version, index.0));
             }
             EventKind::Deleted | EventKind::Expired => {
-                assert!(map.remove(*key).is_some(), "what isn't there has gone: {key:?}");
+                assert!(map.remove(*key).is_some(), "removal event for a missing key: {key:?}");
             }
         }
     }
@@ -53,7 +53,7 @@ fn detailed_events<'a>(
     assert_eq!(
         (creation_indexes.next(), deleted_keys.next()),
         (None, None),
-        "each belongs to a change"
+        "every creation index and deleted key belongs to an event"
     );
     events
 }
@@ -84,7 +84,7 @@ proptest! {
         let mut map = Contents::new();
         run_steps(&steps, |replica, applied| {
             let (expired, expired_after) = replica.machine.expired();
-            expired.for_each(|key| assert!(map.remove(key).is_some(), "{key:?} went twice"));
+            expired.for_each(|key| assert!(map.remove(key).is_some(), "{key:?} was removed twice"));
             if let AppliedStep::Command(command, executed_at, response) = applied
                 && executed_at == replica.machine.applied().index
             {
@@ -92,7 +92,7 @@ proptest! {
                 let events = detailed_events(replica, &entry, &response).into_iter().map(|detailed| detailed.event);
                 replay_events(&mut map, &events.collect::<Vec<_>>());
             }
-            expired_after.for_each(|key| assert!(map.remove(key).is_some(), "{key:?} went twice"));
+            expired_after.for_each(|key| assert!(map.remove(key).is_some(), "{key:?} was removed twice"));
             assert_eq!(map, contents(&replica.machine.view()));
         });
     }

@@ -54,7 +54,7 @@ const fn in_future(seconds: u64) -> ExpectedResult {
 
 const SEQUENCE_CASES: &[(&str, &[TestStep])] = &[
     (
-        "a retry is answered, not carried out",
+        "a retry gets the cached response and isn't executed",
         &[
             Incr("s", 5, 1, 1, Executes(1)),
             Incr("s", 5, 1, 1, Cached(1)),
@@ -62,7 +62,7 @@ const SEQUENCE_CASES: &[(&str, &[TestStep])] = &[
         ],
     ),
     (
-        "numbers run in any order and each is answered again in any order",
+        "commands can be executed and retried in any order",
         &[
             Incr("s", 5, 1, 1, Executes(1)),
             Incr("s", 5, 4, 1, Executes(2)),
@@ -74,7 +74,7 @@ const SEQUENCE_CASES: &[(&str, &[TestStep])] = &[
         ],
     ),
     (
-        "numbers below the lowest are forgotten, done or not, and the lowest itself is not",
+        "seqs below the lowest seq are rejected, executed or not, but the lowest seq is accepted",
         &[
             Incr("s", 5, 1, 1, Executes(1)),
             Incr("s", 5, 4, 3, Executes(2)),
@@ -84,7 +84,7 @@ const SEQUENCE_CASES: &[(&str, &[TestStep])] = &[
         ],
     ),
     (
-        "a late retry with an old lowest does not bring the lowest back",
+        "a late retry doesn't move the lowest seq back",
         &[
             Incr("s", 5, 1, 1, Executes(1)),
             Incr("s", 5, 5, 5, Executes(2)),
@@ -93,7 +93,7 @@ const SEQUENCE_CASES: &[(&str, &[TestStep])] = &[
         ],
     ),
     (
-        "a retry may raise the lowest",
+        "a retry may raise the lowest seq",
         &[
             Incr("s", 5, 1, 1, Executes(1)),
             Incr("s", 5, 2, 1, Executes(2)),
@@ -102,7 +102,7 @@ const SEQUENCE_CASES: &[(&str, &[TestStep])] = &[
         ],
     ),
     (
-        "the window is 1,024 numbers wide from the lowest",
+        "the window spans 1,024 seqs from the lowest seq",
         &[
             Incr("s", 5, 1, 1, Executes(1)),
             Incr("s", 5, 1024, 1, Executes(2)),
@@ -112,7 +112,7 @@ const SEQUENCE_CASES: &[(&str, &[TestStep])] = &[
         ],
     ),
     (
-        "a number above the window leaves the lowest where it is",
+        "a seq above the window leaves the lowest seq unchanged",
         &[
             Incr("s", 5, 1, 1, Executes(1)),
             Incr("s", 5, 5000, 3, above_window(3)),
@@ -121,7 +121,7 @@ const SEQUENCE_CASES: &[(&str, &[TestStep])] = &[
         ],
     ),
     (
-        "a number far above runs when all below it are given up",
+        "a much higher seq executes if all lower seqs are acknowledged",
         &[
             Incr("s", 5, 1, 1, Executes(1)),
             Incr("s", 5, 1 << 60, 1 << 60, Executes(2)),
@@ -134,7 +134,7 @@ const SEQUENCE_CASES: &[(&str, &[TestStep])] = &[
 
 const OPEN_CASES: &[(&str, &[TestStep])] = &[
     (
-        "only number 1 or an explicit opening opens",
+        "only seq 1 or an explicit open starts a session",
         &[
             Incr("s", 5, 2, 1, UNKNOWN_SESSION),
             Incr("s", 5, 1, 1, Executes(1)),
@@ -146,7 +146,7 @@ const OPEN_CASES: &[(&str, &[TestStep])] = &[
         ],
     ),
     (
-        "an opening that is repeated takes nothing away",
+        "a repeated open preserves the session's state",
         &[
             Open("s", 5, Succeeds),
             Incr("s", 5, 2, 2, Executes(1)),
@@ -156,7 +156,7 @@ const OPEN_CASES: &[(&str, &[TestStep])] = &[
         ],
     ),
     (
-        "an opening time in the future is refused and may come true",
+        "a future open time is rejected until log time reaches it",
         &[
             Incr("s", 11, 1, 1, in_future(10)),
             Open("s", 11, in_future(10)),
@@ -167,7 +167,7 @@ const OPEN_CASES: &[(&str, &[TestStep])] = &[
         ],
     ),
     (
-        "number 1 takes no living session's name, an explicit opening does",
+        "an explicit open replaces a live session of the same name, but seq 1 doesn't",
         &[
             Incr("s", 5, 1, 1, Executes(1)),
             Incr("s", 6, 1, 1, in_use(5)),
@@ -182,7 +182,7 @@ const OPEN_CASES: &[(&str, &[TestStep])] = &[
         ],
     ),
     (
-        "a later opening of the name covers the earlier one, also when it is forgotten itself",
+        "a replaced session stays rejected after its replacement expires",
         &[
             Incr("s", 5, 1, 1, Executes(1)),
             Open("s", 6, Succeeds),
@@ -195,7 +195,7 @@ const OPEN_CASES: &[(&str, &[TestStep])] = &[
         ],
     ),
     (
-        "a replaced session alone forbids no other opening",
+        "replacing a session doesn't prevent other sessions from opening",
         &[
             Incr("s", 8, 1, 1, Executes(1)),
             Open("s", 9, Succeeds),
@@ -207,7 +207,7 @@ const OPEN_CASES: &[(&str, &[TestStep])] = &[
 
 const CLOSE_CASES: &[(&str, &[TestStep])] = &[
     (
-        "nothing of a closed session takes effect",
+        "commands of a closed session have no effect",
         &[
             Incr("s", 5, 1, 1, Executes(1)),
             Close("s", 5, Succeeds),
@@ -218,7 +218,7 @@ const CLOSE_CASES: &[(&str, &[TestStep])] = &[
         ],
     ),
     (
-        "a closing that comes before the opening wins",
+        "a close that arrives before the open wins",
         &[
             Close("s", 5, Succeeds),
             Incr("s", 5, 1, 1, UNKNOWN_SESSION),
@@ -226,7 +226,7 @@ const CLOSE_CASES: &[(&str, &[TestStep])] = &[
         ],
     ),
     (
-        "a closed session's name can be opened by number 1 at a later time",
+        "seq 1 can reuse a closed session's name with a later open time",
         &[
             Incr("s", 5, 1, 1, Executes(1)),
             Close("s", 5, Succeeds),
@@ -237,7 +237,7 @@ const CLOSE_CASES: &[(&str, &[TestStep])] = &[
         ],
     ),
     (
-        "closing does not forbid the opening of others that began earlier",
+        "a close doesn't block other sessions with earlier open times",
         &[
             Incr("s", 8, 1, 1, Executes(1)),
             Close("s", 8, Succeeds),
@@ -246,7 +246,7 @@ const CLOSE_CASES: &[(&str, &[TestStep])] = &[
         ],
     ),
     (
-        "a session that is not the living one cannot be closed in its place",
+        "a close with a different open time doesn't affect the live session",
         &[
             Incr("s", 5, 1, 1, Executes(1)),
             Close("s", 6, in_use(5)),
@@ -258,7 +258,7 @@ const CLOSE_CASES: &[(&str, &[TestStep])] = &[
 
 const EVICTION_CASES: &[(&str, &[TestStep])] = &[
     (
-        "number 1 of an evicted session does not run again",
+        "seq 1 of an evicted session isn't executed again",
         &[
             MaxSessions(1),
             Incr("s", 5, 1, 1, Executes(1)),
@@ -270,7 +270,7 @@ const EVICTION_CASES: &[(&str, &[TestStep])] = &[
         ],
     ),
     (
-        "an opening equal to or earlier than the latest forgotten one is refused, of any name",
+        "an open time at or below the eviction watermark is rejected for any name",
         &[
             MaxSessions(1),
             Incr("s", 5, 1, 1, Executes(1)),
@@ -297,7 +297,7 @@ const EVICTION_CASES: &[(&str, &[TestStep])] = &[
         ],
     ),
     (
-        "what is longest inactive goes first, and a retry counts as activity",
+        "the least recently active session is evicted first, and a retry counts as activity",
         &[
             MaxSessions(2),
             Incr("s", 5, 1, 1, Executes(1)),
@@ -310,7 +310,7 @@ const EVICTION_CASES: &[(&str, &[TestStep])] = &[
         ],
     ),
     (
-        "a refusal does not count as activity",
+        "a rejection doesn't count as activity",
         &[
             MaxSessions(2),
             Incr("s", 5, 2, 1, UNKNOWN_SESSION),
@@ -323,7 +323,7 @@ const EVICTION_CASES: &[(&str, &[TestStep])] = &[
         ],
     ),
     (
-        "a living session may have opened earlier than the latest forgotten one",
+        "a live session may have an open time below the eviction watermark",
         &[
             MaxSessions(2),
             Incr("s", 9, 1, 1, Executes(1)),
@@ -335,7 +335,7 @@ const EVICTION_CASES: &[(&str, &[TestStep])] = &[
         ],
     ),
     (
-        "fewer sessions from now on: the rest is forgotten at once",
+        "lowering the session limit evicts the excess immediately",
         &[
             Incr("s", 5, 1, 1, Executes(1)),
             Incr("t", 6, 1, 1, Executes(2)),
@@ -350,7 +350,7 @@ const EVICTION_CASES: &[(&str, &[TestStep])] = &[
 
 const EXPIRY_CASES: &[(&str, &[TestStep])] = &[
     (
-        "a session expires when its time has passed since its last command, not before",
+        "a session expires exactly one timeout after its last command",
         &[
             Incr("s", 5, 1, 1, Executes(1)),
             SetTime(69),
@@ -364,7 +364,7 @@ const EXPIRY_CASES: &[(&str, &[TestStep])] = &[
         ],
     ),
     (
-        "an explicit opening that is repeated keeps a session alive",
+        "a repeated explicit open keeps a session alive",
         &[
             Open("s", 5, Succeeds),
             SetTime(60),
@@ -374,7 +374,7 @@ const EXPIRY_CASES: &[(&str, &[TestStep])] = &[
         ],
     ),
     (
-        "a closed session expires like any other, and its opening stays refused",
+        "a closed session expires like any other, and still can't be reopened",
         &[
             Incr("s", 5, 1, 1, Executes(1)),
             Close("s", 5, Succeeds),
@@ -503,11 +503,19 @@ fn session_over_cache_limit_evicts_only_its_own_responses() {
         }
     }
     assert_eq!(replica.machine.session_count(), 3);
-    assert_eq!(send_failing_swap(&mut replica, quiet, 1, 1), first, "it is answered as before");
+    assert_eq!(
+        send_failing_swap(&mut replica, quiet, 1, 1),
+        first,
+        "the quiet session keeps its cached response"
+    );
     let cached_counts = busy.map(|id| replica.machine.session(id.name).unwrap().answers);
     assert!((1900..2010).contains(&cached_counts.iter().sum::<u32>()), "{cached_counts:?}");
     for id in busy {
-        assert_eq!(send_failing_swap(&mut replica, id, 1, 1), None, "the lowest went first");
+        assert_eq!(
+            send_failing_swap(&mut replica, id, 1, 1),
+            None,
+            "the lowest seq is evicted first"
+        );
         assert!(
             send_failing_swap(&mut replica, id, 1024, 1) < Some(replica.machine.applied().index)
         );
@@ -543,19 +551,23 @@ fn acknowledged_responses_do_not_count_toward_cache_limit() {
     assert_eq!(
         cached_after(&mut replica, session("s", 5), 1..5000),
         901,
-        "the others were given up"
+        "older responses were acknowledged"
     );
     replica.apply_command(&Command::CloseSession(session("s", 5)));
     assert_eq!(
         cached_after(&mut replica, session("t", 5), 1..1000),
         901,
-        "a closed session has none"
+        "a closed session frees its responses"
     );
     replica.apply_command(&Command::OpenSession { id: session("t", 6), timeout: None });
-    assert_eq!(cached_after(&mut replica, session("t", 6), 1..1000), 901, "nor has a replaced one");
+    assert_eq!(
+        cached_after(&mut replica, session("t", 6), 1..1000),
+        901,
+        "a replaced session frees its responses"
+    );
     assert_eq!(cached_after(&mut replica, session("u", 5), 1..1000), 901);
     assert!(
         cached_after(&mut replica, session("v", 5), 1..1000) < 300,
-        "three times 901 are too many"
+        "3 * 901 responses exceed the limit"
     );
 }

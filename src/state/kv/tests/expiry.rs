@@ -43,7 +43,7 @@ fn key_expires_at_first_entry_that_reaches_its_expiry() {
         (None, None, None)
     );
     replica.put(b"k", b"new");
-    assert_eq!(replica.machine.view().get(b"k").unwrap().version, 1, "it began anew");
+    assert_eq!(replica.machine.view().get(b"k").unwrap().version, 1, "the version restarts at 1");
 }
 
 #[test]
@@ -168,7 +168,11 @@ fn keys_per_session_are_limited() {
     let overwrite = put_with_expiry(b"7", ExpiryPolicy::Session);
     let response =
         replica.execute(&Command::Change { session: Some(header), operation: overwrite });
-    assert_eq!(response, Response::Put { version: 2 }, "it is one of them");
+    assert_eq!(
+        response,
+        Response::Put { version: 2 },
+        "the key is already attached to the session"
+    );
 }
 
 #[test]
@@ -197,7 +201,7 @@ fn deleting_keys_of_expired_sessions_is_spread_over_entries() {
         }
     }
     let counts: Vec<usize> = (0..4).map(|_| advance_to(&mut replica, 6).len()).collect();
-    assert_eq!(counts, [600, 600, 600, 0], "each of them has 600 answers as well");
+    assert_eq!(counts, [600, 600, 600, 0], "each session also has 600 cached responses");
 }
 
 /// Opens a session one second after the previous one, optionally with a key of the same name.
@@ -226,10 +230,14 @@ fn sessions_with_keys_are_evicted_last() {
     assert_eq!(
         open_next_session(&mut replica, "d", true),
         "acd",
-        "`a` was longer inactive, and has a key"
+        "`a` was idle longer, but has a key"
     );
     assert_eq!(open_next_session(&mut replica, "e", true), "ade");
-    assert_eq!(open_next_session(&mut replica, "f", false), "def", "who comes isn't sent away");
+    assert_eq!(
+        open_next_session(&mut replica, "f", false),
+        "def",
+        "the new session is never evicted"
+    );
     assert_eq!(expired_keys(&replica), ["a"]);
     assert_eq!(open_next_session(&mut replica, "g", false), "deg");
     replica.apply_operation(Operation::Delete { key: b"d" });

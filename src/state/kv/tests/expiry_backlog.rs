@@ -88,7 +88,7 @@ fn commands_do_not_see_hidden_keys() {
         assert_eq!(
             Vec::from_iter(replica.machine.expired().0),
             [operation.key()],
-            "watches hear of it"
+            "watches are notified of the expiration"
         );
     }
     let other_actions = [
@@ -104,7 +104,7 @@ fn commands_do_not_see_hidden_keys() {
             .map(|target| target.transact(|target| _ = target.then_do(&action)));
         assert_eq!(actual, expected, "{action:?}");
     }
-    assert!(replica.machine.live_view().hidden_count() > 2048, "they were hidden all the time");
+    assert!(replica.machine.live_view().hidden_count() > 2048, "the keys stayed hidden throughout");
     for _ in 0..3 {
         apply_checkpoint(&mut replica);
         apply_checkpoint(&mut reference);
@@ -250,7 +250,7 @@ fn checkpoints_and_commands_drain_backlog() {
     apply_checkpoint(&mut replica);
     assert_eq!(backlog_len(&replica), 942);
     replica.put(b"z", b"");
-    assert_eq!(backlog_len(&replica), 0, "any entry deletes so few");
+    assert_eq!(backlog_len(&replica), 0, "any entry drains a backlog this small");
 }
 
 #[test]

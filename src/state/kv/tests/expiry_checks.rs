@@ -21,7 +21,7 @@ fn only_queries_that_could_return_an_expired_key_must_wait() {
         Query::Scan(Scan::ALL),
     ];
     for query in &affected {
-        assert!(!must_wait(query, LogTime(expiry.0 - 1)), "{query:?}: its time hasn't come");
+        assert!(!must_wait(query, LogTime(expiry.0 - 1)), "{query:?}: the key hasn't expired yet");
         assert!(must_wait(query, expiry), "{query:?}");
     }
     let unaffected = [

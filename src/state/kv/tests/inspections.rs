@@ -165,5 +165,5 @@ fn keys_counted_per_page_are_limited() {
     let inspection = Inspection { ranges: vec![unbounded, unbounded], sessions: Vec::new() };
     let (parts, pages) = inspect(&replica.machine, &inspection, 1000);
     assert_eq!(parts, [range_end(true, 40_000), range_end(true, 40_000)]);
-    assert_eq!(pages, 5, "of 16,384 keys each");
+    assert_eq!(pages, 5, "each page counts at most 16,384 keys");
 }

@@ -93,7 +93,10 @@ fn session_timeout_does_not_cap_leases_from_level_8() {
     replica.raise_level(7);
     replica.apply_command(&open_command(session("etcd-lease-1", 1), DAY));
     advance_time(&mut replica, HOUR);
-    assert!(!has_session(&replica, "etcd-lease-1"), "earlier versions cut it");
+    assert!(
+        !has_session(&replica, "etcd-lease-1"),
+        "below level 8 the session timeout caps the lease"
+    );
 
     replica.apply_command(&open_command(session("etcd-lease-2", 2), DAY));
     replica.apply_command(&open_command(session("other", 2), DAY));
@@ -132,7 +135,11 @@ fn longest_lease_needs_level_8_and_works_with_older_clients() {
     };
     assert_eq!(response.timeout, Some(Duration::from_secs(366 * DAY)));
     advance_time(&mut replica, DAY);
-    assert_eq!(replica.execute(&open_command(id, HOUR)), OPENED, "as an earlier gate renews it");
+    assert_eq!(
+        replica.execute(&open_command(id, HOUR)),
+        OPENED,
+        "an older gate renews with a shorter timeout"
+    );
     assert_eq!(
         replica.machine.next_deadline(),
         Some(LogTime(replica.time + MAX_TTL_SECS * SECOND))

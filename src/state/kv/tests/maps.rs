@@ -25,8 +25,8 @@ fn restore_from_snapshot(machine: &Machine) -> Machine {
     let (mut image, mut loader, mut chunk) = (machine.image(), Loader::new(), BytesMut::new());
     while image.next_chunk(&mut chunk, 10_000) {}
     assert!(image.is_intact());
-    loader.feed(&chunk).expect("it is a snapshot");
-    loader.finish().expect("it is whole")
+    loader.feed(&chunk).expect("the snapshot is valid");
+    loader.finish().expect("the snapshot is complete")
 }
 
 fn set_field<'a>(field: &'a [u8], value: &'a [u8]) -> Effect<'a> {

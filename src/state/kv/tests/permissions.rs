@@ -96,7 +96,7 @@ fn last_admin_cannot_be_locked_out() {
             assert_eq!(
                 rejection,
                 PermissionRejection::NoSuchUser,
-                "the first one removed the user"
+                "the first change removed the user"
             );
         });
     }
@@ -137,7 +137,7 @@ fn invalid_changes_are_rejected() {
         );
     }
     let duplicate = add_token("ann", TokenHash::from_token(&[0]));
-    assert_eq!(apply_change(&mut replica, &duplicate), Ok(()), "a repeated change does no harm");
+    assert_eq!(apply_change(&mut replica, &duplicate), Ok(()), "adding a token is idempotent");
     let over_limit = add_token("ann", TokenHash::from_token(&[MAX_TOKENS]));
     assert_eq!(apply_change(&mut replica, &over_limit), Err(PermissionRejection::TooMany));
     assert_eq!(replica.machine.permissions().owner(&TokenHash::from_token(&[MAX_TOKENS])), None);

@@ -296,13 +296,13 @@ proptest! {
                 Response::Refused(rejection) => rejection.is_final(),
                 _ => true,
             };
-            assert!(was_executed || !changed, "a refusal changed something: {command:?}");
+            assert!(was_executed || !changed, "a rejected command changed the state: {command:?}");
             if was_executed {
                 let request_id = (header.id.name.to_vec(), header.id.opened_at.0, header.number);
                 let first = first_responses.entry(request_id).or_insert((index, response.clone()));
-                assert_eq!((index, response), *first, "not answered as before: {command:?}");
+                assert_eq!((index, response), *first, "a retry got a different response: {command:?}");
                 let is_first_attempt = index == replica.machine.applied().index;
-                assert!(is_first_attempt || !changed, "carried out again: {command:?}");
+                assert!(is_first_attempt || !changed, "a retry was executed again: {command:?}");
             }
         });
     }

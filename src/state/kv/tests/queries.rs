@@ -169,7 +169,7 @@ fn backward_scan_paginates_in_reverse_order() {
                     None => break,
                 }
             }
-            assert_eq!(scanned, expected, "by {limit}");
+            assert_eq!(scanned, expected, "limit {limit}");
         }
     }
     let mut replica = TestReplica::default();

@@ -17,7 +17,7 @@ fn snapshot_chunks(state: &State, max_bytes: usize) -> Vec<Vec<u8>> {
     loop {
         let mut chunk = BytesMut::from(&b"before"[..]);
         let has_more = image.next_chunk(&mut chunk, max_bytes);
-        assert!(chunk.starts_with(b"before"), "it appends");
+        assert!(chunk.starts_with(b"before"), "the chunk is appended to the buffer");
         chunks.push(chunk[6..].to_vec());
         if !has_more {
             assert!(image.is_intact());
@@ -34,7 +34,7 @@ pub(super) fn load_snapshot(content: &[u8], max_bytes: usize) -> Result<Machine,
     let mut loader = Loader::new();
     for chunk in content.chunks(max_bytes) {
         if let Err(error) = loader.feed(chunk) {
-            assert_eq!(loader.feed(b""), Err(error), "it stays refused");
+            assert_eq!(loader.feed(b""), Err(error), "the loader keeps returning its error");
             assert_eq!(loader.finish().unwrap_err(), error);
             return Err(error);
         }
@@ -43,7 +43,7 @@ pub(super) fn load_snapshot(content: &[u8], max_bytes: usize) -> Result<Machine,
 }
 
 fn load_error(content: &[u8]) -> LoadError {
-    load_snapshot(content, 1 << 30).expect_err("it isn't the content of a snapshot")
+    load_snapshot(content, 1 << 30).expect_err("the snapshot is invalid")
 }
 
 /// The bytes of the example in tests/data/state-vectors.md.
@@ -96,7 +96,7 @@ fn longest_cached_response_survives_snapshot() {
     let Ok(Response::Outcome(SequenceOutcome::Done { answer: cached, .. })) =
         Response::decode(&outcome)
     else {
-        panic!("it is remembered")
+        panic!("the response isn't cached")
     };
     assert_eq!(cached, response);
 }
@@ -108,13 +108,13 @@ fn chunk_size_affects_neither_encoding_nor_loading() {
     for max_bytes in [1, 2, 39, 1000, 61_440, expected.len() - 1, expected.len()] {
         let chunks = snapshot_chunks(&machine, max_bytes);
         let (last, full_chunks) = chunks.split_last().unwrap();
-        assert!(full_chunks.iter().all(|chunk| chunk.len() == max_bytes), "cut at {max_bytes}");
-        assert!(!last.is_empty() && last.len() <= max_bytes, "cut at {max_bytes}");
-        assert!(chunks.concat() == expected, "cut at {max_bytes}");
+        assert!(full_chunks.iter().all(|chunk| chunk.len() == max_bytes), "chunk size {max_bytes}");
+        assert!(!last.is_empty() && last.len() <= max_bytes, "chunk size {max_bytes}");
+        assert!(chunks.concat() == expected, "chunk size {max_bytes}");
         let loaded = load_snapshot(&expected, max_bytes).unwrap();
         assert_eq!(loaded.bytes(), machine.bytes());
         assert_eq!((loaded.applied(), loaded.log_time()), (machine.applied(), machine.log_time()));
-        assert!(snapshot_bytes(&loaded) == expected, "loaded in pieces of {max_bytes}");
+        assert!(snapshot_bytes(&loaded) == expected, "loaded in chunks of {max_bytes}");
     }
 }
 
@@ -178,9 +178,13 @@ fn snapshot_preserves_session_eviction_and_expiry_order() {
     let has_sessions = |replica: &TestReplica| {
         [&b"a"[..], b"b", b"c", b"d"].map(|name| replica.machine.session(name).is_some())
     };
-    assert_eq!(has_sessions(&loaded), [false, true, true, true], "`a` was longest inactive");
+    assert_eq!(has_sessions(&loaded), [false, true, true, true], "`a` was least recently active");
     let deadline = loaded.machine.next_deadline().unwrap();
-    assert_eq!(deadline, LogTime(4 * SECOND) + Settings::default().session_timeout, "that of `c`");
+    assert_eq!(
+        deadline,
+        LogTime(4 * SECOND) + Settings::default().session_timeout,
+        "`c` expires next"
+    );
     loaded.time = deadline.0;
     loaded.apply_entry(EntryKind::NOOP, b"").unwrap();
     assert_eq!(has_sessions(&loaded), [false, true, false, true]);
@@ -209,8 +213,8 @@ fn malformed_snapshot_is_rejected_with_a_reason() {
     });
     assert_eq!(
         text(swapped),
-        "the snapshot's content is damaged: the key at offset 187 can't follow what comes before \
-         it; nothing of it is used"
+        "the snapshot's content is damaged: the key at offset 187 is out of order; the snapshot \
+         isn't used"
     );
     let duplicate_part = |index: usize| {
         load_error_after(|content| {

@@ -100,7 +100,7 @@ fn longest_transaction_response_can_be_cached() {
     let session = Some(SessionHeader { id: session("s", 1), number: 1, lowest: 1 });
     let command = Command::Transact { session, transaction: builder.transaction().unwrap() };
     let first = replica.apply_command(&command);
-    assert_eq!(replica.apply_command(&command), first, "it is remembered");
+    assert_eq!(replica.apply_command(&command), first, "a retry returns the cached response");
     builder.then_do(&Action::Get { key: b"told" });
     assert!(matches!(builder.transaction(), Err(DecodeError::TooLarge { field: "steps", .. })));
 }
@@ -197,5 +197,5 @@ fn step_count_reflects_work_of_entry() {
         assert_eq!(replica.machine.steps(), 1);
     }
     replica.apply_command(&Command::CloseSession(id));
-    assert_eq!(replica.machine.steps(), 4, "three keys go");
+    assert_eq!(replica.machine.steps(), 4, "three keys are deleted");
 }

@@ -13,13 +13,13 @@ use crate::machine::Error;
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum MachineError {
     #[error(
-        "the state machine can't {action}: {cause}; what was acknowledged is on disk: remove the \
-         cause, then start the node again"
+        "the state machine can't {action}: {cause}; all acknowledged writes are on disk: remove \
+         the cause, then start the node again"
     )]
     Failed { action: &'static str, cause: String },
     #[error(
-        "the state machine has panicked when it was to {action}: {message}; what was acknowledged \
-         is on disk: mend the machine, then start the node again"
+        "the state machine panicked while trying to {action}: {message}; all acknowledged \
+         writes are on disk: fix the state machine, then start the node again"
     )]
     Panicked { action: &'static str, message: String },
     #[error("the node has stopped using its state machine")]

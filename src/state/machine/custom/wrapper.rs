@@ -61,9 +61,9 @@ impl<M: Machine> CustomMachine<M> {
 
     /// Queries and caches the state machine's size and deadline.
     pub fn refresh_stats(&mut self) -> Result<(), MachineError> {
-        self.memory_bytes = self.shared.call("tell its size", |machine| Ok(machine.bytes()))?;
-        self.disk_bytes = self.shared.call("tell its size", M::disk_bytes)?;
-        self.deadline = self.shared.call("tell its deadline", |machine| machine.deadline())?;
+        self.memory_bytes = self.shared.call("report its size", |machine| Ok(machine.bytes()))?;
+        self.disk_bytes = self.shared.call("report its size", M::disk_bytes)?;
+        self.deadline = self.shared.call("report its deadline", |machine| machine.deadline())?;
         Ok(())
     }
 
@@ -113,9 +113,10 @@ impl<M: Machine> NativeMachine for CustomMachine<M> {
             .call("answer a query", |machine| Ok(machine.query(context, query, &mut reply)))??;
         if reply.len() > MAX_COMMAND_BYTES {
             let bytes = reply.len();
-            return Err(
-                format!("its reply has {bytes} bytes, {MAX_COMMAND_BYTES} are allowed").into()
-            );
+            return Err(format!(
+                "its reply has {bytes} bytes, but the limit is {MAX_COMMAND_BYTES}"
+            )
+            .into());
         }
         out.put_u8(CUSTOM_TAG);
         out.put(reply);
@@ -188,7 +189,7 @@ impl<M: Machine> NativeMachine for CustomMachine<M> {
     fn expire(&mut self, context: &Context<'_>) {
         // This method is called for every entry, so invalidate the cached hash here.
         self.cached_hash = None;
-        let _ = self.shared.call("do what is due", |machine| machine.expire(context));
+        let _ = self.shared.call("process expirations", |machine| machine.expire(context));
     }
 
     fn end_session(&mut self, context: &Context<'_>, name: &[u8]) {

@@ -1,7 +1,7 @@
 //! Session queries and their responses. Their encodings are part of the protocol: each starts with
 //! a tag byte, and docs/state-machine.md describes the rest.
 
-#![allow(missing_docs, reason = "this is no stable API")]
+#![allow(missing_docs, reason = "this is not a stable API")]
 
 use raft_model::{ByteReader, DecodeError, PutBytes};
 

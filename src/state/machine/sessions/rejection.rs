@@ -8,7 +8,7 @@ use super::MAX_SESSION_KEYS;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum CommandRejection {
     /// The key's value isn't a 64-bit decimal integer.
-    #[error("the value isn't a decimal number of 64 bits; nothing was changed")]
+    #[error("the value isn't a 64-bit decimal integer; nothing was changed")]
     NotANumber,
     /// The result doesn't fit into 64 bits.
     #[error("the result doesn't fit into 64 bits; nothing was changed")]
@@ -24,16 +24,16 @@ pub enum CommandRejection {
     /// The session is unknown: it was closed, expired, was evicted, or was never opened. An earlier
     /// attempt may or may not have taken effect.
     #[error(
-        "the session isn't remembered; this attempt changed nothing, an earlier one may have: \
-         read the keys to find out, then begin a new session"
+        "the session is unknown or has expired; this attempt changed nothing, an earlier one \
+         may have: read the keys to find out, then start a new session"
     )]
     #[doc(alias = "SessionExpired")]
     SessionForgotten,
     /// The sequence number is stale: the client has declared that it no longer awaits the response.
     /// An earlier attempt may or may not have taken effect.
     #[error(
-        "the number is below {lowest}, the lowest that the session waits for; this attempt \
-         changed nothing, an earlier one may have"
+        "the sequence number is below {lowest}, the session's lowest unacknowledged one; this \
+         attempt changed nothing, an earlier one may have"
     )]
     #[doc(alias = "StaleSequenceNumber")]
     NumberForgotten {
@@ -42,8 +42,9 @@ pub enum CommandRejection {
     },
     /// The sequence number is too far above the lowest unacknowledged one.
     #[error(
-        "the number is 1,024 or more above {lowest}, the lowest that the session waits for; \
-         nothing was changed: wait for the answers to lower numbers first"
+        "the sequence number is 1,024 or more above {lowest}, the session's lowest \
+         unacknowledged one; nothing was changed: wait for the responses to earlier commands \
+         first"
     )]
     AboveWindow {
         /// The session's lowest unacknowledged sequence number.

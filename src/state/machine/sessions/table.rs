@@ -152,7 +152,7 @@ impl SessionTable {
         header: &SessionHeader<'_>,
         now: EntryStamp,
     ) -> Result<Admission, CommandRejection> {
-        let session = self.by_name.get(header.id.name).expect("it was just looked up");
+        let session = self.by_name.get(header.id.name).expect("the session was just looked up");
         if session.lowest_seq == CLOSED_SEQ {
             return Err(CommandRejection::SessionForgotten);
         }
@@ -190,7 +190,7 @@ impl SessionTable {
     /// Evicts the session's responses below the sequence number of `header`, lowest first, until
     /// `bytes` are freed or none remain.
     fn evict_responses(&mut self, header: &SessionHeader<'_>, bytes: u64, now: EntryStamp) {
-        let session = self.by_name.get(header.id.name).expect("it has just got an answer");
+        let session = self.by_name.get(header.id.name).expect("the session just cached a response");
         let (mut lowest_seq, mut freed_bytes) = (session.lowest_seq, 0);
         for (&seq, cached) in session.responses.iter() {
             if seq >= header.number || freed_bytes >= bytes {
@@ -214,7 +214,7 @@ impl SessionTable {
             SessionLookup::New => self.create(id, 1, timeout, owner, now),
             SessionLookup::Existing => {
                 let lowest_seq =
-                    self.by_name.get(id.name).expect("it was just looked up").lowest_seq;
+                    self.by_name.get(id.name).expect("the session was just looked up").lowest_seq;
                 if lowest_seq == CLOSED_SEQ {
                     return Err(CommandRejection::SessionForgotten);
                 }
@@ -261,7 +261,12 @@ impl SessionTable {
         }
         let name = match self.by_deadline.first() {
             Some(((deadline, _), name)) if *deadline <= now => name,
-            _ => self.activity.least_recently_active(has_lease_limits).expect("it is due").1,
+            _ => {
+                self.activity
+                    .least_recently_active(has_lease_limits)
+                    .expect("a session has expired")
+                    .1
+            }
         };
         self.evict(&name.clone());
         true
@@ -282,7 +287,7 @@ impl SessionTable {
     /// the entry at `current_index` is never evicted, so there must be another.
     pub(crate) fn evict_one(&mut self, current_index: Index, exempt_leases: bool) {
         let name = self.activity.next_to_evict(current_index, exempt_leases).cloned();
-        self.evict(&name.expect("there are several"));
+        self.evict(&name.expect("an evictable session exists"));
     }
 
     /// Records whether the named session has attached keys. Does nothing if it doesn't exist.
@@ -290,7 +295,7 @@ impl SessionTable {
         if self.by_name.get(name).is_none_or(|session| session.has_keys == has_keys) {
             return;
         }
-        let session = self.by_name.get_mut(name).expect("it was just there");
+        let session = self.by_name.get_mut(name).expect("the session was just looked up");
         session.has_keys = has_keys;
         let key = self.activity.remove(!has_keys, session.active_index).expect(INDEXES_IN_SYNC);
         self.activity.insert(has_keys, &session.to_record(name), key);
@@ -498,7 +503,7 @@ impl SessionTable {
 
     /// Adds a response to the named session, which must exist and must not have one for `seq` yet.
     fn insert_response(&mut self, name: &[u8], seq: u64, cached: CachedResponse) {
-        let session = self.by_name.get_mut(name).expect("the caller has found or made it");
+        let session = self.by_name.get_mut(name).expect("the caller found or created the session");
         self.hash_sum = self.hash_sum.wrapping_add(response_hash(name, &cached.to_record(seq)));
         self.cached_response_bytes += cached.charged_bytes();
         session.responses.insert(seq, cached);
@@ -506,7 +511,7 @@ impl SessionTable {
 
     /// Marks an existing session as active, and drops its cached responses below `lowest_seq`.
     fn touch(&mut self, name: &[u8], lowest_seq: u64, now: EntryStamp) {
-        let session = self.by_name.get_mut(name).expect("it was just looked up");
+        let session = self.by_name.get_mut(name).expect("the session was just looked up");
         self.hash_sum = self.hash_sum.wrapping_sub(session_hash(&session.to_record(name)));
         let mut dropped: usize = 0;
         while let Some((&seq, cached)) = session.responses.first()
@@ -537,7 +542,7 @@ impl SessionTable {
 
     /// Sets the timeout of an existing session.
     fn set_timeout(&mut self, name: &[u8], timeout: Option<Duration>) {
-        let session = self.by_name.get_mut(name).expect("it was just looked up");
+        let session = self.by_name.get_mut(name).expect("the session was just looked up");
         if session.timeout == timeout {
             return;
         }

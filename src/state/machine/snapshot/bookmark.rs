@@ -152,7 +152,7 @@ impl<M: NativeMachine> ReplicatedState<M> {
         loader.feed(&encode_part(SnapshotPart::Trailer(trailer)))?;
         let state = loader.finish()?;
         if header_crc(&state) != manifest.header_crc {
-            return Err("the head belongs to another seal".into());
+            return Err("the bookmark's header doesn't match its checksum".into());
         }
         Ok(state)
     }

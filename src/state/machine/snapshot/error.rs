@@ -46,8 +46,8 @@ pub enum LoadError {
     },
     /// A part can't be decoded.
     #[error(
-        "the snapshot's content is damaged: in the part at offset {offset}, {error}; nothing of it \
-         is used"
+        "the snapshot's content is damaged: in the part at offset {offset}, {error}; the \
+         snapshot isn't used"
     )]
     Malformed {
         /// The decoding error. Its offset is relative to the start of the part, or of the settings.
@@ -58,7 +58,7 @@ pub enum LoadError {
     /// A field is invalid: its value contradicts the preceding data.
     #[error(
         "the snapshot's content is damaged: in the part at offset {offset}, {field} can't be \
-         {found}; nothing of it is used"
+         {found}; the snapshot isn't used"
     )]
     #[doc(alias = "InvalidField")]
     Impossible {
@@ -72,8 +72,8 @@ pub enum LoadError {
     /// A part is out of order: keys, session names or a session's sequence numbers aren't
     /// ascending, or this kind of part can't follow the previous one.
     #[error(
-        "the snapshot's content is damaged: the {part} at offset {offset} can't follow what \
-         comes before it; nothing of it is used"
+        "the snapshot's content is damaged: the {part} at offset {offset} is out of order; the \
+         snapshot isn't used"
     )]
     OutOfOrder {
         /// The kind of part.
@@ -83,8 +83,8 @@ pub enum LoadError {
     },
     /// The number of sessions, cached responses or keys doesn't match the trailer.
     #[error(
-        "the snapshot's content is damaged: it should have {told} {parts} and has {found}; \
-         nothing of it is used"
+        "the snapshot's content is damaged: expected {told} {parts}, found {found}; the \
+         snapshot isn't used"
     )]
     WrongCount {
         /// The kind of item that was counted.
@@ -97,8 +97,8 @@ pub enum LoadError {
     },
     /// The loaded state's hash doesn't match the trailer.
     #[error(
-        "the snapshot's content is damaged: its state hash should be {told:032x} and is \
-         {found:032x}; nothing of it is used"
+        "the snapshot's content is damaged: its state hash should be {told:032x} but is \
+         {found:032x}; the snapshot isn't used"
     )]
     WrongHash {
         /// The expected hash, as recorded in the snapshot.
@@ -108,7 +108,7 @@ pub enum LoadError {
         found: u128,
     },
     /// The content is truncated.
-    #[error("the snapshot's content ends too early, at offset {offset}; nothing of it is used")]
+    #[error("the snapshot's content is truncated at offset {offset}; the snapshot isn't used")]
     #[doc(alias = "Truncated")]
     Cut {
         /// The length of the content.

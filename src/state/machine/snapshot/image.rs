@@ -222,9 +222,9 @@ impl SnapshotImage {
 impl fmt::Debug for SnapshotImage {
     /// Leaves out the state, which may be large.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Image")
+        f.debug_struct("SnapshotImage")
             .field("applied", &self.common.applied)
-            .field("position", &self.stage)
+            .field("stage", &self.stage)
             .finish_non_exhaustive()
     }
 }

@@ -327,8 +327,9 @@ impl<M: NativeMachine> ImageLoader<M> {
         }
         // The file passed its checksums, so the custom state machine is the more likely cause.
         let message = format!(
-            "{} has another hash after `restore` than it had at the `snapshot`: it restores \
-             something else, or this version encodes or hashes the same state differently",
+            "{} has a different hash after `restore` than it had at `snapshot`: either it \
+             restores a different state, or this version encodes or hashes the same state \
+             differently",
             describe_machine(M::CUSTOM_NAME)
         );
         Err(message.into())

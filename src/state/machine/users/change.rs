@@ -41,7 +41,7 @@ const DISABLE: u8 = 8;
 const _: () = assert!(
     PermissionEntries::ENABLE_PREFIX[0] == COMMAND_TAG
         && PermissionEntries::ENABLE_PREFIX[1] == ENABLE,
-    "a log must know the entries that turn permissions on"
+    "the log must recognize the entries that enable permissions"
 );
 
 /// A change to the users, the roles or their enforcement, borrowed from its encoding.
@@ -117,8 +117,8 @@ pub enum PermissionRejection {
     RoleInUse,
     /// The limit on users, roles or tokens is reached.
     #[error(
-        "there are too many: a cluster has at most {MAX_USERS} users and {MAX_ROLES} roles, and a \
-         user {MAX_TOKENS} tokens; nothing was changed"
+        "limit reached: a cluster has at most {MAX_USERS} users and {MAX_ROLES} roles, and a \
+         user at most {MAX_TOKENS} tokens; nothing was changed"
     )]
     TooMany,
     /// The token belongs to another user.
@@ -129,8 +129,8 @@ pub enum PermissionRejection {
     NotAdmin,
     /// Permissions are enabled, and the change would lock out all admins.
     #[error(
-        "no admin, or none with a token, would be left; nothing was changed: give another user \
-         these first"
+        "this would leave no admin, or no admin with a token; nothing was changed: first give \
+         another user an admin role and a token"
     )]
     LastAdmin,
 }
@@ -296,7 +296,7 @@ impl<'a> PermissionChange<'a> {
         let code = result.err().map_or(0, |rejection| {
             let index =
                 PermissionRejection::ALL.iter().position(|candidate| *candidate == rejection);
-            1 + index.expect("the list has all of them")
+            1 + index.expect("`ALL` lists every rejection")
         });
         out.put_u8(code as u8);
     }

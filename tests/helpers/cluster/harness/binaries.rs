@@ -35,9 +35,13 @@ impl ProcessOutput {
 pub fn run(command: &mut Command) -> ProcessOutput {
     let output =
         command.output().unwrap_or_else(|error| panic!("this test needs {command:?}: {error}"));
-    let [stdout, stderr] =
-        [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).expect("UTF-8"));
-    ProcessOutput { code: output.status.code().expect("no signal ends it"), stdout, stderr }
+    let [stdout, stderr] = [output.stdout, output.stderr]
+        .map(|bytes| String::from_utf8(bytes).expect("the output isn't UTF-8"));
+    ProcessOutput {
+        code: output.status.code().expect("the process was killed by a signal"),
+        stdout,
+        stderr,
+    }
 }
 
 impl Cluster {
@@ -79,7 +83,7 @@ pub(super) fn raft_ctl_with_binary(cluster: &Cluster, path: &Path) -> Command {
 /// Transfers leadership to node `id`, and waits until it is the leader.
 #[track_caller]
 pub fn make_leader(cluster: &Cluster, id: u16) {
-    wait_until("the node to lead", || {
+    wait_until("the node to become leader", || {
         cluster.try_ctl(&format!("transfer-leader {id} --timeout 5s"));
         cluster.wait_for_leader() == id
     });

@@ -31,13 +31,15 @@ impl TextClient {
     /// Retries a put until it is acknowledged. Putting the same value again is harmless.
     #[track_caller]
     pub fn put_until_acked(&mut self, key: &str, value: &str) {
-        wait_until("a put to be done", || self.put(key, value) == WriteOutcome::Acknowledged);
+        wait_until("a put to be acknowledged", || {
+            self.put(key, value) == WriteOutcome::Acknowledged
+        });
     }
 
     /// Returns the current value of `key`. Retries until the read succeeds.
     #[track_caller]
     pub fn get(&mut self, key: &str) -> Option<String> {
-        wait_for("a get to be answered", || self.try_get(key).ok())
+        wait_for("a get to succeed", || self.try_get(key).ok())
     }
 
     /// Returns the current value of `key`, without retries.
@@ -54,11 +56,11 @@ impl TextClient {
         let mut cursor = Some(Vec::new());
         while let Some(from) = cursor {
             let scan = Scan { from: &from, ..Scan::ALL };
-            let page = wait_for("a scan to be answered", || self.0.scan(&scan).ok()).answer;
+            let page = wait_for("a scan to succeed", || self.0.scan(&scan).ok()).answer;
             for record in page.records {
                 pairs.insert(
                     into_string(record.key),
-                    into_string(record.value.expect("it was asked for")),
+                    into_string(record.value.expect("the scan requested values")),
                 );
             }
             cursor = page.cursor;
@@ -138,7 +140,7 @@ impl Cluster {
     /// Waits until a node responds, and returns its status.
     #[track_caller]
     pub fn wait_for_status(&self, id: u16) -> StatusReply {
-        wait_for("the node to answer", || self.status(id))
+        wait_for("the node to respond", || self.status(id))
     }
 
     /// Waits until there is a leader that has applied all committed entries. Returns its node id.
@@ -169,7 +171,7 @@ impl Cluster {
     /// Waits until every node responds to status requests.
     #[track_caller]
     pub fn wait_until_all_respond(&self) {
-        wait_until("all nodes to answer", || self.ids().all(|id| self.status(id).is_some()));
+        wait_until("all nodes to respond", || self.ids().all(|id| self.status(id).is_some()));
     }
 
     /// Waits for a leader other than `old_leader`, and returns its status. `old_leader` isn't

@@ -90,7 +90,7 @@ impl Cluster {
         let directory = tempfile::Builder::new()
             .prefix("raft-")
             .tempdir_in(super::binaries::target_dir().join("tmp"))
-            .expect("a directory can be made");
+            .expect("failed to create a temporary directory");
         let host = unique_loopback_address();
         let next_port = AtomicU16::new(FIRST_PORT);
         let ports = (0..initial_members + spares).map(|_| free_port(host, &next_port));
@@ -101,7 +101,8 @@ impl Cluster {
             [(DEFAULT_CONFIG_FILE, initial_ports), (EXPANDED_CONFIG_FILE, &ports)]
         {
             let text = render_config(settings, host, ports, &data_dir);
-            fs::write(directory.path().join(config_file), text).expect("a file can be written");
+            fs::write(directory.path().join(config_file), text)
+                .expect("failed to write the configuration");
         }
         let nodes = ports.iter().map(|_| None).collect();
         let (start_count, node_binary) = (0.into(), raft_command().get_program().into());
@@ -223,7 +224,7 @@ impl Cluster {
         config_file: &str,
         flags: &[&str],
     ) {
-        assert!(!self.is_running(id), "node {id} runs already");
+        assert!(!self.is_running(id), "node {id} is already running");
         self.nodes[usize::from(id) - 1] = Some(self.spawn(command, id, config_file, flags));
     }
 
@@ -231,13 +232,14 @@ impl Cluster {
     pub fn write_single_node_config(&self, id: u16) -> String {
         let (host, port) = self.address(id);
         let lines = self.config();
-        let (preamble, _) = lines.split_once("[Nodes]").expect("it has nodes");
+        let (preamble, _) = lines.split_once("[Nodes]").expect("raft.ini has a [Nodes] section");
         let text = format!(
             "{preamble}[Nodes]\nNode{id} = {0}\n\n[Node.{0}]\nHost = {host}\nPort = {port}\n",
             node_label(id)
         );
         let config_file = format!("only-{id}.ini");
-        fs::write(self.directory.path().join(&config_file), text).expect("a file can be written");
+        fs::write(self.directory.path().join(&config_file), text)
+            .expect("failed to write the configuration");
         config_file
     }
 
@@ -277,7 +279,7 @@ impl Cluster {
     }
 
     pub fn ids(&self) -> impl Iterator<Item = u16> + use<> {
-        1..=u16::try_from(self.nodes.len()).expect("few nodes")
+        1..=u16::try_from(self.nodes.len()).expect("the node count fits in a u16")
     }
 
     pub fn directory(&self) -> &Path {
@@ -289,14 +291,14 @@ impl Cluster {
     }
 
     pub fn config(&self) -> String {
-        fs::read_to_string(self.config_path()).expect("the file is there")
+        fs::read_to_string(self.config_path()).expect("failed to read raft.ini")
     }
 
     /// Replaces raft.ini atomically, so that a starting node doesn't read a partial file.
     pub fn write_config(&self, text: &str) {
         let temp_path = self.directory.path().join("raft.ini.new");
-        fs::write(&temp_path, text).expect("it can be written");
-        fs::rename(temp_path, self.config_path()).expect("it can be renamed");
+        fs::write(&temp_path, text).expect("failed to write the configuration");
+        fs::rename(temp_path, self.config_path()).expect("failed to replace raft.ini");
     }
 
     pub fn data_directory(&self, id: u16) -> PathBuf {

@@ -24,8 +24,8 @@ pub struct FakePeer {
 
 impl FakePeer {
     pub fn new(address: (IpAddr, u16), member: Member) -> FakePeer {
-        let listener = TcpListener::bind(address).expect("the port is free");
-        listener.set_nonblocking(true).expect("a socket can be made not to wait");
+        let listener = TcpListener::bind(address).expect("failed to bind the node's address");
+        listener.set_nonblocking(true).expect("failed to make the listener non-blocking");
         FakePeer { listener, member, cluster: None }
     }
 
@@ -77,18 +77,17 @@ impl FakePeer {
 
     /// Accepts the next connection and completes the handshake.
     fn accept(&self) -> InboundConnection {
-        let (stream, _) = wait_for("somebody to call", || self.listener.accept().ok());
-        stream.set_nonblocking(false).expect("a socket can be made to wait");
-        stream.set_read_timeout(Some(WAIT_TIMEOUT)).expect("a timeout can be set");
+        let (stream, _) = wait_for("an inbound connection", || self.listener.accept().ok());
+        stream.set_nonblocking(false).expect("failed to make the socket blocking");
+        stream.set_read_timeout(Some(WAIT_TIMEOUT)).expect("failed to set the timeout");
         let mut connection = InboundConnection { stream, reader: FrameReader::inbound() };
         let hello = loop {
-            if let Some(hello) = connection.reader.read_hello().expect("a node speaks the protocol")
-            {
+            if let Some(hello) = connection.reader.read_hello().expect("invalid hello") {
                 break hello;
             }
             assert!(
                 fill_reader(&mut connection.reader, &connection.stream),
-                "closed before it said hello"
+                "the connection closed before the hello"
             );
         };
         let mut bytes = BytesMut::new();
@@ -99,7 +98,7 @@ impl FakePeer {
 
     /// Builds the reply that a node with the same configuration file would send.
     fn hello_reply(&self, hello: &Hello) -> HelloReply {
-        let dialer = hello.party.member.expect("a node calls");
+        let dialer = hello.party.member.expect("the hello is from a node");
         let peer_info = PeerInfo {
             cluster: self.cluster,
             epoch: self.cluster.map_or(Epoch::ZERO, |_| Epoch(1)),
@@ -132,10 +131,9 @@ impl InboundConnection {
     /// Returns the next message, or `None` once the other node has closed the connection.
     fn receive(&mut self) -> Option<DecodedFrame> {
         loop {
-            let frame: Option<Frame> =
-                self.reader.next_frame().expect("a node speaks the protocol");
+            let frame: Option<Frame> = self.reader.next_frame().expect("invalid frame");
             if let Some(frame) = frame {
-                return Some(frame.decode().expect("a node speaks the protocol"));
+                return Some(frame.decode().expect("invalid frame body"));
             }
             if !fill_reader(&mut self.reader, &self.stream) {
                 return None;

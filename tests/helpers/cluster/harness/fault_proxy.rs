@@ -48,7 +48,7 @@ impl FaultInjector {
     /// Starts a proxy for a node. The proxy listens on the node's advertised `address`, and
     /// forwards connections to `target`, where the node really listens.
     pub fn start_proxy(&self, address: (IpAddr, u16), target: (IpAddr, u16)) -> FaultProxy {
-        let listener = TcpListener::bind(address).expect("the port is free");
+        let listener = TcpListener::bind(address).expect("failed to bind the node's address");
         let (injector, stop) = (self.clone(), Arc::new(AtomicBool::default()));
         let proxy = FaultProxy { address, stop: Arc::clone(&stop) };
         thread::spawn(move || {
@@ -84,7 +84,8 @@ impl FaultInjector {
         let readers = [FrameReader::inbound(), FrameReader::outbound(ConnectionKind::Peer)];
         for (reader, (from, to)) in readers.into_iter().zip([(inbound, target), (target, inbound)])
         {
-            let clone_stream = |stream: &TcpStream| stream.try_clone().expect("a file descriptor");
+            let clone_stream =
+                |stream: &TcpStream| stream.try_clone().expect("failed to clone the socket");
             let (from, to, injector) = (clone_stream(from), clone_stream(to), self.clone());
             let decoder =
                 StreamDecoder { reader, sender: None, recipient: None, is_disabled: false };
@@ -169,7 +170,7 @@ impl StreamDecoder {
     fn decode_appends(&mut self, mut bytes: &[u8]) -> Vec<AppendEntries> {
         let mut appends = Vec::new();
         while !bytes.is_empty() && !self.is_disabled {
-            self.reader.fill(&mut bytes, usize::MAX).expect("memory can be read");
+            self.reader.fill(&mut bytes, usize::MAX).expect("reading from a slice can't fail");
             if self.decode_buffered(&mut appends).is_err() {
                 self.is_disabled = true;
             }
@@ -222,7 +223,8 @@ impl DropRule {
             return None;
         }
         let mut reader = ByteReader::new(entry.payload());
-        let configuration = Configuration::decode(&mut reader).expect("a member wrote it");
+        let configuration =
+            Configuration::decode(&mut reader).expect("invalid configuration entry");
         Some(match (configuration.is_joint(), configuration.is_prepared()) {
             (true, _) => DropRule::JointConfig,
             (_, true) => DropRule::PreparedConfig,

@@ -10,7 +10,8 @@ use super::{Cluster, run};
 /// Returns the files with the given extension in a subdirectory of a node's data directory, oldest
 /// first.
 pub fn data_files(cluster: &Cluster, id: u16, subdirectory: &str, extension: &str) -> Vec<PathBuf> {
-    let entries = fs::read_dir(cluster.data_directory(id).join(subdirectory)).expect("it is there");
+    let entries = fs::read_dir(cluster.data_directory(id).join(subdirectory))
+        .expect("failed to list the directory");
     let paths = entries.flatten().map(|entry| entry.path());
     let mut found: Vec<PathBuf> =
         paths.filter(|path| path.extension().is_some_and(|found| found == extension)).collect();
@@ -20,17 +21,18 @@ pub fn data_files(cluster: &Cluster, id: u16, subdirectory: &str, extension: &st
 
 /// Returns the offset of the first occurrence of `text` in a file.
 pub fn find_in_file(path: &Path, text: &str) -> u64 {
-    let bytes = fs::read(path).expect("it can be read");
+    let bytes = fs::read(path).expect("failed to read the file");
     let offset = bytes.windows(text.len()).position(|window| window == text.as_bytes());
-    offset.expect("it is in this file") as u64
+    offset.expect("the file doesn't contain the text") as u64
 }
 
 /// Flips a bit of a file. A second call repairs it.
 pub fn flip_file_bit(path: impl AsRef<Path>, offset: u64) {
-    let file = OpenOptions::new().read(true).write(true).open(path).expect("it can be opened");
+    let file =
+        OpenOptions::new().read(true).write(true).open(path).expect("failed to open the file");
     let mut byte = [0];
-    file.read_exact_at(&mut byte, offset).expect("it can be read");
-    file.write_all_at(&[byte[0] ^ 1], offset).expect("it can be written");
+    file.read_exact_at(&mut byte, offset).expect("failed to read the byte");
+    file.write_all_at(&[byte[0] ^ 1], offset).expect("failed to write the byte");
 }
 
 /// Copies a directory to a path that doesn't exist yet.

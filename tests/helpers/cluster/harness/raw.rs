@@ -23,9 +23,9 @@ pub fn client_hello() -> BytesMut {
 pub fn client_hello_with(modify: impl FnOnce(&mut Hello)) -> BytesMut {
     let (mut bytes, mut reader) = (Vec::new(), FrameReader::inbound());
     let mut channel = Channel::new(&HandshakeOptions::new(None, StartNumber(1)), None);
-    channel.write_to(&mut bytes).expect("memory takes it");
-    reader.fill(&mut &bytes[..], usize::MAX).expect("memory can be read");
-    let mut hello = reader.read_hello().expect("it is right").expect("it is complete");
+    channel.write_to(&mut bytes).expect("writing to a Vec can't fail");
+    reader.fill(&mut &bytes[..], usize::MAX).expect("reading from a slice can't fail");
+    let mut hello = reader.read_hello().expect("invalid hello").expect("incomplete hello");
     modify(&mut hello);
     let mut bytes = BytesMut::new();
     hello.encode(&mut bytes);
@@ -34,15 +34,15 @@ pub fn client_hello_with(modify: impl FnOnce(&mut Hello)) -> BytesMut {
 
 /// Connects to node `id` without sending anything.
 pub fn connect(cluster: &Cluster, id: u16) -> TcpStream {
-    let stream = TcpStream::connect(cluster.address(id)).expect("the node listens");
-    stream.set_read_timeout(Some(WAIT_TIMEOUT)).expect("a timeout can be set");
+    let stream = TcpStream::connect(cluster.address(id)).expect("failed to connect");
+    stream.set_read_timeout(Some(WAIT_TIMEOUT)).expect("failed to set the timeout");
     stream
 }
 
 /// Connects to node `id` and sends a client's hello.
 pub fn connect_with_hello(cluster: &Cluster, id: u16) -> TcpStream {
     let mut stream = connect(cluster, id);
-    stream.write_all(&client_hello()).expect("the kernel takes it");
+    stream.write_all(&client_hello()).expect("failed to send the hello");
     stream
 }
 
@@ -60,7 +60,7 @@ pub(super) fn fill_reader(reader: &mut FrameReader, mut stream: &TcpStream) -> b
     match stream.peek(&mut [0; 64 << 10]) {
         Err(error) if error.kind() == ErrorKind::ConnectionReset => false,
         available => reader
-            .fill(&mut stream, available.expect("it is in time"))
+            .fill(&mut stream, available.expect("the read failed or timed out"))
             .is_ok_and(|result| result.bytes > 0),
     }
 }
@@ -77,11 +77,11 @@ impl Client {
     pub fn connect(cluster: &Cluster, id: u16, hello: &[u8]) -> Client {
         let (mut stream, mut reader) =
             (connect(cluster, id), FrameReader::outbound(ConnectionKind::Client));
-        stream.set_nodelay(true).expect("it can be set");
-        stream.write_all(hello).expect("the kernel takes it");
-        let hello_reply = wait_for("the answer to a hello", || {
+        stream.set_nodelay(true).expect("failed to set TCP_NODELAY");
+        stream.write_all(hello).expect("failed to send the hello");
+        let hello_reply = wait_for("the hello reply", || {
             assert!(fill_reader(&mut reader, &stream), "the node has closed the connection");
-            reader.read_hello_reply().expect("it is an answer")
+            reader.read_hello_reply().expect("invalid hello reply")
         });
         assert!(matches!(hello_reply.verdict, HelloResult::Accepted { .. }), "{hello_reply:?}");
         Client { stream, reader, last_id: 0 }
@@ -92,21 +92,19 @@ impl Client {
         self.last_id += 1;
         let (mut bytes, timeout_ms) = (BytesMut::new(), WAIT_TIMEOUT.as_millis() as u32);
         Request { id: self.last_id, timeout_ms, body }.encode(&mut bytes);
-        self.stream.write_all(&bytes).expect("the kernel takes it");
+        self.stream.write_all(&bytes).expect("failed to send the request");
         self.last_id
     }
 
     pub fn read_reply(&mut self) -> Reply {
         loop {
-            match self
-                .reader
-                .next_frame()
-                .expect("nodes send good frames")
-                .map(|frame| frame.decode())
-            {
+            match self.reader.next_frame().expect("invalid frame").map(|frame| frame.decode()) {
                 Some(Ok(DecodedFrame::Reply(reply))) => return reply,
                 Some(other) => panic!("not a reply: {other:?}"),
-                None => assert!(fill_reader(&mut self.reader, &self.stream), "it was closed"),
+                None => assert!(
+                    fill_reader(&mut self.reader, &self.stream),
+                    "the node has closed the connection"
+                ),
             }
         }
     }
@@ -115,11 +113,11 @@ impl Client {
 /// Waits for the hello reply. If the node rejects the hello, returns its message as the error.
 #[track_caller]
 pub fn read_hello_reply(stream: &mut TcpStream) -> Result<(), String> {
-    stream.set_read_timeout(Some(Duration::from_millis(20))).expect("a timeout can be set");
+    stream.set_read_timeout(Some(Duration::from_millis(20))).expect("failed to set the timeout");
     let mut reader = FrameReader::outbound(ConnectionKind::Client);
-    let hello_reply: HelloReply = wait_for("the answer to a hello", || {
-        reader.fill(stream, 64 << 10).expect("the answer can be read");
-        reader.read_hello_reply().expect("it is an answer")
+    let hello_reply: HelloReply = wait_for("the hello reply", || {
+        reader.fill(stream, 64 << 10).expect("failed to read the hello reply");
+        reader.read_hello_reply().expect("invalid hello reply")
     });
     match hello_reply.verdict {
         HelloResult::Refused { text, .. } => Err(text),

@@ -110,19 +110,21 @@ impl ReleaseCheckout {
     pub fn check_api_compatibility(&self) {
         let (root, workspace) = (repo_path(""), self.directory.join("programs"));
         let sources = self.directory.join("sources");
-        fs::create_dir_all(workspace.join("tools")).expect("a directory can be made");
+        fs::create_dir_all(workspace.join("tools")).expect("failed to create a directory");
         // Cargo may write to this file.
-        fs::copy(root.join("Cargo.lock"), workspace.join("Cargo.lock")).expect("it can be copied");
+        fs::copy(root.join("Cargo.lock"), workspace.join("Cargo.lock"))
+            .expect("failed to copy Cargo.lock");
         // Earlier programs use names that are deprecated now.
-        let manifest = fs::read_to_string(root.join("Cargo.toml")).expect("it is there");
+        let manifest =
+            fs::read_to_string(root.join("Cargo.toml")).expect("failed to read Cargo.toml");
         let manifest = manifest.replace("\nmissing_docs", "\ndeprecated = \"allow\"\nmissing_docs");
         // The `raft-ctl` of an earlier release has no inner crates.
         let manifest = manifest.replace("    \"tools/raft-ctl/", "# ");
         // A direct write would follow a symlink left by an earlier run. A rename replaces the
         // symlink.
-        fs::write(workspace.join("manifest"), manifest).expect("it can be written");
+        fs::write(workspace.join("manifest"), manifest).expect("failed to write the manifest");
         fs::rename(workspace.join("manifest"), workspace.join("Cargo.toml"))
-            .expect("it can be renamed");
+            .expect("failed to rename the manifest");
         for name in ["src", "benches", "tests", "tools/raft-gate", "tools/raft-sim"] {
             ensure_symlink(&root.join(name), &workspace.join(name));
         }
@@ -142,7 +144,8 @@ impl ReleaseCheckout {
 
     /// Reads a file from the release's source tree.
     pub fn read_source(&self, path: &str) -> String {
-        fs::read_to_string(self.directory.join("sources").join(path)).expect("it had this file")
+        fs::read_to_string(self.directory.join("sources").join(path))
+            .expect("the release has no such file")
     }
 
     pub fn raft_binary(&self) -> PathBuf {
@@ -170,9 +173,10 @@ impl ReleaseCheckout {
         cargo.args(["--quiet", "--target-dir"]).arg(&self.directory);
         cargo.env("CARGO_BUILD_BUILD_DIR", target_dir());
         // With different profile settings, cargo would rebuild the dependencies.
-        let manifest = fs::read_to_string(repo_path("Cargo.toml")).expect("it is there");
+        let manifest =
+            fs::read_to_string(repo_path("Cargo.toml")).expect("failed to read Cargo.toml");
         for section in manifest.split("\n[").filter(|section| section.starts_with("profile.dev")) {
-            let (name, lines) = section.split_once("]\n").expect("the header ends");
+            let (name, lines) = section.split_once("]\n").expect("unterminated section header");
             for setting in lines.lines().filter(|line| line.contains(" = ")) {
                 cargo.args(["--config", &format!("{name}.{setting}")]);
             }
@@ -197,7 +201,7 @@ fn unpack(release: Release) -> ReleaseCheckout {
     let sources = directory.join("sources");
     if !sources.exists() {
         let (archive, unpacked) = (directory.join("sources.tar"), directory.join("unpacked"));
-        fs::create_dir_all(&unpacked).expect("a directory can be made");
+        fs::create_dir_all(&unpacked).expect("failed to create a directory");
         let mut git = Command::new("git");
         git.current_dir(repo_path(""));
         git.args(["archive", "--output"]).arg(&archive).arg(release.commit());
@@ -208,7 +212,7 @@ fn unpack(release: Release) -> ReleaseCheckout {
              {git_output:?}"
         );
         run(Command::new("tar").arg("-xf").arg(archive).arg("-C").arg(&unpacked)).expect_code(0);
-        fs::rename(unpacked, &sources).expect("it can be renamed");
+        fs::rename(unpacked, &sources).expect("failed to rename the unpacked sources");
     }
     ReleaseCheckout { release, directory }
 }

@@ -24,10 +24,10 @@ for handle in handles:
 impl TestVolume {
     /// Creates an ext4 image and mounts it at `path`. Requires root.
     pub fn mount(path: &Path, size_mib: u64) -> TestVolume {
-        fs::create_dir_all(path).expect("a directory can be made");
+        fs::create_dir_all(path).expect("failed to create the mount point");
         let file = path.with_extension("ext4");
-        let image = File::create(&file).expect("a file can be made");
-        image.set_len(size_mib << 20).expect("it can be given its length");
+        let image = File::create(&file).expect("failed to create the image file");
+        image.set_len(size_mib << 20).expect("failed to resize the image file");
         let formatted =
             run_quietly(Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0"]).arg(&file));
         assert!(formatted, "this test needs mkfs.ext4; tools/setup/install-test-tools installs it");
@@ -38,7 +38,7 @@ impl TestVolume {
 
     /// Mounts a tmpfs at `path`. It can be filled, but not frozen or shut down.
     pub fn mount_tmpfs(path: &Path, size_mib: u64) -> TestVolume {
-        fs::create_dir_all(path).expect("a directory can be made");
+        fs::create_dir_all(path).expect("failed to create the mount point");
         let options = ["-t", "tmpfs", "-o", &format!("size={size_mib}m"), "raft-test"];
         let mounted = run_quietly(Command::new("mount").args(options).arg(path));
         assert!(mounted, "this test needs root, with the right to mount a file system");
@@ -63,27 +63,27 @@ impl TestVolume {
     pub fn simulate_power_loss(volumes: &[TestVolume]) {
         let paths = volumes.iter().map(|volume| &volume.mount_point);
         let result = Command::new("python3").arg("-c").arg(SHUTDOWN_SCRIPT).args(paths).status();
-        assert!(result.is_ok_and(|status| status.success()), "python3 and ext4 are there");
+        assert!(result.is_ok_and(|status| status.success()), "this test needs python3 and ext4");
     }
 
     /// Freezes the file system, so that every write blocks.
     pub fn freeze(&self) {
         assert!(
             run_quietly(Command::new("fsfreeze").arg("-f").arg(&self.mount_point)),
-            "it is frozen"
+            "failed to freeze the file system"
         );
     }
 
     pub fn thaw(&self) {
         assert!(
             run_quietly(Command::new("fsfreeze").arg("-u").arg(&self.mount_point)),
-            "it goes on"
+            "failed to thaw the file system"
         );
     }
 
     /// Fills the free space.
     fn fill(&self) {
-        let mut file = File::create(self.filler_path()).expect("a file can be made");
+        let mut file = File::create(self.filler_path()).expect("failed to create the filler file");
         for chunk_len in [1 << 20, 4096] {
             while file.write_all(&vec![0; chunk_len]).is_ok() {}
         }
@@ -91,7 +91,7 @@ impl TestVolume {
 
     /// Removes the file that fills the free space.
     pub fn release_space(&self) {
-        fs::remove_file(self.filler_path()).expect("the filler is there");
+        fs::remove_file(self.filler_path()).expect("failed to remove the filler file");
     }
 
     fn filler_path(&self) -> PathBuf {

@@ -156,8 +156,9 @@ fn measure_batch(
     let allocations = measure(|| {
         response = execute(&mut state, entry_position, &request, &store.env, None).response
     });
-    let response = Bytes::from(response.expect("it has no session"));
-    let (outcomes, _) = CallOutcome::decode_for_forwarding(&response).expect("it is an answer");
+    let response =
+        Bytes::from(response.expect("a request without a session gets its response directly"));
+    let (outcomes, _) = CallOutcome::decode_for_forwarding(&response).expect("invalid response");
     let error = match &outcomes[0] {
         CallOutcome::Reply(Reply::Error(text)) => Some(text.to_string()),
         _ => None,
@@ -231,7 +232,7 @@ fn gate_forwards_large_reply_with_little_memory_overhead() {
     let mut out = bytes::BytesMut::new();
     let allocations = measure(|| {
         let (outcomes, _) = CallOutcome::decode_for_forwarding(&response).unwrap();
-        let CallOutcome::Reply(reply) = &outcomes[0] else { panic!("it doesn't wait") };
+        let CallOutcome::Reply(reply) = &outcomes[0] else { panic!("the command must not block") };
         reply.encode(raft_commands::redis::RespVersion::Resp2, &mut out);
     });
     assert!(out == ["*400000\r\n", &"$1\r\nf\r\n$1\r\nv\r\n".repeat(200_000)].concat());

@@ -47,7 +47,7 @@ fn collect_outcomes(mut parts: ChunkedReply) -> Vec<CallOutcome> {
         parts.write_next_chunk(&mut response);
         assert!((1..512 << 10).contains(&(response.len() - start)));
     }
-    CallOutcome::decode_all(&response.freeze()).expect("it is an answer")
+    CallOutcome::decode_all(&response.freeze()).expect("invalid response")
 }
 
 #[test]
@@ -68,7 +68,7 @@ fn streamed_reply_uses_little_memory_and_ignores_later_writes() {
     }
     for (line, parts, expected) in started_reads {
         let CallOutcome::Reply(reply) = collect_outcomes(parts).remove(0) else {
-            panic!("{line} doesn't wait")
+            panic!("{line} must not block")
         };
         let in_transaction = CallOutcome::Reply(Reply::Array(vec![reply]));
         assert!(CallOutcome::decode_all(&expected).unwrap() == [in_transaction], "{line}");

@@ -37,11 +37,9 @@ impl Cluster {
         node.driver.handle(now, sent);
         let mut bytes = BytesMut::from(bytes);
         while let Some(frame) = next_frame(reader, &mut bytes) {
-            let Ok(DecodedFrame::Reply(reply)) = frame.decode() else {
-                panic!("nodes send replies")
-            };
+            let Ok(DecodedFrame::Reply(reply)) = frame.decode() else { panic!("expected a reply") };
             let is_pending = !self.replies.contains_key(&reply.id);
-            assert!(is_pending, "a request was answered twice: {reply:?}");
+            assert!(is_pending, "a reply arrived after the final one: {reply:?}");
             if matches!(reply.body, ReplyBody::Part { .. } | ReplyBody::Events { .. }) {
                 self.partial_replies.entry(reply.id).or_default().push(reply);
             } else {
@@ -173,10 +171,11 @@ impl Cluster {
 
 pub(super) fn next_frame(reader: &mut FrameReader, bytes: &mut BytesMut) -> Option<Frame> {
     loop {
-        if let Some(frame) = reader.next_frame().expect("drivers send good frames") {
+        if let Some(frame) = reader.next_frame().expect("a driver sent an invalid frame") {
             return Some(frame);
         }
-        let filled = reader.fill(&mut &bytes[..], usize::MAX).expect("memory can be read");
+        let filled =
+            reader.fill(&mut &bytes[..], usize::MAX).expect("reading from a slice can't fail");
         bytes.advance(filled.bytes);
         if filled.bytes == 0 {
             return None;
@@ -186,7 +185,7 @@ pub(super) fn next_frame(reader: &mut FrameReader, bytes: &mut BytesMut) -> Opti
 
 fn decode_value(response: &[u8]) -> String {
     let Ok(Response::Values(items)) = Response::decode(response) else {
-        panic!("a get is answered with items")
+        panic!("expected the response to a get")
     };
     match items.first() {
         Some(Some(item)) => String::from_utf8_lossy(item.value).into_owned(),

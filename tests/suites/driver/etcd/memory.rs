@@ -123,7 +123,7 @@ fn a_write_reports_the_pages_and_values_that_it_has_copied() {
     };
     assert!(copied_by(put("k00", &"v".repeat(VALUE_BYTES))) > PAGE_BYTES + VALUE_BYTES);
     assert!(copied_by(delete("k00")) > PAGE_BYTES);
-    assert!(copied_by(delete("k..l")) < 10 * PAGE_BYTES, "the store has no more");
+    assert!(copied_by(delete("k..l")) < 10 * PAGE_BYTES, "the store has fewer than ten pages");
     assert_eq!(copied_by(delete("absent")), 0);
 }
 

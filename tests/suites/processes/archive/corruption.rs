@@ -46,7 +46,7 @@ impl ArchiveFixture {
     /// `value-2`.
     fn log_file_containing(&self, value: &str) -> &Path {
         let path = log_file_containing(&self.cluster, value);
-        self.logs.iter().find(|log| **log == path).expect("it was unpacked")
+        self.logs.iter().find(|log| **log == path).expect("the file should be part of the fixture")
     }
 
     /// Checks that `verify` reports exactly `files`, and that the latest restorable state has
@@ -57,13 +57,17 @@ impl ArchiveFixture {
         let report = archive.run(&self.cluster, "verify --json").expect_code(7);
         assert_eq!(report.matches("\"kind\"").count(), files.len(), "{report}");
         for file in files {
-            let path =
-                file.strip_prefix(self.cluster.directory().join("archive")).expect("it is within");
+            let path = file
+                .strip_prefix(self.cluster.directory().join("archive"))
+                .expect("the file should be in the archive");
             assert_contains(&report, &[&format!(r#""kind":"{kind}","file":"{}""#, path.display())]);
         }
         let (_, newest) = report.rsplit_once('{').expect("there is a period");
         let index = json_u64(newest, "last_index").to_string();
-        for until in [&index, json_string_field(newest, "until").expect("it has a time")] {
+        for until in [
+            &index,
+            json_string_field(newest, "until").expect("the period should have an end time"),
+        ] {
             let keys =
                 archive.run(&self.cluster, &format!("export --until {until}")).expect_code(0);
             assert_eq!(json_string_field(&keys, "value"), Some(last_value));
@@ -234,6 +238,6 @@ fn only_the_private_key_reads_an_encrypted_archive() {
 
     // The first key may have been lost, so a new recipient gets a full backup immediately.
     let options = format!("--recipient {}", shell("age-keygen -y wrong").trim());
-    archive.start_archiver(&cluster, &options).wait_for_output("stored a base");
+    archive.start_archiver(&cluster, &options).wait_for_output("stored a full backup");
     assert_contains(&archive.run(&cluster, "export --identity wrong").expect_code(0), &["in-log"]);
 }

@@ -106,7 +106,7 @@ fn corrupt_file_is_not_merged_and_triggers_full_backup() {
     flip_file_bit(&file, find_in_file(&file, "key-5"));
     archive
         .start_archiver(&cluster, "--merge 10")
-        .wait_for_outputs(&["checksum is wrong", "stored a base"]);
+        .wait_for_outputs(&["checksum is wrong", "stored a full backup"]);
     assert_eq!(archive.keys(&cluster, "").len(), 12);
     assert!(file.exists());
 }

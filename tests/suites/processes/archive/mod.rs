@@ -160,7 +160,7 @@ fn log_file_containing(cluster: &Cluster, text: &str) -> PathBuf {
     find_files(&cluster.directory().join("archive"), ".log")
         .into_iter()
         .find(contains_text)
-        .expect("it was archived")
+        .expect("a log file should contain the text")
 }
 
 #[track_caller]
@@ -198,13 +198,19 @@ fn put_mebibytes(cluster: &Cluster, count: usize) {
 /// shorter.
 fn replay_state_hash(directory: &Path, last: Index) -> Option<String> {
     let mut machine = Machine::new();
-    let inspector = Inspector::open(RealDisk, directory).expect("it is a data directory");
+    let inspector =
+        Inspector::open(RealDisk, directory).expect("failed to open the data directory");
     let result = inspector.for_each_entry(Index(1), last, &mut |entry| {
         let mut bytes = BytesMut::new();
         entry.header.encode(&entry.payload, &mut bytes);
-        machine.apply(EntryRef::read(&bytes).expect("it is whole"), &mut BytesMut::new()).is_ok()
+        machine
+            .apply(
+                EntryRef::read(&bytes).expect("the encoded entry should decode"),
+                &mut BytesMut::new(),
+            )
+            .is_ok()
     });
-    result.expect("the log is intact");
+    result.expect("the log should be intact");
     (machine.applied().index == last).then(|| format!("{:032x}", machine.state_hash()))
 }
 
@@ -215,7 +221,7 @@ pub(crate) fn restore_cluster(cluster: &mut Cluster, file: &str) {
             cluster.node(id).kill();
         }
     }
-    fs::remove_dir_all(cluster.directory().join("data")).expect("it can be removed");
+    fs::remove_dir_all(cluster.directory().join("data")).expect("failed to remove the directory");
     cluster.ids().for_each(|id| cluster.start_node_with(id, &["--restore", file]));
     cluster.wait_for_leader();
 }
@@ -246,7 +252,7 @@ fn cluster_destroyed_under_load_is_restored_with_same_state_hash() {
     assert_eq!(json_string_field(&restored, "state_hash"), hash.as_deref());
     let snapshot_report = cluster.ctl("snapshot verify restored.snap --json");
     assert_eq!(json_string_field(&snapshot_report, "state_hash"), hash.as_deref());
-    assert_eq!(archive.periods(&cluster).len(), 1, "elections leave no gap");
+    assert_eq!(archive.periods(&cluster).len(), 1, "elections should leave no gap");
 
     restore_cluster(&mut cluster, "restored.snap");
     assert_eq!(cluster.client().get("last").as_deref(), Some("words"));
@@ -397,7 +403,7 @@ fn two_archivers_delete_only_expired_files() {
     let mut oldest = first_index(&archive.wait_until_caught_up(&cluster));
     let first_files = find_files(&cluster.directory().join("archive/bases"), ".snap");
     for _ in 0..2 {
-        oldest = wait_for("a base to expire", || {
+        oldest = wait_for("a full backup to expire", || {
             // Simulate a nightly verification that runs alongside the archivers.
             archive.run(&cluster, "verify").expect_code(0);
             Some(first_index(&archive.periods(&cluster)[0])).filter(|first| *first > oldest)
@@ -407,7 +413,7 @@ fn two_archivers_delete_only_expired_files() {
             run(Command::new("date").args(["-ud", "-4 seconds", "+%FT%T.%3NZ"])).expect_code(0);
         assert!(json_string_field(&periods[0], "from") <= Some(&limit), "{periods:?} at {limit}");
     }
-    wait_until("the first base to be deleted", || !first_files[0].exists());
+    wait_until("the first full backup to be deleted", || !first_files[0].exists());
     load.stop_and_check(&cluster);
     archivers.iter_mut().for_each(Process::shut_down);
     archive.assert_all_periods_restore(&cluster);
@@ -462,7 +468,7 @@ fn archiver_needs_only_backup_privilege() {
     let archive = Archive::local();
     archive.start_archiver(&cluster, "--token-file monitor").expect_exit(6, &["backup"]);
     let mut archiver = archive.start_archiver(&cluster, "--token-file backup");
-    archiver.wait_for_outputs(&["stored a base", FIRST_REPORT_MESSAGE]);
+    archiver.wait_for_outputs(&["stored a full backup", FIRST_REPORT_MESSAGE]);
     cluster.ctl("put key value --token-file admin");
     archive.wait_until_caught_up(&cluster);
 }
@@ -496,7 +502,7 @@ fn target_without_free_inodes_is_freed_by_expiry() {
     let _volume = TestVolume::mount_tmpfs(&directory, 8);
     let archive = Archive::local();
     let archiver = archive.start_archiver(&cluster, "--base-interval 1s");
-    wait_until("several bases", || {
+    wait_until("several full backups", || {
         cluster.client().put_until_acked("key", "old");
         find_files(&directory, ".snap").len() >= 4
     });

@@ -16,7 +16,7 @@ fn ambiguous_or_short_retention_causes_warning() {
     archive.start_archiver(&cluster, "--keep 1M").wait_for_outputs(&[
         "minutes or months",
         "keeping 31d",
-        "stored a base",
+        "stored a full backup",
     ]);
     archive
         .start_archiver(&cluster, "--keep 1m")
@@ -29,14 +29,14 @@ fn encrypted_archive_accepts_plaintext_only_on_request() {
     let archive = Archive::local().with_short_interval();
     archive
         .start_archiver(&cluster, &format!("--recipient {AGE_RECIPIENT}"))
-        .wait_for_output("stored a base");
+        .wait_for_output("stored a full backup");
     let files = || find_files(&cluster.directory().join("archive"), "");
     let before = files();
     archive.start_archiver(&cluster, "").expect_exit(6, &["--recipient", "--allow-plaintext"]);
     archive.run(&cluster, "base").expect_code(6);
     assert_eq!(files(), before);
 
-    archive.start_archiver(&cluster, "--allow-plaintext").wait_for_output("stored a base");
+    archive.start_archiver(&cluster, "--allow-plaintext").wait_for_output("stored a full backup");
     let _archiver = archive.start_archiver(&cluster, "");
     archive.put(&cluster, "plain");
     assert_eq!(archive.keys(&cluster, ""), ["plain"]);
@@ -49,11 +49,11 @@ fn mirror_restores_data_that_expired_in_original() {
     let mut archiver = archive.start_archiver(&cluster, "--base-interval 1s");
     let first = json_u64(&archive.wait_until_caught_up(&cluster), "first_index");
     archive.put(&cluster, "later");
-    wait_until("a second base", || json_u64(&archive.periods(&cluster)[0], "bases") > 1);
+    wait_until("a second full backup", || json_u64(&archive.periods(&cluster)[0], "bases") > 1);
     archiver.kill();
     copy_directory(&cluster.directory().join("archive"), &cluster.directory().join("mirror"));
     let mut archiver = archive.start_archiver(&cluster, "--keep 1s");
-    wait_until("the first base to expire", || {
+    wait_until("the first full backup to expire", || {
         json_u64(&archive.periods(&cluster)[0], "first_index") > first
     });
     archiver.kill();

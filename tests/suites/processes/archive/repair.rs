@@ -65,7 +65,7 @@ fn health_fails_after_loss_until_new_full_backup() {
     reject_full_backups(&mock);
     mock.with_files(|files| files.clear());
     wait_for_alarm(&cluster, "archive_broken");
-    archiver.wait_for_output("has lost all bases");
+    archiver.wait_for_output("has lost all full backups");
     mock.inject_faults(|_| None);
     assert_healthy(&cluster);
     assert_eq!(archive.keys(&cluster, "before"), ["before"]);
@@ -101,7 +101,7 @@ fn nothing_is_written_to_unmounted_target() {
     archiver.kill();
     fs::rename(&target, &unmounted).unwrap();
     let mut archiver = archive.start_archiver(&cluster, "");
-    archiver.wait_for_outputs(&["the nodes know of an archive", "stored a base"]);
+    archiver.wait_for_outputs(&["the nodes know of an archive", "stored a full backup"]);
     archive.put(&cluster, "hidden");
     assert_healthy(&cluster);
     archiver.freeze();
@@ -132,7 +132,7 @@ fn remedies_suggested_by_verify_work() {
         .run(&cluster, &format!("verify --since {}", format_time(SystemTime::now())))
         .expect_code(7);
 
-    assert_contains(&archive.run(&cluster, "base").expect_code(0), &["stored a base"]);
+    assert_contains(&archive.run(&cluster, "base").expect_code(0), &["stored a full backup"]);
     assert_eq!(archive.keys(&cluster, ""), ["damaged", "later"]);
     let report = archive.run(&cluster, "verify --json").expect_code(7);
     let since = report.split(' ').skip_while(|word| *word != "--since").nth(1).unwrap();

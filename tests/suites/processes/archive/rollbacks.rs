@@ -28,8 +28,8 @@ pub(super) fn roll_back(
     archive.wait_until_caught_up(cluster);
     archiver.freeze();
     cluster.stop_all(Signal::TERM);
-    fs::remove_dir_all(&data_dir).expect("it can be removed");
-    fs::rename(&copy_dir, &data_dir).expect("it can be moved");
+    fs::remove_dir_all(&data_dir).expect("failed to remove the directory");
+    fs::rename(&copy_dir, &data_dir).expect("failed to move the directory");
     cluster.start_all();
     put_keys(cluster, "new-", new_keys);
 }

@@ -36,7 +36,7 @@ fn standby_takes_over_from_lost_region_with_all_replicated_writes() {
     destroy_nodes(&mut cluster, &[1, 2, 3]);
 
     let plan = cluster.ctl("recover plan --json data/4 data/5 data/6");
-    let hash = json_string_field(&plan, "hash").expect("a plan has one");
+    let hash = json_string_field(&plan, "hash").expect("the plan should have a hash");
     cluster.ctl(&format!("recover apply --plan {hash} data/4 data/5 data/6"));
     STANDBY.into_iter().for_each(|id| cluster.start_node(id));
     assert_eq!(voters(&cluster), STANDBY);

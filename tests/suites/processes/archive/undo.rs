@@ -42,7 +42,7 @@ impl Deployment {
         let ran = self.archive.run(&self.cluster, &format!("export {args} --until {until}"));
         assert_eq!(ran.code, 0, "{ran:?}");
         fs::write(self.cluster.directory().join("keys.jsonl"), &ran.stdout)
-            .expect("it is writable");
+            .expect("failed to write the file");
         ran
     }
 
@@ -62,7 +62,8 @@ impl Deployment {
     }
 
     fn ttl_secs(&self, key: &str) -> i64 {
-        redis_query(&mut self.gate.connect(), &format!("TTL {key}")).expect("the gate answers")
+        redis_query(&mut self.gate.connect(), &format!("TTL {key}"))
+            .expect("the command should succeed")
     }
 }
 
@@ -105,7 +106,7 @@ fn key_of_short_lease_is_restored_only_if_lease_was_kept_alive() {
     let mut client = deployment.cluster.retrying_client();
     client.ensure_session(&session, None).unwrap();
     client.ensure_session(&session, Some(Duration::from_secs(1))).unwrap();
-    wait_until("the lease to end", || deployment.etcdctl("get service").is_empty());
+    wait_until("the lease to expire", || deployment.etcdctl("get service").is_empty());
     deployment.wait_until_archived();
     let renewals = deployment.cluster.ctl("-n 1 log dump --type session_open --json");
     let last_renewal = renewals.lines().rfind(|line| line.contains("etcd-lease-")).unwrap();

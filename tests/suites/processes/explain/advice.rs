@@ -42,7 +42,7 @@ fn restart_empty(cluster: &mut Cluster, ids: &[u16]) {
     for &id in ids {
         cluster.node(id).kill();
         fs::rename(cluster.data_directory(id), unmounted_path(cluster, id))
-            .expect("the directory can be changed");
+            .expect("failed to move the directory");
     }
     for &id in ids {
         cluster.start_node(id);
@@ -87,7 +87,7 @@ fn wiped_majority_including_leader_is_reported_and_recovered() {
     assert!(!text.contains("network") && !text.contains("members replace"), "{text}");
     cluster.stop_all(Signal::TERM);
     let plan = cluster.ctl("recover plan --json data/3");
-    let hash = json_string_field(&plan, "hash").expect("a plan has one");
+    let hash = json_string_field(&plan, "hash").expect("the plan should have a hash");
     cluster.ctl(&format!("recover apply --plan {hash} data/3"));
     cluster.start_all();
     assert_recovered(&cluster);
@@ -120,22 +120,23 @@ fn wiped_leader_is_replaced_as_advised() {
 fn leader_at_connection_limit_is_reported_during_and_after_incident() {
     let mut cluster = populated_cluster("[Client]\nMaxConnections = 8");
     let mut idle = Vec::new();
-    wait_until("the leader to be full", || {
+    wait_until("the leader to reach its connection limit", || {
         let mut stream = raw::connect_with_hello(&cluster, 1);
-        raw::read_hello_reply(&mut stream).expect("there is a place");
+        raw::read_hello_reply(&mut stream).expect("the node should accept the client");
         idle.push(stream);
         idle.len() >= 8 && cluster.try_ctl("health").stdout.contains("clients_full")
     });
-    let text = wait_for_cause(&cluster, &[], "node 1, the leader, has used up its connections");
+    let text =
+        wait_for_cause(&cluster, &[], "node 1, the leader, has reached its connection limit");
     assert_contains(&text, &["raise MaxConnections"]);
-    wait_until("a client to be refused", || {
+    wait_until("a client to be rejected", || {
         assert_ne!(cluster.try_ctl("put refused value --timeout 1s").code, 0);
         cluster.node(1).output().contains("clients_full")
     });
     cluster.replace_in_config("MaxConnections = 8", "MaxConnections = 64");
     cluster.node(1).signal(Signal::HUP);
     assert_recovered(&cluster);
-    wait_for_cause(&cluster, &[], "node 1, the leader, had used up its connections");
+    wait_for_cause(&cluster, &[], "node 1, the leader, had reached its connection limit");
 }
 
 #[test]

@@ -47,7 +47,7 @@ fn explains_each_of_several_consecutive_leader_pauses() {
     }
     for term in terms {
         let text = cluster.try_ctl(&format!("explain --term {term}")).stdout;
-        assert!(text.contains("node 1, the leader, stood still for "), "{text}");
+        assert!(text.contains("node 1, the leader, stalled for "), "{text}");
     }
 }
 
@@ -57,7 +57,7 @@ fn revoked_certificate_is_not_reported_as_killed_leader() {
     cluster.start_all();
     wait_until("node 1 to lead", || cluster.try_ctl("transfer-leader 1 --timeout 5s").code == 0);
     cluster.ctl("tls revoke node-1");
-    wait_for_explanation(&cluster, "stood because");
+    wait_for_explanation(&cluster, "campaigned because");
     let cause = "node 1, the leader, lost its connections because of a certificate";
     for directories in [vec![], vec![cluster.data_directory(1)]] {
         let text = wait_for_cause(&cluster, &directories, cause);
@@ -95,7 +95,7 @@ fn write_outage_includes_time_when_paused_follower_could_not_vote() {
     let (_, rest) = json.split_once("\"writes_stopped_seconds\":").expect(&json);
     let seconds: f64 = rest.split(',').next().and_then(|digits| digits.parse().ok()).expect(&json);
     assert!(seconds >= PAUSE.as_secs_f64(), "{json}");
-    assert!(json.contains("Meanwhile node 3 stood still for "), "{json}");
+    assert!(json.contains("Meanwhile node 3 stalled for "), "{json}");
 }
 
 #[test]
@@ -108,12 +108,12 @@ fn explains_flapping_follower_while_other_node_is_down() {
         cluster.node(2).signal(Signal::CONT);
         cluster.client_for([1]).put_until_acked("key", "value");
     }
-    wait_for_cause(&cluster, &[], "node 2 stood still and node 3 ");
+    wait_for_cause(&cluster, &[], "node 2 stalled and node 3 ");
     cluster.node(2).kill();
     hold_fault(Duration::from_millis(500));
     cluster.start_node(2);
     cluster.client_for([1]).put_until_acked("key", "value");
-    wait_for_cause(&cluster, &[], "node 2 ended without shutting down and node 3 ");
+    wait_for_cause(&cluster, &[], "node 2 exited without shutting down and node 3 ");
 }
 
 #[test]
@@ -131,7 +131,7 @@ fn explains_each_quorum_loss_caused_by_same_follower() {
         cluster.node(follower).signal(Signal::CONT);
         cluster.client_for([1, 2]).put_until_acked("key", "value");
         let text = cluster.try_ctl(&format!("explain --term {}", term + 1)).stdout;
-        assert!(text.contains(&format!("node {follower} stood still")), "{text}");
+        assert!(text.contains(&format!("node {follower} stalled")), "{text}");
         assert!(text.contains("node 3 can't be reached"), "{text}");
     }
 }
@@ -160,7 +160,7 @@ fn cluster_with_partitioned_followers() -> TappedCluster {
     let tapped = TappedCluster::start(ClusterSpec::DEFAULT);
     make_leader(&tapped.cluster, 1);
     let has_leader = |id| tapped.cluster.status(id).is_some_and(|status| status.leader.is_some());
-    wait_until("both to follow", || has_leader(2) && has_leader(3));
+    wait_until("both followers to know the leader", || has_leader(2) && has_leader(3));
     tapped.taps.set_drop_rule(Some(DropRule::Between(2, 3)));
     tapped
 }

@@ -35,7 +35,7 @@ fn during_slow_scripts(
         let mut client = gate.connect();
         while !is_finished.load(Ordering::Relaxed) {
             let result = redis::cmd(command).arg(ENDLESS_SCRIPT).arg(0).exec(&mut client);
-            let error = result.expect_err("the script never returns");
+            let error = result.expect_err("the script should time out");
             sender.send(error.to_string()).expect("the receiver outlives the clients");
         }
     };
@@ -64,7 +64,7 @@ fn reads_behind_slow_scripts_report_scripts_not_missing_leader() {
     let mut gate = Gate::start_with(&cluster, &["--timeout", "2s"]);
     gate.process.wait_for_output("cluster_serves");
     during_slow_scripts(&gate, "EVAL_RO", 24, |errors| {
-        wait_until("the true reason", || {
+        wait_until("an error that mentions slow scripts", || {
             let errors: Vec<String> = errors.try_iter().collect();
             assert!(errors.iter().all(|error| !error.contains("no leader")), "{errors:?}");
             errors.iter().any(|error| error.contains("timed out behind slow scripts"))

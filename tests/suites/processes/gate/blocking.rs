@@ -18,8 +18,9 @@ struct RawRedisClient(BufReader<TcpStream>);
 
 impl RawRedisClient {
     fn connect(gate: &Gate) -> RawRedisClient {
-        let stream = TcpStream::connect((gate.host, gate.port)).expect("the gate accepts it");
-        stream.set_read_timeout(Some(Duration::from_secs(60))).expect("it isn't zero");
+        let stream =
+            TcpStream::connect((gate.host, gate.port)).expect("failed to connect to the gate");
+        stream.set_read_timeout(Some(Duration::from_secs(60))).expect("failed to set the timeout");
         RawRedisClient(BufReader::new(stream))
     }
 
@@ -27,32 +28,35 @@ impl RawRedisClient {
     fn blocked_on(gate: &Gate, line: &str) -> RawRedisClient {
         let (before, mut client) = (blocked_clients(gate), RawRedisClient::connect(gate));
         client.send(line);
-        wait_until("the client to wait", || blocked_clients(gate) > before);
+        wait_until("the client to block", || blocked_clients(gate) > before);
         sync_with_leader(gate);
         client
     }
 
     fn send(&mut self, line: &str) {
-        self.0.get_mut().write_all(format!("{line}\r\n").as_bytes()).expect("the gate reads");
+        self.0
+            .get_mut()
+            .write_all(format!("{line}\r\n").as_bytes())
+            .expect("failed to send the request");
     }
 
     /// Reads the next reply, and joins its items with spaces. Returns an empty string once the
     /// connection is closed.
     fn read_reply(&mut self) -> String {
         let mut line = String::new();
-        self.0.read_line(&mut line).expect("a reply comes");
+        self.0.read_line(&mut line).expect("failed to read the response");
         match line.trim_end().split_at_checked(1).unwrap_or_default() {
             (_, "-1") => "nil".to_owned(),
             ("*", count) => {
-                let items =
-                    (0..count.parse().expect("it is a number")).map(|_: u32| self.read_reply());
+                let items = (0..count.parse().expect("a number")).map(|_: u32| self.read_reply());
                 items.collect::<Vec<_>>().join(" ")
             }
             ("$", length) => {
-                let (length, mut text) = (length.parse().expect("it is a number"), String::new());
+                let (length, mut text) = (length.parse().expect("a number"), String::new());
                 while text.len() < length + 2
-                    && self.0.read_line(&mut text).expect("it goes on") > 0
-                {}
+                    && self.0.read_line(&mut text).expect("failed to read the response") > 0
+                {
+                }
                 text[..length].to_owned()
             }
             (_, text) => text.to_owned(),
@@ -72,7 +76,7 @@ fn blocked_clients(gate: &Gate) -> u64 {
 /// Waits until the current leader knows the gate's blocked clients. A gate sends everything to the
 /// leader in order, so one confirmed subscription is enough.
 fn sync_with_leader(gate: &Gate) {
-    wait_until("the link", || {
+    wait_until("the gate to reach the leader", || {
         RawRedisClient::connect(gate).call("SUBSCRIBE probe") == "subscribe probe 1"
     });
 }
@@ -240,7 +244,7 @@ fn subscriptions_and_blocking_commands_respect_permissions() {
     assert_eq!(subscriber.read_reply(), "pmessage bot/* bot/1 m");
 
     waiter.send("BLPOP bot/jobs 0");
-    wait_until("the client to wait", || {
+    wait_until("the client to block", || {
         publisher.call("INFO clients").contains("blocked_clients:1")
     });
     cluster.ctl("role set bot --read bot/other/ --write bot/");

@@ -98,7 +98,7 @@ fn client_certificate_identifies_etcdctl_user() {
     assert_rejected("bot", &format!("get bot/1 --user=cat:{cat_token}"), DENIED);
 
     let granted = ctl("cat", "lease grant 600").expect_code(0);
-    let lease = granted.split(' ').nth(1).expect("it names the lease");
+    let lease = granted.split(' ').nth(1).expect("the output should have the lease id");
     assert_rejected("bot", &format!("put bot/2 v --lease={lease}"), DENIED);
     assert_rejected("bot", &format!("lease revoke {lease}"), DENIED);
     assert_rejected("stranger", "lease grant 600", DENIED);
@@ -134,7 +134,8 @@ fn client_names_restricts_accepted_certificates() {
 fn client_on_behalf_of(cluster: &Cluster, token: Option<&str>, user: &str) -> Client {
     let auth =
         token.map_or(Ok(ClientAuth::new()), |token| ClientAuth::new().token(token.as_bytes()));
-    let auth = auth.and_then(|auth| auth.on_behalf_of(user)).expect("both are short");
+    let auth =
+        auth.and_then(|auth| auth.on_behalf_of(user)).expect("the credentials should be valid");
     Client::from_setup(cluster.retrying_options().with_auth(&auth))
 }
 
@@ -144,7 +145,7 @@ fn only_current_admin_can_act_on_behalf_of_another_user() {
     let [_, gate_token, bot_token, _] = add_users(&cluster);
     ctl_as_root(&cluster, "user enable root");
     let is_anonymous = |client: &mut Client| {
-        let user = client.known_users(&[]).expect("anybody may ask").answer.client;
+        let user = client.known_users(&[]).expect("the node should respond").answer.client;
         user.is_none() && client.put(b"bot/1", b"v").is_err_and(|err| err.is_unknown_user())
     };
     for (token, user) in [(None, "bot"), (Some(&bot_token), "root"), (Some(&gate_token), "")] {
@@ -155,8 +156,8 @@ fn only_current_admin_can_act_on_behalf_of_another_user() {
     }
 
     let mut client = client_on_behalf_of(&cluster, Some(&gate_token), "bot");
-    client.open_session(b"job").expect("bot is a user");
-    client.put(b"bot/1", b"v").expect("it is a key of bot");
+    client.open_session(b"job").expect("failed to open the session");
+    client.put(b"bot/1", b"v").expect("the write should succeed");
     let is_denied = |error: ClientError| error.is_permission_denied();
     assert!(client.get_one(b"cat/1").is_err_and(is_denied));
     assert!(client.permissions().is_err_and(is_denied));
@@ -170,7 +171,7 @@ fn only_current_admin_can_act_on_behalf_of_another_user() {
     let mut client = client_on_behalf_of(&cluster, Some(&gate_token), "bot");
     assert!(!is_anonymous(&mut client));
     ctl_as_root(&cluster, "user add gate --role bot");
-    assert!(is_anonymous(&mut client), "its connection has stayed open");
+    assert!(is_anonymous(&mut client), "the open connection should lose its user");
 }
 
 #[test]
@@ -180,10 +181,11 @@ fn old_nodes_reject_impersonation_and_etcd_calls() {
     let mut cluster = Cluster::new(&ClusterSpec::SINGLE_NODE);
     cluster.start_node_with_binary(1, &programs.raft_binary());
     cluster.client().put_until_acked("a", "b");
-    let auth = ClientAuth::new().on_behalf_of("bot").expect("it is short");
+    let auth = ClientAuth::new().on_behalf_of("bot").expect("the credentials should be valid");
     let options = raft_client::Options { patient: false, ..cluster.retrying_options() };
-    let error =
-        Client::from_setup(options.with_auth(&auth)).get_one(b"a").expect_err("it is too old");
+    let error = Client::from_setup(options.with_auth(&auth))
+        .get_one(b"a")
+        .expect_err("the old node should reject the client");
     assert_contains(&error.to_string(), &["doesn't know authentication method 2"]);
 
     let mut gate = Gate::start(&cluster);
@@ -197,5 +199,7 @@ fn old_nodes_reject_impersonation_and_etcd_calls() {
     assert!(!client.read_response().contains("true"));
     cluster.node(1).shut_down();
     cluster.start_node(1);
-    wait_until("the new level", || client.call("kv/put", r#"{"key":"YQ=="}"#).contains("revision"));
+    wait_until("the new feature level", || {
+        client.call("kv/put", r#"{"key":"YQ=="}"#).contains("revision")
+    });
 }

@@ -19,7 +19,7 @@ fn assert_clients_survive(method: &str, libraries: &[&str], faults: &[&str]) {
     script.arg("--channel-error-retry");
     // Otherwise Celery's worker can exit or hang when it reconnects, as it does with Redis.
     script.arg("--celery-workarounds");
-    script.arg("--binaries").arg(gate.parent().expect("it is in a folder"));
+    script.arg("--binaries").arg(gate.parent().expect("the path should have a parent"));
     let output = run(&mut script).expect_code(0);
     assert_eq!(output.matches(": ok,").count(), libraries.len() * faults.len(), "{output}");
 }
@@ -69,9 +69,12 @@ fn client_id_is_unknown_at_another_gate() {
     let (cluster, first) = cluster_with_gate(&ClusterSpec::SINGLE_NODE);
     let second = Gate::start(&cluster);
     let [mut receiver, _other_client, mut cache] = [&first, &second, &second].map(Gate::connect);
-    let id: u64 = redis_query(&mut receiver, "CLIENT ID").expect("it has one");
+    let id: u64 = redis_query(&mut receiver, "CLIENT ID").expect("the command should succeed");
     assert!(id < 1 << f64::MANTISSA_DIGITS);
     let result = redis_query::<()>(&mut cache, &format!("CLIENT TRACKING ON REDIRECT {id}"));
-    assert_contains(&result.expect_err("it is refused").to_string(), &["does not exist"]);
+    assert_contains(
+        &result.expect_err("the request should be rejected").to_string(),
+        &["does not exist"],
+    );
     assert_eq!(redis_query(&mut cache, &format!("CLIENT KILL ID {id}")), Ok(0));
 }

@@ -195,7 +195,10 @@ fn user_sessions_and_leases_survive_upgrade() {
         let gate = start_gate(&cluster, path);
         let [mut bot, mut cat] = [&bot, &cat].map(|user| LoggedInUser::log_in(&gate, user));
         let mut resources = SessionAndLease::open(&mut bot, session);
-        assert_eq!(cat.increment_once(session, 2).expect_err("it is bot's").code(), Some("NOPERM"));
+        assert_eq!(
+            cat.increment_once(session, 2).expect_err("the session should belong to bot").code(),
+            Some("NOPERM")
+        );
         let rejection = cat.put(&resources.lease);
         assert!(rejection.contains("permission denied"), "{rejection}");
         resources.verify_and_use(&mut bot);
@@ -216,7 +219,7 @@ fn exercise_gate(gate: &Gate, rounds: &mut u64) {
     assert_eq!(push.query(&mut redis), Ok(*rounds));
     assert_eq!(redis_query(&mut redis, &format!("HSET fields {rounds} value")), Ok(1));
     let fields = redis::Commands::hscan::<_, (u64, String)>(&mut redis, "fields");
-    assert_eq!(fields.expect("it is a hash").count() as u64, *rounds);
+    assert_eq!(fields.expect("HSCAN should succeed").count() as u64, *rounds);
     let mut etcd = EtcdClient::connect(gate);
     etcd.call("kv/put", &format!(r#"{{"key":"{KEY}"}}"#));
     let range = etcd.call("kv/range", &format!(r#"{{"key":"{KEY}"}}"#));
@@ -362,9 +365,13 @@ fn line_names(text: &str) -> BTreeSet<&str> {
 
 /// Returns the names of the commands that a gate supports, one per line.
 fn command_names(client: &mut redis::Connection) -> String {
-    let entries: Vec<Vec<Value>> = redis_query(client, "COMMAND").expect("it lists its commands");
+    let entries: Vec<Vec<Value>> =
+        redis_query(client, "COMMAND").expect("the command should succeed");
     let name = |entry: &Vec<Value>| redis::from_redis_value_ref::<String>(&entry[0]);
-    entries.iter().map(|entry| name(entry).expect("it begins with a name") + "\n").collect()
+    entries
+        .iter()
+        .map(|entry| name(entry).expect("the entry should start with a name") + "\n")
+        .collect()
 }
 
 #[test]
@@ -415,8 +422,9 @@ fn gate_keeps_commands_routes_and_metrics_of_releases() {
         let [old, new] = request_both("GET /metrics", "");
         assert_none_removed("/metrics", &line_names(&old), &line_names(&new));
         for command in ["RAFT.METRICS", "INFO everything"] {
-            let [old, new]: [String; 2] = gates
-                .map(|gate| redis_query(&mut gate.connect(), command).expect("it is a command"));
+            let [old, new]: [String; 2] = gates.map(|gate| {
+                redis_query(&mut gate.connect(), command).expect("the command should succeed")
+            });
             assert_none_removed(command, &line_names(&old), &line_names(&new));
         }
         let [old, new] = gates.map(|gate| command_names(&mut gate.connect()));

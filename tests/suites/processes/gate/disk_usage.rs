@@ -47,7 +47,7 @@ fn replace_all(connection: &mut Connection, round: usize) {
     for key in 0..1536 {
         pipeline.set(key, value_for_round(round, 4096)).ignore();
     }
-    pipeline.exec(connection).expect("all are set");
+    pipeline.exec(connection).expect("the command should succeed");
 }
 
 #[test]
@@ -61,8 +61,9 @@ fn overwriting_large_value_uses_under_512_mib_while_member_is_down() {
     let mut connection = gate.connect();
     let mut max_mib = 0;
     for round in 0..1200 {
-        let () =
-            connection.set("key", value_for_round(round, LARGE_VALUE_BYTES)).expect("it is set");
+        let () = connection
+            .set("key", value_for_round(round, LARGE_VALUE_BYTES))
+            .expect("the write should succeed");
         max_mib = cluster.ids().map(|id| used_mib(&cluster, id)).fold(max_mib, u64::max);
     }
     println!("a node took {max_mib} MiB");
@@ -81,8 +82,9 @@ fn pipelines_and_large_values_never_fill_small_volume() {
         replace_all(&mut connection, round);
     }
     for round in 0..400 {
-        let () =
-            connection.set("key", value_for_round(round, LARGE_VALUE_BYTES)).expect("it is set");
+        let () = connection
+            .set("key", value_for_round(round, LARGE_VALUE_BYTES))
+            .expect("the write should succeed");
     }
     let output = cluster.node(1).output();
     assert!(!output.contains("_full") && !output.contains("no_room"), "{output}");
@@ -103,14 +105,14 @@ fn full_volume_accepts_deletes_and_recovers_without_restart() {
     assert!((50..=56).contains(&key_count), "{key_count}");
     assert_eq!(set(key_count, 0).unwrap_err().code(), Some("OOM"));
     for round in 1..400 {
-        set(round % key_count, round).expect("a value is replaced");
+        set(round % key_count, round).expect("an overwrite should succeed");
     }
     assert_contains(&cluster.try_ctl("health").combined(), &["volume_full"]);
 
     let all_keys: Vec<usize> = (0..key_count).collect();
     assert_eq!(gate.connect().del(all_keys), Ok(key_count));
     for key in 0..key_count / 2 {
-        set(key, 0).expect("there is room again");
+        set(key, 0).expect("the deletes should have freed space");
     }
     wait_until("the event", || cluster.node(1).output().contains("volume_has_room"));
     let output = cluster.node(1).output();

@@ -24,8 +24,9 @@ pub(crate) struct EtcdClient(BufReader<TcpStream>);
 
 impl EtcdClient {
     pub(crate) fn connect(gate: &Gate) -> EtcdClient {
-        let stream = TcpStream::connect((gate.host, gate.etcd_port)).expect("the gate accepts it");
-        stream.set_read_timeout(Some(Duration::from_secs(60))).expect("the time isn't zero");
+        let stream =
+            TcpStream::connect((gate.host, gate.etcd_port)).expect("failed to connect to the gate");
+        stream.set_read_timeout(Some(Duration::from_secs(60))).expect("failed to set the timeout");
         EtcdClient(BufReader::new(stream))
     }
 
@@ -39,16 +40,17 @@ impl EtcdClient {
 
     /// Sends a request to a route such as `GET /health`.
     pub(crate) fn send_request(&mut self, route: &str, headers: &str, body: &str) {
-        let (length, host) = (body.len(), self.0.get_ref().peer_addr().expect("it is connected"));
+        let (length, host) =
+            (body.len(), self.0.get_ref().peer_addr().expect("failed to get the peer address"));
         let head = format!(
             "{route} HTTP/1.1\r\nHost: {host}\r\n{headers}Content-Length: {length}\r\n\r\n"
         );
-        self.0.get_mut().write_all((head + body).as_bytes()).expect("the gate reads it");
+        self.0.get_mut().write_all((head + body).as_bytes()).expect("failed to send the request");
     }
 
     fn read_line(&mut self) -> String {
         let mut line = String::new();
-        self.0.read_line(&mut line).expect("the gate goes on");
+        self.0.read_line(&mut line).expect("failed to read the response");
         assert!(!line.is_empty(), "the gate has closed the connection");
         line
     }
@@ -80,8 +82,8 @@ impl EtcdClient {
             }
         }
         let mut response = vec![0; length];
-        self.0.read_exact(&mut response).expect("the whole answer comes");
-        String::from_utf8(response).expect("it is JSON")
+        self.0.read_exact(&mut response).expect("failed to read the response");
+        String::from_utf8(response).expect("valid UTF-8")
     }
 
     /// Returns the next message of a stream that contains `text`.
@@ -128,7 +130,7 @@ fn run_cas_loop(gate: &Gate, written: &AtomicU64, stop: &AtomicBool) -> WriteOut
         } else if response.contains("\"code\"") {
             assert!(
                 response.contains("\"code\":14"),
-                "it hides what happens to the cluster: {response}"
+                "the gate should mask cluster failures: {response}"
             );
             outcomes.unknown += u64::from(response.contains("timed out"));
         } else {
@@ -148,7 +150,7 @@ fn etcd_transactions_apply_once_across_leader_kills() {
         let clients = [spawn_client(), spawn_client(), spawn_client()];
         kill_leaders(&mut cluster, 3, || wait_for_more_successes(&written, 100));
         stop.store(true, Ordering::Relaxed);
-        clients.map(|client| client.join().expect("every answer was one that the gate may give"))
+        clients.map(|client| client.join().expect("the client thread panicked"))
     });
     let versions: Vec<u64> =
         outcomes.iter().flat_map(|outcomes| outcomes.versions.iter().copied()).collect();
@@ -157,8 +159,10 @@ fn etcd_transactions_apply_once_across_leader_kills() {
     assert_eq!(distinct.len(), versions.len(), "two clients have written the same version");
     let range = format!(r#"{{"key":"{COUNTER_KEY}"}}"#);
     let actual = EtcdClient::connect(&gate).call_until_field("version", "kv/range", &range);
-    let actual: u64 =
-        json_string_field(&actual, "version").expect("it was written").parse().expect("a number");
+    let actual: u64 = json_string_field(&actual, "version")
+        .expect("the key should have been written")
+        .parse()
+        .expect("a number");
     let min = versions.len() as u64;
     assert!((min..=min + unknown).contains(&actual), "{actual}, {min} and {unknown} unknown");
 }
@@ -168,7 +172,7 @@ fn etcd_leases_and_watches_survive_failover() {
     let (mut cluster, gate) = start_with_gate_flags(&[]);
     let mut client = EtcdClient::connect(&gate);
     let granted = client.call("lease/grant", r#"{"TTL":"60"}"#);
-    let lease = json_string_field(&granted, "ID").expect("it was granted").to_owned();
+    let lease = json_string_field(&granted, "ID").expect("the lease should be granted").to_owned();
     let acquired = client.call(
         "kv/txn",
         &format!(
@@ -194,7 +198,7 @@ fn etcd_leases_and_watches_survive_failover() {
     let cancellation = future_watch.wait_for("\"canceled\":true");
     assert!(
         json_string_field(&cancellation, "compact_revision").is_some(),
-        "it must read the state again: {cancellation}"
+        "the client should be told to resync: {cancellation}"
     );
 
     let leader = cluster.wait_for_leader();
@@ -211,7 +215,11 @@ fn etcd_leases_and_watches_survive_failover() {
     let event = watch.wait_for("\"events\"");
     assert!(event.contains("\"type\":\"DELETE\""), "{event}");
     let keep_alive = client.call("lease/keepalive", &format!(r#"{{"ID":"{lease}"}}"#));
-    assert_eq!(json_string_field(&keep_alive, "TTL"), None, "the lease has ended: {keep_alive}");
+    assert_eq!(
+        json_string_field(&keep_alive, "TTL"),
+        None,
+        "the lease should be revoked: {keep_alive}"
+    );
 }
 
 #[test]
@@ -220,10 +228,10 @@ fn gate_recovers_when_its_sessions_are_removed() {
     let mut client = EtcdClient::connect(&gate);
     put_counter(&mut client);
     let mut admin = cluster.retrying_client();
-    let sessions = admin.sessions(b"gate-etcd-").expect("the cluster answers").answer;
+    let sessions = admin.sessions(b"gate-etcd-").expect("the node should respond").answer;
     assert!(sessions[0].0.starts_with(b"gate-etcd-"), "the gate has a session");
     for (name, _) in &sessions {
-        admin.end_session(name).expect("the cluster answers");
+        admin.end_session(name).expect("failed to close the session");
     }
     put_counter(&mut client);
 }
@@ -292,7 +300,7 @@ fn watch_survives_leaderless_period_unless_it_requires_leader() {
 
     [1, 2].into_iter().for_each(|id| cluster.node(id).kill());
     assert_eq!(strict.wait_for("{").trim_end(), NO_LEADER);
-    assert_eq!(strict.read_line(), "0\r\n", "the answer ends");
+    assert_eq!(strict.read_line(), "0\r\n", "the stream should end");
     from_now.send("watch", &watch_request(COUNTER_KEY, 0));
     late.send("watch", &watch_request(COUNTER_KEY, first + 1));
     assert_eq!(late.read_line(), "HTTP/1.1 200 OK\r\n");
@@ -349,7 +357,7 @@ fn member_list_includes_leader_and_responding_gate() {
     let mut client = EtcdClient::connect(&gate_with_urls);
     let status = client.call_until_field("leader", "maintenance/status", "{}");
     let members = client.call("cluster/member/list", "{}");
-    let (_, second) = members.split_once("clientURLs").expect("there are two");
+    let (_, second) = members.split_once("clientURLs").expect("the list should have members");
     assert_eq!(
         json_string_field(&status, "leader"),
         json_string_field(second, "ID"),

@@ -50,7 +50,7 @@ fn concurrent_puts_share_session_and_apply_once_across_leader_kills() {
     });
     let mut admin = cluster.retrying_client();
     let mut closed_flags = || -> Vec<bool> {
-        let sessions = admin.sessions(b"").expect("the cluster answers").answer;
+        let sessions = admin.sessions(b"").expect("the node should respond").answer;
         let gate_sessions = sessions.iter().filter(|(name, _)| name.starts_with(b"gate-etcd-"));
         gate_sessions.map(|(_, state)| state.is_closed()).collect()
     };
@@ -67,15 +67,18 @@ fn delete_range_larger_than_one_entry_counts_all_keys() {
     for number in 0..KEYS {
         let key = format!("k{number:04095}");
         while pipeline.submit(&Operation::Put { key: key.as_bytes(), value: b"" }).is_none() {
-            pipeline.receive().expect("the cluster answers");
+            pipeline.receive().expect("the node should respond");
         }
     }
-    pipeline.close().expect("all were written");
+    pipeline.close().expect("all writes should succeed");
     let mut client = EtcdClient::connect(&gate);
     // The node sends this response in several parts.
     let range = client.call("kv/range", &format!("{{{ALL_KEYS}}}"));
     assert_eq!(range.matches("\"key\"").count(), KEYS, "{range:.200}");
-    assert_eq!(cluster.retrying_client().sessions(b"").expect("it answers").answer.len(), 1);
+    assert_eq!(
+        cluster.retrying_client().sessions(b"").expect("the node should respond").answer.len(),
+        1
+    );
 
     let rejection = client.call("kv/deleterange", &format!(r#"{{{ALL_KEYS},"prev_kv":true}}"#));
     assert!(rejection.contains("nothing was deleted"), "{rejection:.200}");
@@ -96,7 +99,7 @@ fn nospace_alarm_is_raised_while_memory_is_full() {
     cluster.start_all();
     let gate = Gate::start(&cluster);
     let mut client = EtcdClient::connect(&gate);
-    let initial = wait_for("an answer", || {
+    let initial = wait_for("a response", || {
         Some(client.call("maintenance/alarm", "{}")).filter(|body| body.contains("revision"))
     });
     assert!(!initial.contains("alarms"), "{initial}");
@@ -109,7 +112,7 @@ fn nospace_alarm_is_raised_while_memory_is_full() {
     });
     let rejection = client.call("maintenance/alarm", r#"{"action":"DEACTIVATE"}"#);
     assert_contains(&rejection, &["\"code\":12", "raft-ctl health"]);
-    wait_until("the end of the alarm", || {
+    wait_until("the alarm to clear", || {
         client.call("kv/deleterange", &format!("{{{ALL_KEYS}}}"));
         let response = client.call("maintenance/alarm", "{}");
         response.contains("revision") && !response.contains("alarms")

@@ -12,10 +12,10 @@ const LOG_LINES: usize = 60;
 /// Runs a scenario of `etcd_programs.py`, which has the checks. Returns its summary.
 fn run_scenario(name: &str) -> String {
     let gate = binary_path("raft-gate");
-    let temp_dir = tempfile::tempdir().expect("a directory can be made");
+    let temp_dir = tempfile::tempdir().expect("failed to create a temporary directory");
     let mut script = isolated_command(Path::new("python3"));
     script.arg(repo_path("tools/raft-gate/checks/etcd_programs.py")).args([name, "--rounds=1"]);
-    script.arg("--binaries").arg(gate.parent().expect("it is in a folder"));
+    script.arg("--binaries").arg(gate.parent().expect("the path should have a parent"));
     let ran = run(script.env("TMPDIR", temp_dir.path()));
     // A failed scenario leaves its directory behind, so print the tail of each log in it.
     let entries = |path: &Path| fs::read_dir(path).into_iter().flatten().flatten();

@@ -27,8 +27,8 @@ fn start_proxy(cluster: &Cluster) -> SocketAddr {
     thread::spawn(move || {
         for gate in listener.incoming().flatten() {
             let Ok(node) = TcpStream::connect(node) else { return };
-            let mut from = gate.try_clone().expect("a connection");
-            let mut to = node.try_clone().expect("a connection");
+            let mut from = gate.try_clone().expect("failed to clone the descriptor");
+            let mut to = node.try_clone().expect("failed to clone the descriptor");
             thread::spawn(move || io::copy(&mut from, &mut to).and(to.shutdown(Shutdown::Both)));
             let status_count = Arc::clone(&status_count);
             thread::spawn(move || forward_replies(node, gate, &status_count));
@@ -49,12 +49,15 @@ fn forward_replies(
         reader.fill(&mut &buffer[..length], length)?;
         let mut out = BytesMut::new();
         if !is_accepted
-            && let Some(hello_reply) = reader.read_hello_reply().expect("it is well-formed")
+            && let Some(hello_reply) =
+                reader.read_hello_reply().expect("the hello reply should be valid")
         {
             hello_reply.encode(&mut out);
             is_accepted = true;
         }
-        while is_accepted && let Some(frame) = reader.next_frame().expect("it is well-formed") {
+        while is_accepted
+            && let Some(frame) = reader.next_frame().expect("the frame should be valid")
+        {
             let Ok(DecodedFrame::Reply(mut reply)) = frame.decode() else { return Ok(()) };
             if let ReplyBody::Status(status) = &mut reply.body
                 && status_count.fetch_add(1, Ordering::Relaxed) < EARLY_STATUSES
@@ -70,7 +73,8 @@ fn forward_replies(
 }
 
 fn info(gate: &Gate, section: &str) -> String {
-    redis_query(&mut gate.connect(), &format!("INFO {section}")).expect("it succeeds")
+    redis_query(&mut gate.connect(), &format!("INFO {section}"))
+        .expect("the command should succeed")
 }
 
 #[test]

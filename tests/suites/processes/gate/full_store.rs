@@ -20,7 +20,7 @@ fn small_cluster(shape: &ClusterSpec) -> (Cluster, Gate) {
 
 /// The number that follows `name` in the reply to a command.
 fn read_stat(client: &mut Connection, command: &str, name: &str) -> u64 {
-    number_after(&redis_query::<String>(client, command).expect("the gate answers"), name)
+    number_after(&redis_query::<String>(client, command).expect("the command should succeed"), name)
 }
 
 #[test]
@@ -30,7 +30,7 @@ fn info_reports_full_store_and_rejected_writes_need_no_extra_requests() {
     let mut client = gate.connect();
     let value = "v".repeat(200_000);
     let rejection = (0..1000).find_map(|key| client.set::<_, _, ()>(key, &value).err());
-    assert_eq!(rejection.expect("there is a limit").code(), Some("OOM"));
+    assert_eq!(rejection.expect("the memory limit should be reached").code(), Some("OOM"));
     assert_eq!(read_stat(&mut client, "INFO memory", "\nmaxmemory:"), MAX_MEMORY);
     let used = read_stat(&mut client, "INFO memory", "\nused_memory:");
     assert!(used.abs_diff(MAX_MEMORY) < MAX_MEMORY / 100, "{used}");
@@ -57,14 +57,14 @@ fn info_reports_full_store_and_rejected_writes_need_no_extra_requests() {
 
 fn run_jobs_with(library: &str) {
     let (_cluster, gate) = small_cluster(&ClusterSpec::SINGLE_NODE);
-    let directory = tempfile::tempdir().expect("a directory can be made");
+    let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let mut script = isolated_command(&python_path());
     script
         .current_dir(directory.path())
         .arg(repo_path("tests/suites/processes/gate/full_store.py"));
     script.arg(library).arg(format!("redis://{}:{}", gate.host, gate.port));
     let ran = run(&mut script);
-    assert!(!ran.combined().contains("maxmemory"), "the worker was refused: {}", ran.combined());
+    assert!(!ran.combined().contains("maxmemory"), "the worker was rejected: {}", ran.combined());
     assert_contains(&ran.expect_code(0), &["jobs ran"]);
 }
 

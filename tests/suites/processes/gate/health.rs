@@ -23,11 +23,11 @@ const ROLE_CHECKS: [&str; 4] = ["INFO", "ROLE", "SENTINEL", "HELLO"];
 
 /// The status code and the body of a page.
 fn http_get(address: (IpAddr, u16), target: &str) -> (u16, String) {
-    let mut stream = TcpStream::connect(address).expect("it listens");
-    stream.set_read_timeout(Some(WAIT_TIMEOUT)).expect("the time isn't zero");
-    write!(stream, "GET {target} HTTP/1.0\r\n\r\n").expect("it is sent");
+    let mut stream = TcpStream::connect(address).expect("failed to connect");
+    stream.set_read_timeout(Some(WAIT_TIMEOUT)).expect("failed to set the timeout");
+    write!(stream, "GET {target} HTTP/1.0\r\n\r\n").expect("failed to send the request");
     let mut response = String::new();
-    stream.read_to_string(&mut response).expect("it answers");
+    stream.read_to_string(&mut response).expect("failed to read the response");
     let (head, body) = response.split_once("\r\n\r\n").expect("a head and a body");
     let status = head.split(' ').nth(1).and_then(|status| status.parse().ok());
     (status.expect("a status code"), body.to_owned())
@@ -53,10 +53,12 @@ impl Gate {
         let metrics = query("RAFT.METRICS");
         query("CLIENT SETNAME redis_exporter");
         let exporter_info = query("INFO server");
-        let role: Vec<Value> = redis_query(&mut client, "ROLE").expect("it always answers");
-        let hello: Vec<Value> = redis_query(&mut client, "HELLO").expect("it always answers");
+        let role: Vec<Value> =
+            redis_query(&mut client, "ROLE").expect("the command should succeed");
+        let hello: Vec<Value> =
+            redis_query(&mut client, "HELLO").expect("the command should succeed");
         let masters: Vec<Value> =
-            redis_query(&mut client, "SENTINEL MASTERS").expect("it always answers");
+            redis_query(&mut client, "SENTINEL MASTERS").expect("the command should succeed");
         let master = Value::BulkString(b"master".into());
         let writable = "\nraft_gate_writable 1\n";
         [
@@ -92,7 +94,7 @@ impl Gate {
         self.assert_unwritable(reason, &[]);
         let info = redis_query::<String>(&mut self.connect(), "INFO replication");
         assert_contains(
-            &info.expect("ioredis needs an answer"),
+            &info.expect("INFO should succeed, because ioredis needs it"),
             &["role:slave\r\n", "master_link_status:down\r\n"],
         );
     }
@@ -148,7 +150,7 @@ fn all_checks_fail_if_the_gate_reaches_only_followers() {
     drop(tap);
     wait_until("the tap to close", || TcpStream::connect(cluster.address(1)).is_err());
     let gate = Gate::start_with(&cluster, &SHORT_TIMEOUT);
-    assert_eq!(gate.get_page("/readyz").0, 503, "it has never reached the leader");
+    assert_eq!(gate.get_page("/readyz").0, 503, "the gate has never reached the leader");
     gate.assert_reports_no_leader("reaches a follower, but not its leader");
 }
 
@@ -178,7 +180,11 @@ fn full_disk_makes_gate_and_node_unhealthy_but_gate_stays_master() {
 
     disk.release_space();
     gate.wait_until_writable();
-    assert_eq!(redis_query(&mut reader, "ECHO here"), Ok("here".to_owned()), "it wasn't dismissed");
+    assert_eq!(
+        redis_query(&mut reader, "ECHO here"),
+        Ok("here".to_owned()),
+        "the connection should stay open"
+    );
     cluster.node(1).kill();
 }
 
@@ -260,7 +266,7 @@ fn gate_is_unhealthy_member_but_ready_while_its_node_is_down() {
     wait_for_tolerance(cluster, 1);
 
     cluster.node(2).kill();
-    assert_eq!(second.get_page("/health").0, 503, "no earlier answer counts");
+    assert_eq!(second.get_page("/health").0, 503, "an earlier result must not be reused");
     wait_until("the reason", || second.get_page("/health").1.contains("node 2 at "));
     assert_contains(&second.etcdctl("endpoint health").combined(), &["is unhealthy"]);
     wait_until("the other member", || first.etcdctl("endpoint health").code == 0);
@@ -307,11 +313,14 @@ fn start_haproxy(cluster: &Cluster, gate: &Gate) -> (Process, redis::Client) {
         ["server", name, ..] => format!("server {name} {}:{}\n", gate.host, gate.port),
         _ => format!("{line}\n"),
     };
-    let configuration: String = block.expect("the page has it").lines().map(localize).collect();
-    fs::write(cluster.directory().join("haproxy.cfg"), configuration).expect("it can be written");
+    let configuration: String =
+        block.expect("the manual should have an HAProxy block").lines().map(localize).collect();
+    fs::write(cluster.directory().join("haproxy.cfg"), configuration)
+        .expect("failed to write the file");
     let mut command = Command::new("haproxy");
     command.args(["-f", "haproxy.cfg"]);
-    let client = redis::Client::open(format!("redis://{address}")).expect("it is an address");
+    let client =
+        redis::Client::open(format!("redis://{address}")).expect("the URL should be valid");
     (cluster.launch(command, "haproxy"), client)
 }
 
@@ -327,16 +336,23 @@ fn long_script_shows_in_monitoring_and_closes_no_connection() {
     let [mut listener, mut worker, mut caller] =
         [(); 3].map(|()| wait_for("HAProxy", || proxy.get_connection().ok()));
     let mut subscriber = listener.as_pubsub();
-    subscriber.subscribe("news").expect("it is confirmed");
+    subscriber.subscribe("news").expect("failed to subscribe");
 
     let script =
         thread::spawn(move || redis::cmd("EVAL").arg("while true do end").arg(0).exec(&mut caller));
     wait_until("the stall", || !gate.passing_checks().contains(&"RAFT.METRICS"));
     let passing = gate.passing_checks();
     let popped = redis_query::<()>(&mut worker, "BLPOP jobs 1");
-    let error = script.join().expect("it doesn't panic").expect_err("it takes too long");
+    let error =
+        script.join().expect("the client thread panicked").expect_err("the script should time out");
     assert!(!error.is_io_error(), "{error}");
     assert_eq!(redis_query(&mut worker, "PUBLISH news over"), Ok(1), "after {popped:?}");
-    assert_eq!(subscriber.get_message().expect("it is connected").get_payload_bytes(), b"over");
+    assert_eq!(
+        subscriber
+            .get_message()
+            .expect("the subscriber should still be connected")
+            .get_payload_bytes(),
+        b"over"
+    );
     assert_eq!(passing, [&["PING"], &ROLE_CHECKS[..], &["/readyz"]].concat());
 }

@@ -13,8 +13,10 @@ use crate::scripts::interpreter_pid;
 
 /// Returns the peak resident memory of a process in MiB, including the pages of its executable.
 fn peak_rss_mib(pid: Pid) -> u64 {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).expect("it runs");
-    raft_ops::daemon::parse_proc_size(&status, "VmHWM:").expect("Linux tells it") >> 20
+    let status =
+        fs::read_to_string(format!("/proc/{pid}/status")).expect("the process should be running");
+    raft_ops::daemon::parse_proc_size(&status, "VmHWM:").expect("the status should have VmHWM")
+        >> 20
 }
 
 /// Returns the user CPU time of a process, in hundredths of a second.
@@ -88,9 +90,9 @@ fn script_is_not_retried_after_its_node_dies() {
     let result: RedisResult<()> = thread::scope(|scope| {
         let script =
             scope.spawn(|| redis::cmd("EVAL").arg("while true do end").arg(0).query(client));
-        wait_until("the script to compute for a second", || cpu_ticks(interpreter) > Some(100));
+        wait_until("the script to use a second of CPU time", || cpu_ticks(interpreter) > Some(100));
         cluster.node(leader).kill();
         script.join().unwrap()
     });
-    assert_contains(&result.unwrap_err().to_string(), &["UNKNOWN", "may have ended a node"]);
+    assert_contains(&result.unwrap_err().to_string(), &["UNKNOWN", "may have crashed a node"]);
 }

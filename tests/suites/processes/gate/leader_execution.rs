@@ -135,7 +135,7 @@ fn script_arguments_may_exceed_entry_size_but_writes_may_not() {
         redis::cmd(command).arg(script).arg(0).arg(&arguments).query(&mut connection)
     };
     // The gate learns the cluster's feature level within a second.
-    wait_until("a long read", || {
+    wait_until("a read with large arguments", || {
         eval("EVAL_RO", "return #ARGV * #ARGV[16]") == Ok((16 << 20) - 1024)
     });
     assert_eq!(eval("EVAL", "return redis.call('APPEND', 'a', ARGV[16])"), Ok((1 << 20) - 64));

@@ -72,7 +72,7 @@ fn lease_supports_any_ttl_that_etcd_grants() {
     );
     assert_contains(&client.call("lease/leases", "{}"), &[r#""leases":[{"ID":"3"},{"ID":"-2"}]"#]);
     grant(&mut client, 1, 2);
-    wait_until("its end", || {
+    wait_until("the lease to expire", || {
         json_string_field(&client.call("lease/timetolive", r#"{"ID":1}"#), "TTL") == Some("-1")
     });
 }
@@ -99,7 +99,7 @@ fn full_lease_rejects_another_key_and_revocation_deletes_all_keys() {
     let (_, keys) = lease_info.split_once(r#""keys":["#).unwrap();
     assert_eq!(keys.split(',').count(), KEYS as usize);
     // On a slow host, the request times out before the revocation finishes.
-    wait_until("the lease to end", || {
+    wait_until("the lease to be revoked", || {
         client.call("lease/revoke", r#"{"ID":1}"#).contains("requested lease not found")
     });
     let remaining =
@@ -144,7 +144,10 @@ fn waiters_acquire_lock_in_order_across_election() {
     });
     let locked = last.read_response();
     assert_eq!(json_string_field(&locked, "key"), Some(JOB_1A), "{locked}");
-    assert!(u64_field(&locked, "revision") >= u64_field(&unlocked, "revision"), "it has waited");
+    assert!(
+        u64_field(&locked, "revision") >= u64_field(&unlocked, "revision"),
+        "the lock was acquired before its release"
+    );
     assert_contains(&expiring.read_response(), &["mutex: session is expired"]);
     assert_contains(
         &start_candidate(&gate, "lock/lock", 3, "").read_response(),
@@ -166,7 +169,9 @@ fn gate_deletes_keys_of_cancelled_waiters_but_not_lock_acquired_elsewhere() {
     let _first = start_candidate(&gate, "lock/lock", 2, "");
     wait_for_candidates(&mut client, 2);
     let second = start_candidate(&gate, "lock/lock", 2, "");
-    wait_until("its put", || client.call("kv/range", CANDIDATES).contains(r#""version":"2""#));
+    wait_until("the second put", || {
+        client.call("kv/range", CANDIDATES).contains(r#""version":"2""#)
+    });
     drop(second);
     wait_for_candidates(&mut client, 1);
 

@@ -88,7 +88,10 @@ impl Gate {
 
     pub(crate) fn connect(&self) -> redis::Connection {
         let client = redis::Client::open(format!("redis://{}:{}/", self.host, self.port));
-        client.expect("the address is one").get_connection().expect("the gate accepts it")
+        client
+            .expect("the URL should be valid")
+            .get_connection()
+            .expect("failed to connect to the gate")
     }
 
     /// Returns what the gate has logged so far.
@@ -166,7 +169,7 @@ impl RustWorker {
 
     fn stop(self) -> WriteCounts {
         self.stop.store(true, Ordering::Relaxed);
-        self.thread.join().expect("every answer was one that the gate may give")
+        self.thread.join().expect("the client thread panicked")
     }
 }
 
@@ -177,7 +180,7 @@ fn count_outcome(result: Result<(), RedisError>, acknowledged: &mut u64, unknown
         *unknown += 1;
     } else {
         let is_loading = error.kind() == ErrorKind::Server(ServerErrorKind::BusyLoading);
-        assert!(is_loading, "the gate hides what happens to the cluster: {error}");
+        assert!(is_loading, "the gate should mask cluster failures: {error}");
     }
 }
 
@@ -207,8 +210,9 @@ impl PythonWorker {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
-            .expect("Python starts");
-        let lines = BufReader::new(child.stdout.take().expect("it is piped")).lines();
+            .expect("failed to start the process");
+        let lines =
+            BufReader::new(child.stdout.take().expect("the stream should be piped")).lines();
         let successes = Arc::new(AtomicU64::new(0));
         let counter = Arc::clone(&successes);
         let last_line = thread::spawn(move || {
@@ -230,8 +234,11 @@ impl PythonWorker {
     /// Stops the script, and returns the last line of its output.
     fn stop(mut self) -> String {
         drop(self.child.stdin.take());
-        assert!(self.child.wait().expect("it is a child").success(), "the script has failed");
-        self.last_line.join().expect("the thread only reads")
+        assert!(
+            self.child.wait().expect("failed to wait for the process").success(),
+            "the script has failed"
+        );
+        self.last_line.join().expect("the reader thread panicked")
     }
 
     /// Stops worker.py, and parses the counts that it prints.
@@ -300,7 +307,7 @@ fn concurrent_scripts_apply_once_across_leader_kills() {
     let summary = worker.stop();
     let numbers: Vec<u64> =
         summary.split(' ').map(|word| word.parse().expect("a number")).collect();
-    let [acknowledged, unknown] = numbers[..] else { panic!("{summary:?} has no two numbers") };
+    let [acknowledged, unknown] = numbers[..] else { panic!("expected two numbers: {summary:?}") };
     let actual: u64 = wait_for("the sum", || gate.connect().get("scripts").ok());
     assert!(
         (acknowledged..=acknowledged + unknown).contains(&actual),
@@ -321,7 +328,7 @@ fn redis_cli_reads_its_write_after_leader_kill() {
     let leader = cluster.wait_for_leader();
     cluster.node(leader).kill();
     // The election may take longer than the command timeout.
-    wait_until("the next leader to answer", || {
+    wait_until("the next leader to respond", || {
         let reply = redis_cli(&["get", "greeting"]);
         assert!(reply == "hello" || reply.starts_with("LOADING "), "{reply}");
         reply == "hello"

@@ -42,20 +42,24 @@ impl ClientPool {
     /// Starts a blocking, a pipelined and an async client, each with a session.
     fn spawn_library_clients(&mut self, options: &Options) {
         let mut client = Client::new(options.clone());
-        client.open_session(b"blocking").expect("there is a leader");
-        self.spawn(move |_| client.put(b"blocking", b"").expect("it is done").answer);
-        let mut pipeline = Pipeline::open(options.clone(), b"pipeline").expect("there is a leader");
+        client.open_session(b"blocking").expect("failed to open the session");
+        self.spawn(move |_| client.put(b"blocking", b"").expect("the write should succeed").answer);
+        let mut pipeline =
+            Pipeline::open(options.clone(), b"pipeline").expect("failed to open the pipeline");
         self.spawn(move |seq| {
             pipeline.submit(&Operation::Put { key: b"pipeline", value: b"" });
-            let received = pipeline.receive().expect("it ends").expect("it was submitted");
-            received.1.map(|_| seq).expect("it is done")
+            let received = pipeline
+                .receive()
+                .expect("the node should respond")
+                .expect("a write should be pending");
+            received.1.map(|_| seq).expect("the write should succeed")
         });
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let runtime = runtime.expect("there are threads");
+        let runtime = runtime.expect("failed to build the runtime");
         let client = runtime.block_on(async { AsyncClient::new(options.clone()) });
-        runtime.block_on(client.open_session(b"async")).expect("there is a leader");
+        runtime.block_on(client.open_session(b"async")).expect("failed to open the session");
         self.spawn(move |_| {
-            runtime.block_on(client.put(b"async", b"")).expect("it is done").answer
+            runtime.block_on(client.put(b"async", b"")).expect("the write should succeed").answer
         });
     }
 
@@ -63,14 +67,19 @@ impl ClientPool {
     fn spawn_redis_clients(&mut self, gate: &Gate) {
         let [mut counter_client, mut hash_client, mut publisher, mut subscriber] =
             [(); 4].map(|()| gate.connect());
-        self.spawn(move |_| redis_query(&mut counter_client, "INCR counter").expect("it is done"));
         self.spawn(move |_| {
-            redis_query::<u64>(&mut hash_client, "HINCRBY hash field 1").expect("it is done");
-            redis_query(&mut hash_client, "HGET hash field").expect("it is answered")
+            redis_query(&mut counter_client, "INCR counter").expect("the command should succeed")
         });
-        redis_query::<redis::Value>(&mut subscriber, "SUBSCRIBE news").expect("it is done");
+        self.spawn(move |_| {
+            redis_query::<u64>(&mut hash_client, "HINCRBY hash field 1")
+                .expect("the command should succeed");
+            redis_query(&mut hash_client, "HGET hash field").expect("the command should succeed")
+        });
+        redis_query::<redis::Value>(&mut subscriber, "SUBSCRIBE news")
+            .expect("the command should succeed");
         self.spawn(move |seq| {
-            redis_query::<u64>(&mut publisher, &format!("PUBLISH news {seq}")).expect("it is done");
+            redis_query::<u64>(&mut publisher, &format!("PUBLISH news {seq}"))
+                .expect("the command should succeed");
             let message = subscriber.recv_response().expect("the message arrives");
             redis::Msg::from_value(&message).and_then(|msg| msg.get_payload().ok()).unwrap_or(0)
         });
@@ -97,7 +106,9 @@ impl ClientPool {
 
     fn stop(self) {
         self.stop.store(true, Ordering::Relaxed);
-        self.workers.into_iter().for_each(|(_, thread)| thread.join().expect("no request fails"));
+        self.workers
+            .into_iter()
+            .for_each(|(_, thread)| thread.join().expect("the client thread panicked"));
     }
 }
 
@@ -138,15 +149,17 @@ fn leadership_returns_to_the_preferred_node_without_a_failed_request() {
     clients.spawn_redis_clients(&gate);
     clients.spawn_etcd_client(&gate);
     let mut sessionless = cluster.retrying_client();
-    clients.spawn(move |_| sessionless.put(b"sessionless", b"").expect("it is done").answer);
+    clients.spawn(move |_| {
+        sessionless.put(b"sessionless", b"").expect("the write should succeed").answer
+    });
     clients.wait_for_progress();
-    wait_until("node 3 leads", || cluster.wait_for_leader() == 3);
+    wait_until("node 3 to lead", || cluster.wait_for_leader() == 3);
     clients.wait_for_progress();
 
     // After a reload, the node announces its new priority to its peers.
     cluster.replace_in_config("[Node.A]", "[Node.A]\nPriority = 6");
     cluster.node(1).signal(Signal::HUP);
-    wait_until("node 1 leads", || cluster.wait_for_leader() == 1);
+    wait_until("node 1 to lead", || cluster.wait_for_leader() == 1);
     clients.wait_for_progress();
     clients.stop();
     cluster.node(3).wait_for_output("reason=\"the other node has a higher priority\"");

@@ -16,8 +16,9 @@ use super::{Gate, PythonWorker, cluster_with_gate, start_with_gate_flags};
 impl Gate {
     /// Sends requests on a new connection.
     fn send_raw(&self, requests: &str) -> TcpStream {
-        let mut stream = TcpStream::connect((self.host, self.port)).expect("the gate accepts it");
-        stream.write_all(requests.as_bytes()).expect("the gate reads it");
+        let mut stream =
+            TcpStream::connect((self.host, self.port)).expect("failed to connect to the gate");
+        stream.write_all(requests.as_bytes()).expect("failed to send the request");
         stream
     }
 
@@ -26,7 +27,7 @@ impl Gate {
         let info: String = redis::cmd("INFO")
             .arg(&["clients", "stats"])
             .query(&mut self.connect())
-            .expect("it answers");
+            .expect("the command should succeed");
         number_after(&info, name)
     }
 }
@@ -69,7 +70,7 @@ fn all_commands_execute_if_client_closes_without_reading() {
     drop(gate.send_raw(&"GET f\r\nINCR f\r\n".repeat(20)));
     wait_for("the first command", || connection.exists("f").ok().filter(|exists: &bool| *exists));
     // Two connections remain: `connection`, and the one that sends `INFO`.
-    wait_until("the connection to end", || gate.info_stat("connected_clients:") == 2);
+    wait_until("the connection to close", || gate.info_stat("connected_clients:") == 2);
     assert_eq!(connection.get("f").ok(), Some(20));
 }
 
@@ -79,27 +80,34 @@ fn unread_large_replies_stay_within_gate_memory_limit() {
     const CLIENTS: u64 = 40;
     let (_cluster, gate) = cluster_with_gate(&ClusterSpec::SINGLE_NODE);
     let mut connection = gate.connect();
-    let () = connection.set("k", vec![b'v'; 1_000_000]).expect("it is set");
+    let () = connection.set("k", vec![b'v'; 1_000_000]).expect("the write should succeed");
     let request = format!("MGET{}\r\n", " k".repeat(60));
     let clients: Vec<TcpStream> = (0..CLIENTS).map(|_| gate.send_raw(&request)).collect();
     // On a slow host, the last clients get an error instead of their 60 MB reply.
     for client in &clients {
-        client.set_read_timeout(Some(WAIT_TIMEOUT)).expect("it is open");
+        client.set_read_timeout(Some(WAIT_TIMEOUT)).expect("failed to set the timeout");
         let peeked = client.peek(&mut [0]).map_err(|error| error.kind());
-        assert_ne!(peeked, Err(ErrorKind::WouldBlock), "each is answered or disconnected");
+        assert_ne!(
+            peeked,
+            Err(ErrorKind::WouldBlock),
+            "each client should get a reply or be disconnected"
+        );
     }
     // The memory limit allows eight such replies.
     wait_until("clients to be disconnected", || gate.output().contains("client_expelled"));
     assert_eq!(connection.strlen("k").ok(), Some(1_000_000));
     let status = format!("/proc/{}/status", gate.process.pid().as_raw_nonzero());
-    let peak_mib = number_after(&fs::read_to_string(status).expect("it runs"), "VmHWM:") >> 10;
+    let peak_mib =
+        number_after(&fs::read_to_string(status).expect("the process should be running"), "VmHWM:")
+            >> 10;
     println!("the gate took {peak_mib} MiB");
     assert!(peak_mib < 512 + 128, "the gate took {peak_mib} MiB");
 }
 
 /// Returns how far the resident memory of a process is below its peak, in MiB.
 fn released_mib(pid: Pid) -> u64 {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).expect("it runs");
+    let status =
+        fs::read_to_string(format!("/proc/{pid}/status")).expect("the process should be running");
     number_after(&status, "VmHWM:").saturating_sub(number_after(&status, "VmRSS:")) >> 10
 }
 
@@ -115,11 +123,11 @@ fn node_and_gate_release_memory_of_large_reply() {
     cluster.wait_for_leader();
     let gate = Gate::start_under(&cluster, &NO_PURGE_ENV);
     let mut connection = gate.connect();
-    wait_until("the value is set", || connection.set("k", vec![b'v'; 1 << 20]) == Ok(()));
+    wait_until("the value to be set", || connection.set("k", vec![b'v'; 1 << 20]) == Ok(()));
 
     // In a transaction, the node builds the whole reply at once.
     let reply = redis::pipe().atomic().cmd("MGET").arg(&["k"; REPLY_MIB]).query(&mut connection);
-    let (values,): (Vec<Vec<u8>>,) = reply.expect("it is read");
+    let (values,): (Vec<Vec<u8>>,) = reply.expect("the read should succeed");
     assert_eq!(values.len(), REPLY_MIB);
     for (name, pid) in [("node", cluster.node(1).pid()), ("gate", gate.process.pid())] {
         let description = format!("the {name} to return its memory");

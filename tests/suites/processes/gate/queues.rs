@@ -28,14 +28,14 @@ static CPU_LOCK: RwLock<()> = RwLock::new(());
 fn run_demo(library: &str, store: &str) -> String {
     let gate = binary_path("raft-gate");
     let _guard = CPU_LOCK.read();
-    let temp_dir = tempfile::tempdir().expect("a directory can be made");
+    let temp_dir = tempfile::tempdir().expect("failed to create a temporary directory");
     let mut demo = isolated_command(&python_path());
     demo.arg(repo_path("examples/queues/demo.py"));
     demo.args(["--jobs=200", "--faults=2", "--linger=0", "--keep"]);
     demo.args(["--libraries", library, "--stores", store]);
-    demo.arg("--binaries").arg(gate.parent().expect("it is in a folder"));
+    demo.arg("--binaries").arg(gate.parent().expect("the path should have a parent"));
     let ran = run(demo.env("TMPDIR", temp_dir.path()));
-    for run_dir in fs::read_dir(temp_dir.path()).expect("it is there").flatten() {
+    for run_dir in fs::read_dir(temp_dir.path()).expect("failed to read the directory").flatten() {
         let log = fs::read_to_string(run_dir.path().join("log")).unwrap_or_default();
         let skipped = log.lines().count().saturating_sub(LOG_LINES);
         log.lines().skip(skipped).for_each(|line| println!("{line}"));
@@ -98,7 +98,7 @@ fn store_backlog(connection: &mut redis::Connection, add: impl Fn(&mut redis::Pi
         // The ids are as long as UUIDs.
         (first..first + BATCH_SIZE)
             .for_each(|job| add(&mut transaction, &format!("job-{job:032}")));
-        transaction.atomic().exec(connection).expect("the jobs are stored");
+        transaction.atomic().exec(connection).expect("the command should succeed");
     }
 }
 
@@ -188,7 +188,7 @@ fn reload_can_raise_script_time_above_gate_timeout() {
     };
     // Retry, because on a busy host the node may be unresponsive for the whole timeout.
     for command in ["EVAL", "EVAL_RO"] {
-        wait_until("the script to be ended", || {
+        wait_until("the script to be aborted", || {
             run_script(command)
                 .is_err_and(|error| error.to_string().contains("50ms (MaxScriptTime)"))
         });
@@ -196,6 +196,6 @@ fn reload_can_raise_script_time_above_gate_timeout() {
     cluster.replace_in_config("MaxScriptTime = 50ms", "MaxScriptTime = 10s");
     cluster.node(1).signal(Signal::HUP);
     for command in ["EVAL", "EVAL_RO"] {
-        wait_until("the script to be answered", || run_script(command) == Ok(1));
+        wait_until("the script to succeed", || run_script(command) == Ok(1));
     }
 }

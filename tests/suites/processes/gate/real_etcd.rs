@@ -12,7 +12,7 @@ fn compare(script: &str) -> String {
     let gate = binary_path("raft-gate");
     let mut command = Command::new(python_path());
     command.arg(repo_path("tools/raft-gate/checks").join(script));
-    command.arg("--binaries").arg(gate.parent().expect("it is in a folder"));
+    command.arg("--binaries").arg(gate.parent().expect("the path should have a parent"));
     run(&mut command).expect_code(0)
 }
 

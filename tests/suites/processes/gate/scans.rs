@@ -15,7 +15,7 @@ fn write_keys(gate: &Gate) -> Vec<String> {
 /// follow.
 fn next_page(gate: &Gate, cursor: &mut f64, scanned: &mut Vec<String>) -> bool {
     let page = redis_query::<(f64, Vec<String>)>(&mut gate.connect(), &format!("SCAN {cursor}"));
-    let (next, keys) = page.expect("every gate takes the cursor");
+    let (next, keys) = page.expect("every gate should accept the cursor");
     *cursor = next;
     scanned.extend(keys);
     next != 0.0
@@ -69,7 +69,7 @@ fn scan_that_renames_keys_terminates_across_gates_and_election() {
     let mut cursor = 0.0;
     let mut scanned = Vec::new();
     for page in 0.. {
-        assert!(page < 30, "the scan doesn't end");
+        assert!(page < 30, "the scan doesn't terminate");
         if page == 5 {
             let leader = cluster.wait_for_leader();
             cluster.node(leader).shut_down();

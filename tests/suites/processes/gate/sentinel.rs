@@ -31,7 +31,7 @@ impl Sentinel {
         let address = format!("{}:{}", cluster.address(1).0, cluster.allocate_port());
         let gate = Gate::start_binary(cluster, path, &[&["--sentinel", &address], flags].concat());
         let redis_client =
-            redis::Client::open(format!("redis://{address}")).expect("it is an address");
+            redis::Client::open(format!("redis://{address}")).expect("the URL should be valid");
         let client = wait_for("the Sentinel port", || {
             let mut client = redis_client.get_connection().ok()?;
             redis_query::<()>(&mut client, "RESET").is_ok().then_some(client)
@@ -42,9 +42,9 @@ impl Sentinel {
     /// The port of the master, and the number of other sentinels.
     fn view(&mut self) -> (u16, usize) {
         let master = redis_query(&mut self.client, GET_MASTER_COMMAND);
-        let (_, port): (String, u16) = master.expect("it names one");
+        let (_, port): (String, u16) = master.expect("the gate should report a master");
         let peers = redis_query::<Vec<Value>>(&mut self.client, "SENTINEL SENTINELS mymaster");
-        (port, peers.expect("it lists them").len())
+        (port, peers.expect("the gate should list the other sentinels").len())
     }
 }
 
@@ -55,9 +55,9 @@ fn master_survives_election_and_former_master_is_not_reinstated() {
         [(); 3].map(|()| Sentinel::start(&cluster, &["--timeout", "20s"]));
     let master = second.gate.port;
     first.gate.process.freeze();
-    wait_until("the switch", || third.view() == (master, 1));
+    wait_until("the master to switch", || third.view() == (master, 1));
     first.gate.process.signal(Signal::CONT);
-    wait_until("the return", || [first.view(), second.view()] == [(master, 2); 2]);
+    wait_until("the paused gate to rejoin", || [first.view(), second.view()] == [(master, 2); 2]);
 
     let leader = cluster.wait_for_leader();
     cluster.node(leader).kill();
@@ -101,7 +101,7 @@ fn with_permissions_gates_see_only_gates_of_same_user() {
     let bot_sentinel = Sentinel::start(&cluster, &["--token-file", "bot.token"]);
     let flags = ["--require-login", "--cert", "tls/user-gate.pem"];
     let first = Sentinel::start(&cluster, &flags);
-    fs::write(cluster.directory().join("word"), "sesame").expect("a file can be written");
+    fs::write(cluster.directory().join("word"), "sesame").expect("failed to write the file");
     let flags = [&flags[..], &["--sentinel-password-file", "word"]].concat();
     let mut second = Sentinel::start(&cluster, &flags);
     assert_eq!(redis_query(&mut second.client, &format!("AUTH {token}")), Ok(()));
@@ -111,7 +111,7 @@ fn with_permissions_gates_see_only_gates_of_same_user() {
         (bot_sentinel.gate.port, 1)
     );
 
-    fs::remove_file(cluster.directory().join("tls/client.pem")).expect("it is there");
+    fs::remove_file(cluster.directory().join("tls/client.pem")).expect("failed to remove the file");
     assert_each_is_own_master(&cluster, "neither a certificate nor a valid token");
 }
 

@@ -92,7 +92,7 @@ impl PodCluster {
 fn write_during(mut client: redis::Connection, work: impl FnOnce()) {
     let mut write = move || {
         let started_at = Instant::now();
-        redis_query::<u64>(&mut client, "INCR writes").expect("no write fails");
+        redis_query::<u64>(&mut client, "INCR writes").expect("the command should succeed");
         started_at.elapsed()
     };
     write();
@@ -106,7 +106,7 @@ fn write_during(mut client: redis::Connection, work: impl FnOnce()) {
     });
     work();
     drop(stop_tx);
-    println!("the longest write took {:?}", writer.join().expect("all writes succeed"));
+    println!("the longest write took {:?}", writer.join().expect("the client thread panicked"));
 }
 
 /// Updates the nodes from the last to the first, as Kubernetes does.

@@ -24,7 +24,7 @@ pub(super) fn start_with_users(gate: &Path) -> (Cluster, Gate, [String; 2]) {
     });
     cluster.ctl("user enable admin");
     assert_eq!(cluster.ctl("user whoami"), "admin\n");
-    fs::write(cluster.directory().join("bot.token"), &tokens[0]).expect("a file can be written");
+    fs::write(cluster.directory().join("bot.token"), &tokens[0]).expect("failed to write the file");
     assert_eq!(cluster.ctl("user whoami --token-file bot.token"), "bot\n");
     let flags = ["--require-login", "--cert", "tls/user-gate.pem"];
     let gate = Gate::start_binary(&cluster, gate, &flags);
@@ -85,7 +85,7 @@ fn client_without_valid_token_is_unauthenticated() {
     let mut connection = gate.connect();
     let query = super::redis_query::<String>;
     let error_code = |reply: Result<String, redis::RedisError>| {
-        reply.expect_err("it is refused").code().map(str::to_owned)
+        reply.expect_err("the request should be rejected").code().map(str::to_owned)
     };
     assert_eq!(error_code(query(&mut connection, "GET bot/1")).as_deref(), Some("NOAUTH"));
     assert_eq!(error_code(query(&mut connection, "AUTH cat wrong")).as_deref(), Some("WRONGPASS"));

@@ -58,7 +58,7 @@ fn all_watches_of_a_stream_get_each_change_once_while_leaders_are_killed() {
     let other_gate = Gate::start_with(&cluster, &[]);
     let (mut writer, put) = (EtcdClient::connect(&gate), format!("{{{KEY}}}"));
     let first = writer.call_until_field("revision", "kv/put", &put);
-    let first = json_string_field(&first, "revision").expect("it was written");
+    let first = json_string_field(&first, "revision").expect("the key should have been written");
     let mut streams = [open_stream(&gate, first), open_stream(&other_gate, first)];
     let (written, stop) = (AtomicU64::new(0), AtomicBool::new(false));
     thread::scope(|scope| {
@@ -72,7 +72,10 @@ fn all_watches_of_a_stream_get_each_change_once_while_leaders_are_killed() {
         stop.store(true, Ordering::Relaxed);
     });
     let range = writer.call_until_field("version", "kv/range", &put);
-    let last = json_string_field(&range, "version").expect("it exists").parse().expect("a number");
+    let last = json_string_field(&range, "version")
+        .expect("the key should exist")
+        .parse()
+        .expect("a number");
     streams.iter_mut().for_each(|stream| assert_all_versions(stream, last));
     assert_all_versions(&mut open_stream(&other_gate, first), last);
 }
@@ -89,11 +92,13 @@ fn redis_write_to_etcd_key_is_reported_with_previous_value() {
 
     client.call("kv/put", &format!(r#"{{{KEY},"value":"Mg=="}}"#));
     let event = stream.wait_for("{");
-    let (_, before) = event.split_once("prev_kv").expect("it has the previous value");
+    let (_, before) =
+        event.split_once("prev_kv").expect("the event should have the previous value");
     assert_eq!(json_string_field(before, "value"), Some("MQ=="));
     assert_eq!(redis_query(&mut gate.connect(), "SET a 3"), Ok("OK".to_owned()));
     let event = stream.wait_for("{");
-    let (after, before) = event.split_once("prev_kv").expect("it has the previous value");
+    let (after, before) =
+        event.split_once("prev_kv").expect("the event should have the previous value");
     assert_eq!(
         [after, before].map(|version| json_string_field(version, "value")),
         [Some("Mw=="), Some("Mg==")]
@@ -106,7 +111,7 @@ fn watch_of_longest_key_catches_up_together_with_another() {
     let [mut client, mut stream] = [&gate; 2].map(EtcdClient::connect);
     let longest = format!(r#""key":"{}YQ==""#, "YWFh".repeat(1365));
     let put = client.call_until_field("revision", "kv/put", &format!("{{{longest}}}"));
-    let from = json_string_field(&put, "revision").expect("it was written");
+    let from = json_string_field(&put, "revision").expect("the key should have been written");
     // The first watch may get a poll of its own.
     let watches = [KEY, KEY, &longest]
         .map(|key| create_request(&format!(r#"{key},"start_revision":{from}"#)));

@@ -67,7 +67,7 @@ fn lost_writes_stay_in_log_while_quarantine_is_full() {
         let existing_dirs = (1..=4).map(|i| format!("set-aside/superseded-{i}"));
         existing_dirs.for_each(|dir| fs::create_dir_all(data_dir.join(dir)).unwrap());
         cluster.start_node(1);
-        cluster.node(1).expect_exit(6, &["has 4 such folders"]);
+        cluster.node(1).expect_exit(6, &["has 4 quarantine directories"]);
         assert_holds_lost_writes(cluster, &data_dir);
         fs::remove_dir_all(data_dir.join("set-aside")).unwrap();
     });
@@ -157,7 +157,7 @@ fn recover_continues_one_side_when_neither_has_a_majority() {
     [2, 3].into_iter().for_each(|id| cluster.start_node(id));
     write_keys(&cluster, "other");
     cluster.node(3).kill();
-    wait_until("node 2 to miss its quorum", || cluster.wait_for_status(2).leader.is_none());
+    wait_until("node 2 to lose its quorum", || cluster.wait_for_status(2).leader.is_none());
     cluster.start_node(1);
     wait_for_health(
         &cluster,

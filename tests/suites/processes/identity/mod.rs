@@ -45,14 +45,14 @@ pub(crate) fn take_image(cluster: &mut Cluster, id: u16) -> PathBuf {
 /// Kills node `id` and replaces its data directory with a copy of `image`.
 pub(crate) fn restore_image(cluster: &mut Cluster, id: u16, image: &Path) {
     cluster.node(id).kill();
-    fs::remove_dir_all(cluster.data_directory(id)).expect("it can be removed");
+    fs::remove_dir_all(cluster.data_directory(id)).expect("failed to remove the data directory");
     copy_directory(image, &cluster.data_directory(id));
 }
 
 /// Waits until the output of `raft-ctl health` contains all of `texts`, and returns that output.
 #[track_caller]
 pub(crate) fn wait_for_health(cluster: &Cluster, texts: &[&str]) -> String {
-    wait_for(&format!("health to say {texts:?}"), || {
+    wait_for(&format!("health to report {texts:?}"), || {
         let health = cluster.try_ctl("health --json").stdout;
         texts.iter().all(|text| health.contains(text)).then_some(health)
     })
@@ -70,10 +70,11 @@ fn wait_for_new_incarnation(cluster: &Cluster, old: Member) {
 /// Returns the quarantine directory of node `id`, which must have exactly one.
 #[track_caller]
 fn quarantine_dir(cluster: &Cluster, id: u16) -> PathBuf {
-    let dirs =
-        fs::read_dir(cluster.data_directory(id).join("set-aside")).expect("something is set aside");
-    let dirs: Vec<PathBuf> = dirs.map(|dir| dir.expect("it can be listed").path()).collect();
-    let [dir] = dirs.try_into().expect("there is one folder");
+    let dirs = fs::read_dir(cluster.data_directory(id).join("set-aside"))
+        .expect("the node should have quarantined data");
+    let dirs: Vec<PathBuf> =
+        dirs.map(|dir| dir.expect("failed to list set-aside/").path()).collect();
+    let [dir] = dirs.try_into().expect("expected exactly one quarantine directory");
     dir
 }
 
@@ -91,7 +92,7 @@ fn recover_from(cluster: &mut Cluster, ids: &[u16]) {
         .split_whitespace()
         .skip_while(|word| *word != "--plan")
         .nth(1)
-        .expect("the plan names its hash");
+        .expect("the plan should include its hash");
     cluster.ctl(&format!("recover apply --plan {hash} --from plan.json {directories} --yes"));
     ids.iter().for_each(|id| cluster.start_node(*id));
 }

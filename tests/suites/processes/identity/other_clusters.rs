@@ -33,7 +33,7 @@ fn assert_staging_node_is_rejected(
     assert!(!production.try_ctl("health").stdout.contains("data_lost"));
 
     // Production's own node 3 can join, even at a new address.
-    fs::remove_dir_all(production.data_directory(3)).expect("it can be removed");
+    fs::remove_dir_all(production.data_directory(3)).expect("failed to remove the data directory");
     let port = production.allocate_port().to_string();
     production.start_node_with(3, &["--port", &port]);
     production.node(3).wait_for_output("has joined");

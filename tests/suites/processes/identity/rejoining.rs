@@ -38,7 +38,7 @@ fn late_mounted_volume_is_quarantined_unless_quarantine_is_full() {
     cluster.node(3).signal(rustix::process::Signal::CONT);
     cluster.node(3).expect_exit(75, &["start the node again"]);
     cluster.start_node(3);
-    cluster.node(3).expect_exit(6, &["has 4 such folders", "until you have read it"]);
+    cluster.node(3).expect_exit(6, &["has 4 quarantine directories", "until you have read it"]);
 
     fs::remove_dir_all(cluster.data_directory(3).join("set-aside")).unwrap();
     cluster.start_node(3);

@@ -71,5 +71,5 @@ fn neither_side_yields_while_both_serve() {
         ["kept", "later", "rehearsed"].map(|prefix| count_keys(&real, prefix)),
         [KEY_COUNT, KEY_COUNT, 0]
     );
-    wait_until("the report to end", || !real.try_ctl("health").stdout.contains("forked"));
+    wait_until("the fork warning to clear", || !real.try_ctl("health").stdout.contains("forked"));
 }

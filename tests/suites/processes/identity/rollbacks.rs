@@ -28,7 +28,7 @@ pub(super) fn roll_back_after(cluster: &mut Cluster, leader: u16, write: impl Fn
     write(cluster);
     write_keys(cluster, "late");
     let commit = cluster.wait_for_leader_status().commit;
-    wait_until("node 1 to hear of the commit", || cluster.wait_for_status(1).commit >= commit);
+    wait_until("node 1 to learn the commit index", || cluster.wait_for_status(1).commit >= commit);
     restore_image(cluster, 3, &image);
 }
 

@@ -53,13 +53,14 @@ impl RandomWriter {
                     pipeline.cmd("SELECT").arg(DATABASES.choose(&mut self.0));
                 }
                 let mut command = redis::Cmd::new();
-                let template = templates.choose(&mut self.0).expect("there are some");
+                let template =
+                    templates.choose(&mut self.0).expect("the template list is not empty");
                 template.split(' ').for_each(|arg| _ = command.arg(self.expand_arg(arg)));
                 pipeline.add_command(command);
             }
-            pipeline.ignore_errors().exec(redis).expect("Redis answers");
+            pipeline.ignore_errors().exec(redis).expect("the pipeline failed");
         }
-        redis_query::<()>(redis, "SELECT 0").expect("Redis answers");
+        redis_query::<()>(redis, "SELECT 0").expect("SELECT failed");
     }
 
     fn expand_arg(&mut self, template: &str) -> Vec<u8> {
@@ -88,7 +89,7 @@ pub(super) fn write_large_collections(redis: &mut Connection) {
         for _, bytes in ipairs({125, 126, 16377, 16378, 16379}) do
             redis.call('xadd', 'lengths', '*', 'f', string.rep('x', bytes))
         end";
-    redis::cmd("EVAL").arg(script).arg(0).exec(redis).expect("the script is right");
+    redis::cmd("EVAL").arg(script).arg(0).exec(redis).expect("the script failed");
     for line in [
         "XGROUP CREATE large:stream g 0",
         "XREADGROUP GROUP g ben COUNT 30 STREAMS large:stream >",
@@ -108,11 +109,12 @@ pub(super) type KeyspaceDump = BTreeMap<(u8, String), (i64, String)>;
 pub(super) fn dump_keyspace(server: &mut Connection) -> KeyspaceDump {
     let mut keyspace = KeyspaceDump::new();
     for database in DATABASES.into_iter().rev() {
-        redis_query::<()>(server, &format!("SELECT {database}")).expect("it has the database");
-        let keys: Vec<String> = redis_query(server, "KEYS *").expect("it answers");
+        redis_query::<()>(server, &format!("SELECT {database}")).expect("SELECT failed");
+        let keys: Vec<String> = redis_query(server, "KEYS *").expect("KEYS failed");
         for key in keys.into_iter().filter(|key| !key.starts_with("brief")) {
-            let expiry = redis_query(server, &format!("PEXPIRETIME {key}")).expect("it answers");
-            let value = dump_value(server, &key).expect("it answers");
+            let expiry =
+                redis_query(server, &format!("PEXPIRETIME {key}")).expect("PEXPIRETIME failed");
+            let value = dump_value(server, &key).expect("failed to read the value");
             keyspace.insert((database, key), (expiry, value));
         }
     }

@@ -38,11 +38,11 @@ impl RedisServer {
         let mut process = cluster.launch(command, "redis-server");
         process.wait_for_output("Ready to accept");
         let address = format!("{host}:{port}");
-        let client = redis::Client::open(format!("redis://{address}")).expect("it is a URL");
+        let client = redis::Client::open(format!("redis://{address}")).expect("invalid Redis URL");
         RedisServer {
             _process: process,
             address,
-            client: client.get_connection().expect("it accepts"),
+            client: client.get_connection().expect("failed to connect to Redis"),
         }
     }
 
@@ -200,7 +200,7 @@ fn follow_applies_each_write_once_despite_failovers_and_disconnects() {
     redis.populate();
     let mut import = cluster.start_ctl(&format!("import redis://{} --follow", redis.address));
     let mut writer = RandomWriter::new();
-    wait_until("the copy", || {
+    wait_until("the initial copy", || {
         writer.write(&mut redis.client, 1);
         !import.is_running() || import.output().contains("following:")
     });
@@ -226,7 +226,7 @@ fn follow_applies_each_write_once_despite_failovers_and_disconnects() {
     assert!(redis_query::<u64>(&mut gate.connect(), "TTL session").unwrap() > 30_000_000);
     writer.write(&mut redis.client, 100);
     import.signal(Signal::TERM);
-    import.expect_exit(0, &["goes on without a gap"]);
+    import.expect_exit(0, &["resumed without a gap"]);
     assert_same_keyspace(&dump_keyspace(&mut redis.client), &dump_keyspace(&mut gate.connect()));
     assert_eq!(redis_query(&mut gate.connect(), "GET count"), Ok(10_000));
 }

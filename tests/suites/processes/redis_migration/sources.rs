@@ -26,7 +26,7 @@ type Replacements = &'static [(&'static str, &'static str)];
 /// Starts a proxy, and returns its address.
 fn start_proxy(cluster: &Cluster, redis: &RedisServer, replacements: Replacements) -> String {
     let listener = TcpListener::bind((cluster.address(1).0, 0)).expect("a port is free");
-    let address = listener.local_addr().expect("it is bound").to_string();
+    let address = listener.local_addr().expect("the listener is bound").to_string();
     let target = redis.address.clone();
     thread::spawn(move || -> io::Result<()> {
         loop {
@@ -64,7 +64,7 @@ fn valkey_import_reports_hash_with_field_ttl_and_copies_other_keys() {
     let mut valkey = start_valkey(&cluster);
     valkey.execute("SET good 1; HSET session token a; HEXPIRE session 3000 FIELDS 1 token");
     let output = cluster.try_ctl(&format!("import --from redis://{} --dry-run", valkey.address));
-    assert_contains(&output.stderr, &["\"session\"", "fields of this hash have times to live"]);
+    assert_contains(&output.stderr, &["\"session\"", "fields of this hash have TTLs"]);
     valkey.start_following(&cluster, &gate, " --skip-unsupported").shut_down();
     assert_eq!(redis_query(&mut gate.connect(), "KEYS *"), Ok(["good", "mark"].map(String::from)));
 }

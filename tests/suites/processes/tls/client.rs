@@ -119,7 +119,7 @@ impl FallbackClient {
     }
 
     fn exchange(&mut self, call: &Call) -> CallEvent {
-        let mut connection = self.connection.take().expect("it is connected");
+        let mut connection = self.connection.take().expect("the client is connected");
         self.last_request_id += 1;
         call.write_request(&mut connection.channel, self.last_request_id);
         loop {
@@ -150,7 +150,8 @@ impl NodeConnection {
             socket.set_read_timeout(Some(Duration::from_secs(20)))?;
             Ok(socket)
         };
-        let expected = ExpectedPeer::new(Some("test"), endpoint.node).expect("it is a DNS name");
+        let expected = ExpectedPeer::new(Some("test"), endpoint.node)
+            .expect("the cluster name is a valid DNS name");
         let mut stream = tls::TlsStream::new(credentials.connect(&expected), connect()?);
         let (socket, is_encrypted): (Box<dyn Socket>, _) = match stream.complete_handshake() {
             Ok(()) => (Box::new(stream), true),
@@ -164,7 +165,7 @@ impl NodeConnection {
             NodeConnection { endpoint: endpoint.clone(), channel, socket, is_encrypted };
         match connection.next_event()? {
             ChannelEvent::Greeted(hello_reply) => Ok((connection, *hello_reply)),
-            other => panic!("the answer to the hello comes first, not {other:?}"),
+            other => panic!("expected a hello reply, got {other:?}"),
         }
     }
 

@@ -26,7 +26,9 @@ fn connect_with_retry(endpoint: &Endpoint, credentials: &Credentials) -> NodeCon
                     return connection;
                 }
             }
-            Err(error) => assert_ne!(error.kind(), ErrorKind::ConnectionRefused, "the node ended"),
+            Err(error) => {
+                assert_ne!(error.kind(), ErrorKind::ConnectionRefused, "the node has exited")
+            }
         }
         // Without backoff, these threads would leave the node no CPU time to complete any
         // handshake.
@@ -78,15 +80,17 @@ fn connection_storm_causes_no_election() {
     };
     let clients: Vec<JoinHandle<NodeConnection>> = (0..CLIENTS).map(spawn_client).collect();
     wait_until_all_connected(&shared.1);
-    let connected: Vec<NodeConnection> =
-        clients.into_iter().map(|client| client.join().expect("it has connected")).collect();
+    let connected: Vec<NodeConnection> = clients
+        .into_iter()
+        .map(|client| client.join().expect("a client thread panicked"))
+        .collect();
     assert_eq!(connected.len(), CLIENTS);
     load.wait_for_writes();
     load.stop();
-    let status = observer.status().expect("the node answers");
+    let status = observer.status().expect("the status request failed");
     assert_eq!(
         (status.leader, status.term),
         (Some(leader_and_term.0), leader_and_term.1),
-        "nobody was elected"
+        "unexpected election"
     );
 }

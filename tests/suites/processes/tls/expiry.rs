@@ -22,7 +22,7 @@ fn start_with_http(cluster: &mut Cluster, (host, port): (IpAddr, u16)) {
 }
 
 pub(super) fn unix_seconds(time: SystemTime) -> u64 {
-    time.duration_since(UNIX_EPOCH).expect("it is later").as_secs()
+    time.duration_since(UNIX_EPOCH).expect("the time is after the Unix epoch").as_secs()
 }
 
 #[test]
@@ -98,7 +98,7 @@ fn client_and_node_both_warn_of_expiring_client_certificate() {
     );
 
     let mut client = tls_client(&cluster);
-    client.put("key", "value").expect("the node serves");
+    client.put("key", "value").expect("the write failed");
     cluster
         .node(1)
         .wait_for_output("client_certificate_ends detail=\"user-alice.test.raft.internal");

@@ -25,12 +25,12 @@ struct GuideSnippets {
 impl GuideSnippets {
     fn read() -> GuideSnippets {
         let guide = include_str!("../../../../docs/security.md");
-        let (_, section) = guide.split_once("\n## Your company's CA").expect("it has this section");
+        let (_, section) = guide.split_once("\n## Your company's CA").expect("section not found");
         let mut blocks = section.split("```").skip(1).step_by(2).map(|block| {
             block.lines().skip(1).map(|line| format!("{}\n", line.trim())).collect::<String>()
         });
         let [settings, make_ca, trust, issue, permissions, both_names] =
-            std::array::from_fn(|_| blocks.next().expect("it has this block"));
+            std::array::from_fn(|_| blocks.next().expect("code block not found"));
         GuideSnippets { settings, make_ca, trust, issue, permissions, both_names }
     }
 
@@ -71,7 +71,7 @@ fn run_shell(cluster: &Cluster, commands: &str) -> String {
 /// response arrives, so the command is repeated.
 #[track_caller]
 fn assert_ctl_fails(cluster: &Cluster, args: &str, code: i32, texts: &[&str]) {
-    wait_until("a refusal", || {
+    wait_until("a rejection", || {
         let (actual_code, output) = try_ctl(cluster, &format!("{args} --timeout 300ms"));
         print!("{args}: exit {actual_code}: {output}");
         assert_ne!(actual_code, 0);
@@ -93,17 +93,17 @@ fn documented_external_ca_setup_works() {
     let (rules, (host, port)) = ("DNS:raft-{node}.example.com", cluster.address(1));
     let get_command = format!("raft-ctl -e {host}:{port} --ca tls/ca.pem get billing/next");
     assert_eq!(run_shell(&cluster, &format!("{get_command} --node-names {rules}")), "2\n");
-    wait_until("a refusal", || {
+    wait_until("a rejection", || {
         let output = run_shell(&cluster, &format!("! {get_command} --timeout 300ms 2>&1"));
         output.contains("DNS:raft-1.example.com") && output.contains("NodeNames")
     });
 
     let files =
         ClientAuthFiles { ca: Some(ca_only_files(&cluster).ca), ..ClientAuthFiles::default() };
-    let names = CertificateNames::default().with_nodes(rules).expect("it is a rule");
-    let auth = files.load_with(None, names).expect("the files are right");
+    let names = CertificateNames::default().with_nodes(rules).expect("the rule is valid");
+    let auth = files.load_with(None, names).expect("failed to load the credentials");
     let mut client = raft_client::Client::from_setup(cluster.retrying_options().with_auth(&auth));
-    client.put(b"key", b"value").expect("it is the admin");
+    client.put(b"key", b"value").expect("the admin should be allowed to write");
 }
 
 #[test]
@@ -145,13 +145,8 @@ fn certificates_matching_no_name_rule_are_rejected() {
     );
 
     cluster.replace_in_config("DNS:raft-{node}", "DNS:db-{node}");
-    assert_ctl_fails(
-        &cluster,
-        "get key",
-        6,
-        &["this side called node 1", "DNS:raft-1.example.com"],
-    );
-    assert!(!reload(&mut cluster, 1), "its own certificate would be nobody's");
+    assert_ctl_fails(&cluster, "get key", 6, &["dialed node 1", "DNS:raft-1.example.com"]);
+    assert!(!reload(&mut cluster, 1), "the node's own certificate would match no rule");
     cluster.node(1).wait_for_output("use its own certificate, with DNS:db-1.example.com");
 }
 
@@ -246,7 +241,7 @@ fn running_cluster_switches_to_external_ca_without_failed_requests() {
     stop.store(true, Ordering::Relaxed);
     writer.join().expect("each increment was applied once");
     assert!(!gate.process.output().contains("not_reloaded"));
-    assert_eq!(term(&cluster), first_term, "nobody was elected");
+    assert_eq!(term(&cluster), first_term, "unexpected election");
     assert_ctl_fails(
         &cluster,
         "--ca company/both.pem --cert company/client.pem user ls",

@@ -39,7 +39,7 @@ fn read_until(stream: &mut impl BufRead, text: &str) {
     let mut received = String::new();
     while !received.contains(text) {
         assert_ne!(
-            stream.read_line(&mut received).expect("it goes on"),
+            stream.read_line(&mut received).expect("failed to read a line"),
             0,
             "no {text} in {received}"
         );
@@ -76,7 +76,7 @@ fn a_gate_uses_a_new_token_without_a_restart() {
     assert_eq!(redis.get("n"), Ok(2));
     gate.etcd_put("dHdv");
     read_until(&mut watch, "dHdv");
-    assert!(!gate.process.output().contains("anonymous_admin"), "its user is no admin");
+    assert!(!gate.process.output().contains("anonymous_admin"), "the gate's user is not an admin");
 }
 
 #[test]
@@ -87,7 +87,7 @@ fn gate_logs_what_sighup_did_and_did_not_reload() {
     gate.process.wait_for_output(" reloaded ");
     assert!(!gate.process.output().contains("not_reloaded"));
 
-    fs::write(cluster.directory().join("token"), "").expect("it is written");
+    fs::write(cluster.directory().join("token"), "").expect("failed to write the token");
     cluster.append_config("[Gate]\nMaxClients = 7");
     gate.process.signal(Signal::HUP);
     gate.process.wait_for_output("not_reloaded reason=\"token: a token has 1 to");
@@ -110,9 +110,11 @@ fn gate_warns_of_anonymous_admin_and_picks_up_another_users_certificate() {
     let file = |name: String| cluster.directory().join("tls").join(name);
     for extension in ["key", "pem"] {
         let [from, to] = ["user-web", "client"].map(|name| file(format!("{name}.{extension}")));
-        fs::rename(from, to).expect("it is moved");
+        fs::rename(from, to).expect("failed to rename the file");
     }
-    let error = wait_for("the gate to be web", || redis.incr::<_, _, i64>("secret", 1).err());
+    let error = wait_for("the gate to switch to the user web", || {
+        redis.incr::<_, _, i64>("secret", 1).err()
+    });
     assert_eq!(error.code(), Some("NOPERM"));
     assert_eq!(redis.incr("web/n", 1), Ok(1));
     assert!(!login_gate.process.output().contains("anonymous_admin"));
@@ -127,7 +129,7 @@ fn gate_warns_before_its_certificates_expire() {
     let mut gate = Gate::start_and_wait(&cluster, &[]);
     let metrics = |gate: &Gate| {
         let redis = redis::cmd("RAFT.METRICS").query(&mut gate.connect());
-        [redis.expect("it answers"), http_request(gate.etcd_addr(), "GET /metrics", "")]
+        [redis.expect("RAFT.METRICS failed"), http_request(gate.etcd_addr(), "GET /metrics", "")]
     };
     assert!(metrics(&gate).iter().all(|text| text.contains("\nraft_gate_ending_certificates 0\n")));
     authority.issue_until("user-alice.test.raft.internal", 7, expiry).write(&directory, "client");
@@ -143,11 +145,12 @@ fn gate_warns_before_its_certificates_expire() {
     let mut gate = Gate::start_and_wait(&cluster, &["--server-cert", "tls/gate.pem"]);
     gate.process.wait_for_output("certificate_ends detail=\"tls/gate.pem: its certificate expires");
     // The project's TLS client accepts only servers whose certificate names a node.
-    let expected = ExpectedPeer::new(Some("test"), None).expect("it is a name");
+    let expected =
+        ExpectedPeer::new(Some("test"), None).expect("the cluster name is a valid DNS name");
     let socket = TcpStream::connect((gate.host, gate.port)).expect("the gate listens");
-    socket.set_read_timeout(Some(WAIT_TIMEOUT)).expect("it can be set");
+    socket.set_read_timeout(Some(WAIT_TIMEOUT)).expect("failed to set the read timeout");
     let mut stream =
         TlsStream::new(load_credentials(&cluster, "client").connect(&expected), socket);
-    stream.write_all(b"RAFT.METRICS\r\nQUIT\r\n").expect("it is sent");
+    stream.write_all(b"RAFT.METRICS\r\nQUIT\r\n").expect("failed to send the commands");
     read_until(&mut BufReader::new(stream), &metric.replace("client", "server"));
 }

@@ -34,7 +34,7 @@ const SHAPE: ClusterSpec = ClusterSpec::STABLE_LEADER;
 /// Writes the certificates of the nodes, and of the user alice.
 fn write_certificates(cluster: &Cluster, authority: &TestCa) {
     let directory = cluster.directory().join("tls");
-    fs::create_dir_all(&directory).expect("a directory can be made");
+    fs::create_dir_all(&directory).expect("failed to create tls/");
     write_private_file(&directory.join("ca.pem"), &authority.pem());
     for id in cluster.ids() {
         let cert = authority.issue(&format!("node-{id}.test.raft.internal"), id.into());
@@ -57,7 +57,7 @@ fn load_credentials(cluster: &Cluster, name: &str) -> Credentials {
     let directory = cluster.directory().join("tls");
     let file = |extension: &str| directory.join(format!("{name}.{extension}"));
     let files = TlsFiles { own: Some((file("pem"), file("key"))), ..ca_only_files(cluster) };
-    Credentials::load(&files).expect("the files are right")
+    Credentials::load(&files).expect("failed to load the credentials")
 }
 
 /// Returns the TLS files of a client that has no certificate.
@@ -110,8 +110,9 @@ fn cluster_with_permissions(shape: &ClusterSpec) -> Cluster {
 fn issue_token(cluster: &Cluster, user: &str) -> String {
     let output = ctl(cluster, &format!("user token {user} --json"));
     let [token, id] =
-        ["token", "id"].map(|name| json_string_field(&output, name).expect("it has this key"));
-    fs::write(cluster.directory().join("token"), format!("{token}\n")).expect("it is written");
+        ["token", "id"].map(|name| json_string_field(&output, name).expect("missing JSON key"));
+    fs::write(cluster.directory().join("token"), format!("{token}\n"))
+        .expect("failed to write the token");
     id.to_owned()
 }
 
@@ -119,10 +120,10 @@ fn issue_token(cluster: &Cluster, user: &str) -> String {
 /// yet.
 fn send_http(address: (IpAddr, u16), request: &str, body: &str) -> Option<TcpStream> {
     let mut stream = TcpStream::connect(address).ok()?;
-    stream.set_read_timeout(Some(WAIT_TIMEOUT)).expect("it can be set");
+    stream.set_read_timeout(Some(WAIT_TIMEOUT)).expect("failed to set the read timeout");
     let headers = format!("Host: test\r\nConnection: close\r\nContent-Length: {}", body.len());
     let request = format!("{request} HTTP/1.1\r\n{headers}\r\n\r\n{body}");
-    stream.write_all(request.as_bytes()).expect("it is sent");
+    stream.write_all(request.as_bytes()).expect("failed to send the request");
     Some(stream)
 }
 
@@ -130,7 +131,7 @@ fn send_http(address: (IpAddr, u16), request: &str, body: &str) -> Option<TcpStr
 fn http_request(address: (IpAddr, u16), request: &str, body: &str) -> String {
     let mut stream = wait_for("the HTTP port", || send_http(address, request, body));
     let mut response = String::new();
-    stream.read_to_string(&mut response).expect("it is answered");
+    stream.read_to_string(&mut response).expect("failed to read the response");
     response
 }
 
@@ -143,7 +144,7 @@ fn reload(cluster: &mut Cluster, id: u16) -> bool {
     node.wait_for_output("listening on");
     let before = count(&node.output());
     node.signal(Signal::HUP);
-    wait_for("the node to read raft.ini again", || {
+    wait_for("the node to reload raft.ini", || {
         let after = count(&node.output());
         (after != before).then_some(after[0] > before[0])
     })
@@ -183,7 +184,7 @@ impl WriteLoad {
                     client.disconnect();
                 }
                 let value = count.load(Ordering::Relaxed).to_string();
-                client.put("key", &value).expect("no request fails");
+                client.put("key", &value).expect("a write failed");
                 count.fetch_add(1, Ordering::Relaxed);
             }
             client.uses_tls()
@@ -209,7 +210,7 @@ impl WriteLoad {
     /// Stops the load. Returns whether the last write was encrypted.
     fn stop(self) -> bool {
         self.stop.store(true, Ordering::Relaxed);
-        self.writer.join().expect("no request has failed")
+        self.writer.join().expect("a write failed")
     }
 }
 
@@ -223,18 +224,20 @@ fn running_cluster_enables_and_disables_tls_without_failed_requests() {
 
     change_mode(&mut cluster, "allow");
     set_mode(&cluster, "require");
-    assert!(!reload(&mut cluster, 1), "the others call it without TLS");
+    assert!(!reload(&mut cluster, 1), "node 1 still has inbound plaintext connections");
     let output = cluster.node(1).output();
-    assert!(output.contains("node 2 has called this one without TLS"), "{output}");
+    assert!(output.contains("node 2 is connected to this node without TLS"), "{output}");
     assert!(output.contains("Set Mode = prefer on all nodes"), "{output}");
     change_mode(&mut cluster, "prefer");
     load.reconnect();
     change_mode(&mut cluster, "require");
     load.wait_for_writes();
     let plaintext_options = Options { patient: false, ..cluster.client_options([1]) };
-    let error = raft_client::Client::new(plaintext_options).status().expect_err("it has no TLS");
+    let error = raft_client::Client::new(plaintext_options)
+        .status()
+        .expect_err("a plaintext client should be rejected");
     assert!(error.to_string().contains("accepts only TLS connections"), "{error}");
-    let status = tls_client(&cluster).status().expect("it has TLS");
+    let status = tls_client(&cluster).status().expect("a TLS client should be accepted");
     assert_eq!((status.leader, status.term), (Some(leader_status.node.id), leader_status.term));
 
     change_mode(&mut cluster, "prefer");
@@ -246,7 +249,7 @@ fn running_cluster_enables_and_disables_tls_without_failed_requests() {
     assert_eq!(
         (status.node, status.term),
         (leader_status.node, leader_status.term),
-        "nobody was elected"
+        "unexpected election"
     );
     cluster.wait_for_convergence();
 }

@@ -11,7 +11,7 @@ fn assert_dials_node_3_without_tls(cluster: &mut Cluster) {
     set_mode(cluster, "require");
     assert!(!reload(cluster, 1), "node 3 doesn't speak TLS");
     let output = cluster.node(1).output();
-    assert!(output.contains("this node has called node 3 without TLS"), "{output}");
+    assert!(output.contains("this node is connected to node 3 without TLS"), "{output}");
 }
 
 #[test]
@@ -47,7 +47,7 @@ fn cluster_with_0_1_node_enables_tls_without_failed_requests() {
     change_mode(&mut cluster, "require");
     load.wait_for_writes();
     assert!(load.stop(), "the client uses TLS");
-    let status = tls_client(&cluster).status().expect("it has TLS");
+    let status = tls_client(&cluster).status().expect("a TLS client should be accepted");
     assert_eq!((status.leader, status.term), (Some(leader_status.node.id), leader_status.term));
 }
 
@@ -63,13 +63,16 @@ fn connection_is_encrypted_soon_after_peer_enables_tls() {
     cluster.node(3).wait_for_output("speaks TLS");
     let output = cluster.node(3).output();
     let mut attempts = output.lines().filter(|line| line.contains("speaks TLS"));
-    assert!(attempts.all(|line| line.contains(" info ")), "they are no problem: {output}");
+    assert!(
+        attempts.all(|line| line.contains(" info ")),
+        "TLS attempts should be logged at info level: {output}"
+    );
     change_mode_on(&mut cluster, [3], "prefer");
     load.reconnect();
     // Nodes 1 and 2 must switch to TLS with node 3 on their own, before their next reload can
     // succeed.
     change_mode(&mut cluster, "require");
     assert!(load.stop(), "the client uses TLS");
-    let status = tls_client(&cluster).status().expect("it has TLS");
+    let status = tls_client(&cluster).status().expect("a TLS client should be accepted");
     assert_eq!((status.leader, status.term), (Some(leader_status.node.id), leader_status.term));
 }

@@ -29,19 +29,19 @@ fn start_single_node(authority: &TestCa) -> Cluster {
 /// the certificate otherwise.
 fn rejection_reason(cluster: &Cluster, issuer: &str, cert: Option<&CertifiedKeyPem>) -> String {
     let directory = cluster.directory().join("tls");
-    let own = fs::read_to_string(directory.join("ca.pem")).expect("the file is there");
+    let own = fs::read_to_string(directory.join("ca.pem")).expect("failed to read ca.pem");
     write_private_file(&directory.join("both.pem"), &format!("{own}{issuer}"));
     if let Some(cert) = cert {
         cert.write(&directory, "other");
     }
     let own = cert.map(|_| (directory.join("other.pem"), directory.join("other.key")));
     let files = TlsFiles { ca: directory.join("both.pem"), own, ..ca_only_files(cluster) };
-    let credentials = Credentials::load(&files).expect("the files are right");
+    let credentials = Credentials::load(&files).expect("failed to load the credentials");
     let endpoint = cluster.client_options([1]).endpoints.remove(0);
     match NodeConnection::new(&endpoint, &credentials, Instant::now() + WAIT_TIMEOUT) {
         Ok((_, reply)) => match reply.verdict {
             HelloResult::Refused { text, .. } => text,
-            HelloResult::Accepted { .. } => panic!("it was accepted"),
+            HelloResult::Accepted { .. } => panic!("the client was accepted"),
         },
         Err(error) => match TlsError::from_io(&error) {
             Some(TlsError::RefusedByOther(text)) => text.clone(),
@@ -75,7 +75,8 @@ fn hello_as_node_7(cluster: &Cluster, authority: &TestCa, name: &str) -> HelloRe
     authority.issue(name, 7).write(&cluster.directory().join("tls"), "seven");
     let Endpoint { address, node, .. } = cluster.client_options([1]).endpoints.remove(0);
     let socket = dial(&address, Instant::now() + WAIT_TIMEOUT);
-    let expected = ExpectedPeer::new(Some("test"), node).expect("it is a DNS name");
+    let expected =
+        ExpectedPeer::new(Some("test"), node).expect("the cluster name is a valid DNS name");
     let session = load_credentials(cluster, "seven").connect(&expected);
     let mut stream = TlsStream::new(session, socket.expect("the node listens"));
     let member = Member { id: NodeId::new(7).expect("not 0"), incarnation: Incarnation(7) };
@@ -83,12 +84,12 @@ fn hello_as_node_7(cluster: &Cluster, authority: &TestCa, name: &str) -> HelloRe
         (hello.purpose, hello.party.member) = (ConnectionKind::Peer, Some(member));
         hello.party.cluster_name = "test".to_owned();
     });
-    std::io::Write::write_all(&mut stream, &bytes).expect("the node reads");
+    std::io::Write::write_all(&mut stream, &bytes).expect("failed to send the hello");
     let mut reader = FrameReader::outbound(ConnectionKind::Peer);
     loop {
-        let fill_result = reader.fill(&mut stream, 1).expect("the node answers");
-        assert!(fill_result.bytes > 0, "the node answers before it closes the connection");
-        if let Some(reply) = reader.read_hello_reply().expect("it is an answer") {
+        let fill_result = reader.fill(&mut stream, 1).expect("failed to read the hello reply");
+        assert!(fill_result.bytes > 0, "the node closed the connection without a reply");
+        if let Some(reply) = reader.read_hello_reply().expect("malformed hello reply") {
             return reply.verdict;
         }
     }
@@ -99,7 +100,7 @@ fn peer_certificate_must_match_node_id() {
     let authority = TestCa::new("CA");
     let cluster = start_single_node(&authority);
     for (name, expected) in [
-        ("node-6.test.raft.internal", "says that it is node 7"),
+        ("node-6.test.raft.internal", "claims to be node 7"),
         ("node-7.elsewhere.raft.internal", "names node-7.elsewhere"),
         ("user-alice.test.raft.internal", "names user-alice"),
     ] {
@@ -138,15 +139,15 @@ fn sender_without_certificate_cannot_stop_a_node() {
         hello.party.cluster_name = "test".to_owned();
     });
     let mut stream = raw::connect(&cluster, 1);
-    std::io::Write::write_all(&mut stream, &bytes).expect("the node reads");
-    let text = raw::read_hello_reply(&mut stream).expect_err("it is refused");
+    std::io::Write::write_all(&mut stream, &bytes).expect("failed to send the hello");
+    let text = raw::read_hello_reply(&mut stream).expect_err("the hello should be rejected");
     assert!(text.contains("accepts only TLS connections"), "{text}");
     node_1_client.status().expect("the node still runs");
 }
 
 /// The credentials of a client without a certificate.
 fn anonymous_credentials(cluster: &Cluster) -> Credentials {
-    Credentials::load(&ca_only_files(cluster)).expect("the file is right")
+    Credentials::load(&ca_only_files(cluster)).expect("failed to load ca.pem")
 }
 
 #[test]
@@ -160,7 +161,7 @@ fn a_client_without_a_certificate_is_disconnected_when_one_is_required() {
         NodeConnection::new(&endpoint, &anonymous, Instant::now() + WAIT_TIMEOUT).ok()
     })
     .0;
-    connection.ping().expect("it is accepted");
+    connection.ping().expect("the client should be accepted");
     set_mode(&cluster, "require");
     assert!(reload(&mut cluster, 1));
     match connection.next_event() {
@@ -171,10 +172,10 @@ fn a_client_without_a_certificate_is_disconnected_when_one_is_required() {
 
 /// Flushes pending output and waits for the next event.
 fn next_event(connection: &mut Connection<TcpStream>) -> ChannelEvent {
-    wait_for("the node to answer", || {
-        connection.write().expect("the node reads");
-        connection.read(64 << 10).expect("the node answers");
-        connection.channel.next_event().expect("nodes send good frames")
+    wait_for("the node to respond", || {
+        connection.write().expect("failed to write to the node");
+        connection.read(64 << 10).expect("failed to read from the node");
+        connection.channel.next_event().expect("malformed frame")
     })
 }
 
@@ -192,14 +193,14 @@ fn token_client_stays_connected_across_reload() {
     let auth = ClientAuth::new()
         .tls(anonymous_credentials(&cluster))
         .token(b"secret")
-        .expect("it is a token");
+        .expect("the token is valid");
     let handshake = HandshakeOptions::new(None, StartNumber(7)).with_auth(&auth);
     let Endpoint { address, node, .. } = cluster.client_options([1]).endpoints.remove(0);
     let socket = dial(&address, Instant::now() + WAIT_TIMEOUT).expect("the node listens");
     socket.set_read_timeout(Some(Duration::from_millis(20))).expect("a timeout can be set");
-    let host = socket.peer_addr().expect("it is connected").ip();
+    let host = socket.peer_addr().expect("the socket is connected").ip();
     let connection = Connection::new(&handshake, node, socket, host);
-    let mut connection = connection.expect("nobody else can read the token");
+    let mut connection = connection.expect("a token may be sent over TLS");
     match next_event(&mut connection) {
         ChannelEvent::Greeted(reply) => {
             assert!(matches!(reply.verdict, HelloResult::Accepted { .. }), "{reply:?}");
@@ -220,7 +221,9 @@ fn a_connection_is_closed_when_its_certificate_is_revoked() {
     let deadline = Instant::now() + WAIT_TIMEOUT;
     let connect = |name| {
         let credentials = load_credentials(&cluster, name);
-        NodeConnection::new(&endpoint, &credentials, deadline).expect("it is accepted").0
+        NodeConnection::new(&endpoint, &credentials, deadline)
+            .expect("the client should be accepted")
+            .0
     };
     authority
         .issue("user-bob.test.raft.internal", 101)
@@ -232,14 +235,14 @@ fn a_connection_is_closed_when_its_certificate_is_revoked() {
         &authority.revocation_list(&[100]),
     );
     let error = alice.next_event().expect_err("the node closes the connection");
-    assert_ne!(error.kind(), std::io::ErrorKind::WouldBlock, "it is still open");
+    assert_ne!(error.kind(), std::io::ErrorKind::WouldBlock, "the connection is still open");
     cluster.node(1).wait_for_output("certificate was revoked");
-    bob.ping().expect("the other connection goes on");
+    bob.ping().expect("bob's connection should stay open");
 }
 
 /// Returns the node's health codes, except for `slow_sync`, which a busy disk can cause.
 fn health_codes(client: &mut FallbackClient) -> Vec<String> {
-    let status = client.status().expect("the node answers");
+    let status = client.status().expect("the status request failed");
     status
         .reasons
         .into_iter()
@@ -256,7 +259,7 @@ fn health_warns_while_changed_certificates_cannot_be_loaded() {
     let mut client = tls_client(&cluster);
     assert_eq!(health_codes(&mut client), Vec::<String>::new());
     let file = cluster.directory().join("tls/node-1.pem");
-    let valid_pem = fs::read_to_string(&file).expect("the file is there");
+    let valid_pem = fs::read_to_string(&file).expect("failed to read the certificate");
     for should_reload in [false, true] {
         write_private_file(&file, "cut off");
         wait_until("the warning", || health_codes(&mut client) == ["certificates_not_loaded"]);
@@ -264,7 +267,7 @@ fn health_warns_while_changed_certificates_cannot_be_loaded() {
         if should_reload {
             assert!(reload(&mut cluster, 1));
         }
-        wait_until("the end of the warning", || health_codes(&mut client).is_empty());
+        wait_until("the warning to clear", || health_codes(&mut client).is_empty());
     }
 }
 

@@ -18,7 +18,7 @@ fn an_admin_with_a_token_adds_and_replaces_members() {
     ctl(&cluster, &add_command);
 
     cluster.node(3).kill();
-    fs::remove_dir_all(cluster.data_directory(3)).expect("it is ours");
+    fs::remove_dir_all(cluster.data_directory(3)).expect("failed to remove the data directory");
     cluster.start_node_with(3, &JOIN_ARGS);
     ctl(&cluster, "--token-file token members replace 3 -y");
     wait_for("four voters", || {
@@ -33,19 +33,19 @@ fn unverified_token_gets_only_status_until_node_joins() {
     ctl(&cluster, "put key secret");
     cluster.start_node_with(2, &JOIN_ARGS);
     let anonymous =
-        ClientAuth::new().tls_files(ca_only_files(&cluster)).expect("the file is right");
-    let wrong_token = anonymous.clone().token(b"a guess").expect("it has the right length");
+        ClientAuth::new().tls_files(ca_only_files(&cluster)).expect("failed to load ca.pem");
+    let wrong_token = anonymous.clone().token(b"a guess").expect("the token has a valid length");
     let options = Options { patient: false, fixed: true, ..cluster.client_options([2]) };
     let mut client = Library::from_setup(options.clone().with_auth(&wrong_token));
-    wait_for("the node to answer", || client.status().ok());
-    client.events(0).expect_err("they are for users");
+    wait_for("the node to respond", || client.status().ok());
+    client.events(0).expect_err("events require an authenticated user");
     Library::from_setup(options.with_auth(&anonymous))
         .status()
-        .expect_err("it has no token at all");
-    client.status().expect("it is connected");
+        .expect_err("a client without a token should be rejected");
+    client.status().expect("the client should still be connected");
 
     ctl(&cluster, &format!("members add {}", node_address(&cluster, 2)));
-    let error = client.status().expect_err("its connection was closed");
+    let error = client.status().expect_err("the connection should have been closed");
     assert!(error.to_string().contains("a client needs a certificate"), "{error}");
 }
 
@@ -53,13 +53,13 @@ fn unverified_token_gets_only_status_until_node_joins() {
 fn new_node_that_rejects_admin_is_not_reported_as_down() {
     let mut cluster = cluster_with_permissions(&ClusterSpec { nodes: 1, spares: 1, ..SHAPE });
     let (other_ca, directory) = (TestCa::new("other"), cluster.directory().join("other"));
-    fs::create_dir(&directory).expect("it is made");
+    fs::create_dir(&directory).expect("failed to create the directory");
     write_private_file(&directory.join("ca.pem"), &other_ca.pem());
     other_ca.issue("node-2.test.raft.internal", 2).write(&directory, "node-2");
     cluster.start_node_with(2, &[&JOIN_ARGS[..4], &["Tls.Directory=other"]].concat());
     let (code, text) =
         try_ctl(&cluster, &format!("--json members add {}", node_address(&cluster, 2)));
-    assert!(code != 0 && text.contains("the new node runs"), "{text}");
+    assert!(code != 0 && text.contains("the new node is running"), "{text}");
     assert!(text.contains("compare [Tls]") && !text.contains("start it"), "{text}");
 }
 
@@ -69,7 +69,7 @@ fn new_node_that_rejects_admin_is_not_reported_as_down() {
 fn adding_a_node_can_be_repeated_while_only_the_leader_can_reach_it() {
     let mut cluster = cluster_with_permissions(&ClusterSpec { nodes: 1, spares: 1, ..SHAPE });
     let (other_ca, directory) = (TestCa::new("other"), cluster.directory().join("tls"));
-    let first_ca = fs::read_to_string(directory.join("ca.pem")).expect("it is there");
+    let first_ca = fs::read_to_string(directory.join("ca.pem")).expect("failed to read ca.pem");
     write_private_file(&directory.join("first-ca"), &first_ca);
     write_private_file(&directory.join("ca.pem"), &(first_ca + &other_ca.pem()));
     assert!(reload(&mut cluster, 1));

@@ -23,7 +23,7 @@ pub(crate) fn assert_none_removed(
 ) {
     assert!(!released.is_empty(), "{label}: nothing to compare");
     let removed: Vec<_> = released.difference(current).collect();
-    assert!(removed.is_empty(), "{label}: {removed:?} are gone");
+    assert!(removed.is_empty(), "{label}: {removed:?} were removed");
 }
 
 #[test]

@@ -61,10 +61,12 @@ impl OldClient<'_> {
 fn try_newer_write(cluster: &Cluster) -> Option<RejectionReason> {
     let mut builder = TransactionBuilder::default();
     builder.then_do(&Action::Replace { key: b"newest", value: b"yes" });
-    let transaction = builder.transaction().expect("it is short");
+    let transaction = builder.transaction().expect("the transaction is within the size limit");
     match cluster.retrying_client().transact(&transaction) {
         Err(ClientError::Refused(rejection)) => Some(rejection.reason),
-        Err(ClientError::Unknown(error)) => panic!("no leader has failed: {error}"),
+        Err(ClientError::Unknown(error)) => {
+            panic!("unknown outcome without a leader failure: {error}")
+        }
         Ok(_) => None,
     }
 }
@@ -254,10 +256,14 @@ fn old_client_gets_no_response_it_cannot_decode() {
     wait_until("the new commands", || try_newer_write(&cluster).is_none());
     let (mut inner, mut outer) = (TransactionBuilder::default(), TransactionBuilder::default());
     inner.then_do(&Action::Get { key: b"newest" });
-    outer.then_do(&Action::Nested(inner.transaction().expect("it is short")));
+    outer.then_do(&Action::Nested(
+        inner.transaction().expect("the transaction is within the size limit"),
+    ));
     let mut client = cluster.retrying_client();
-    client.open_session(b"newer").expect("the cluster serves");
-    client.transact(&outer.transaction().expect("it is short")).expect("the cluster serves");
+    client.open_session(b"newer").expect("failed to open the session");
+    client
+        .transact(&outer.transaction().expect("the transaction is within the size limit"))
+        .expect("the transaction failed");
     let outcomes = ["1", "2"].map(|seq| {
         let mut outcome = build.raft_ctl(&cluster);
         run(outcome.args(["--client-id", "newer", "--seq", seq, "outcome", "--json"])).stdout

@@ -24,7 +24,7 @@ fn vectors() -> impl Iterator<Item = (&'static str, Vec<u8>)> {
 }
 
 fn vector(wanted: &str) -> Vec<u8> {
-    let (_, bytes) = vectors().find(|(name, _)| *name == wanted).expect("the page has it");
+    let (_, bytes) = vectors().find(|(name, _)| *name == wanted).expect("no such vector");
     bytes
 }
 
@@ -42,7 +42,7 @@ fn every_vector_decodes_to_its_golden_line() {
     for line in lines.lines() {
         let mut names: BTreeSet<&str> = reserved_names.split(' ').collect();
         for (name, _) in line.split(' ').filter_map(|word| word.split_once('=')) {
-            assert!(names.insert(name), "{name} is taken: {line}");
+            assert!(names.insert(name), "duplicate or reserved field {name}: {line}");
         }
     }
 }

@@ -12,12 +12,12 @@ use super::{decode_capture, ping_frame, request_frame};
 fn last_message(cluster: &Cluster, bytes: &[u8]) -> String {
     let mut stream = raw::connect_with_hello(cluster, 1);
     stream.set_write_timeout(Some(WAIT_TIMEOUT)).expect("a timeout can be set");
-    stream.write_all(bytes).expect("the node goes on reading");
-    stream.shutdown(Shutdown::Write).expect("it is still connected");
+    stream.write_all(bytes).expect("the node should keep reading");
+    stream.shutdown(Shutdown::Write).expect("the connection should still be open");
     let mut received = Vec::new();
     stream.read_to_end(&mut received).expect("the node closes without a reset");
     let messages = decode_capture(&received, &[]).expect_code(0);
-    messages.lines().last().expect("the hello is answered").to_owned()
+    messages.lines().last().expect("the node should reply to the hello").to_owned()
 }
 
 fn corrupt_ping(offset: usize, byte: u8) -> Vec<u8> {
@@ -59,5 +59,9 @@ fn goodbye_reaches_client_whose_pipeline_exceeds_socket_buffers() {
     let put = request_frame(b"\x01\x01\0\x01\0\0\0k\x01\0\0\0v");
     let pipeline = [ping_frame().repeat(2_000), request_frame(&[99]), put.repeat(500_000)].concat();
     assert_contains(&last_message(&cluster, &pipeline), &["goodbye", "operation at offset 22"]);
-    assert_eq!(cluster.client().get("k"), None, "nothing after the mistake is carried out");
+    assert_eq!(
+        cluster.client().get("k"),
+        None,
+        "no request after the invalid frame may be executed"
+    );
 }

@@ -24,8 +24,8 @@ fn ping_frame() -> Vec<u8> {
 
 /// Runs `raft-ctl log wire` on a file with these bytes.
 fn decode_capture(bytes: &[u8], flags: &[&str]) -> ProcessOutput {
-    let file = tempfile::NamedTempFile::new().expect("a file can be made");
-    fs::write(&file, bytes).expect("it can be written");
+    let file = tempfile::NamedTempFile::new().expect("failed to create a temporary file");
+    fs::write(&file, bytes).expect("failed to write the capture");
     run(isolated_command(&binary_path("raft-ctl"))
         .args(["log", "wire"])
         .args(flags)

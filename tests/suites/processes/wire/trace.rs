@@ -51,7 +51,7 @@ fn trace_logs_peer_and_client_messages_without_tokens_or_values() {
     for id in [1, 2] {
         let output = cluster.node(id).output();
         assert!(!output.contains("secret-value") && !output.contains(token.trim()), "{output}");
-        assert!(!output.contains("poller"), "mio's own trace stays out: {output}");
+        assert!(!output.contains("poller"), "mio's trace records should be filtered out: {output}");
     }
 
     assert!(!cluster.node(3).output().contains(" trace "));

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::*;
 
 const TIMEOUT_ERROR: &str =
-    "ERR the script was ended after 200ms (MaxScriptTime), and nothing was done";
+    "ERR the script was aborted after 200ms (MaxScriptTime), and nothing was done";
 const OUT_OF_MEMORY_ERROR: &str = "ERR not enough memory; nothing was done";
 
 fn store_with_account() -> LocalExecutor {
@@ -25,7 +25,7 @@ fn eval_retrying_timeouts(store: &mut LocalExecutor, script: &str) -> Reply {
     let completed = (0..10)
         .map(|_| eval(store, script))
         .find(|reply| *reply != Reply::Error(TIMEOUT_ERROR.into()));
-    completed.unwrap_or_else(|| panic!("{script} is always late"))
+    completed.unwrap_or_else(|| panic!("{script} timed out on every attempt"))
 }
 
 /// Runs each snippet between the debit and the credit of a money transfer. Asserts that the script

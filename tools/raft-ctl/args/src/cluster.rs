@@ -69,8 +69,10 @@ pub struct TopArgs {
 #[derive(Args, Debug)]
 pub struct LogLevelArgs {
     /// New levels, for example info,wire=debug
-    #[arg(long_help = "New levels: off, error, warn, info, debug or trace, also for single \
-                       components (node, raft, storage, wire), as in info,wire=debug")]
+    #[arg(
+        long_help = "New levels: off, error, warn, info, debug or trace, optionally per component \
+                     (node, raft, storage, wire), as in info,wire=debug"
+    )]
     pub spec: Option<LogFilter>,
     /// Restore the log levels that the nodes were started with
     #[arg(long, conflicts_with = "spec")]

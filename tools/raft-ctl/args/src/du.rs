@@ -34,6 +34,6 @@ fn parse_delimiters(text: &str) -> Result<String, String> {
     if text.is_ascii() && !text.is_empty() {
         Ok(text.to_owned())
     } else {
-        Err("expected characters of ASCII, for example / or :".to_owned())
+        Err("expected ASCII characters, for example / or :".to_owned())
     }
 }

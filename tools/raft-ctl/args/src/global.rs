@@ -42,7 +42,7 @@ pub struct GlobalArgs {
         long,
         value_name = "FILE",
         env = "RAFT_CONFIG",
-        long_help = "Configuration that names the nodes [./raft.ini, else /etc/raft/raft.ini]"
+        long_help = "Configuration file with the nodes [./raft.ini, else /etc/raft/raft.ini]"
     )]
     pub config: Option<PathBuf>,
 
@@ -53,9 +53,9 @@ pub struct GlobalArgs {
         value_name = "LIST",
         value_delimiter = ',',
         env = "RAFT_ENDPOINTS",
-        long_help = "Connect to these nodes, given as HOST:PORT,HOST:PORT, instead of those of \
-                     the configuration. One that is up is enough to find the others. Without \
-                     --config, no file is read, so TLS needs --ca."
+        long_help = "Connect to these nodes, given as HOST:PORT,HOST:PORT, instead of the \
+                     configured ones. One reachable node is enough to discover the others. \
+                     Without --config, no file is read, so TLS needs --ca."
     )]
     pub endpoints: Vec<String>,
 
@@ -83,8 +83,8 @@ pub struct GlobalArgs {
         value_name = "TIME",
         value_parser = parse::duration,
         env = "RAFT_TIMEOUT",
-        long_help = "Give up after this time, at most 1d [default: 5s]. A TIME is always a whole \
-                     number with ms, s, m, h or d, for example 500ms, 30s or 12h."
+        long_help = "Give up after this time, at most 1d [default: 5s]. A TIME is always an \
+                     integer with the unit ms, s, m, h or d, for example 500ms, 30s or 12h."
     )]
     pub timeout: Option<Duration>,
 
@@ -94,11 +94,11 @@ pub struct GlobalArgs {
         value_name = "HOW",
         hide_possible_values = true,
         env = "RAFT_CONSISTENCY",
-        long_help = "How fresh reads must be. linearizable (the default): they show everything \
-                     that was done before the read began. lease: the same, as long as the clocks \
-                     are good; if raft.ini allows it (LeaseReads), the leader doesn't ask a \
-                     majority. stale: they show what one node has applied, which works without a \
-                     leader."
+        long_help = "The consistency level of reads. linearizable (the default): a read reflects \
+                     every write that completed before it started. lease: the same, provided that \
+                     the clocks are reliable; if raft.ini enables LeaseReads, the leader doesn't \
+                     contact a quorum. stale: a read reflects what one node has applied, which \
+                     works without a leader."
     )]
     pub consistency: Option<Consistency>,
 
@@ -107,9 +107,9 @@ pub struct GlobalArgs {
         long,
         value_name = "FILE",
         env = "RAFT_CA",
-        long_help = "Connect with TLS, and only to nodes with a certificate of the CAs in this \
-                     file. Without this option, [Tls] of the configuration says whether \
-                     connections use TLS, and where ca.pem, client.pem and client.key are."
+        long_help = "Connect with TLS, and only to nodes with a certificate issued by a CA in this \
+             file. Without this option, the [Tls] section of the configuration determines \
+             whether connections use TLS, and where ca.pem, client.pem and client.key are."
     )]
     pub ca: Option<PathBuf>,
 
@@ -118,8 +118,8 @@ pub struct GlobalArgs {
         long,
         value_name = "NAMES",
         env = "RAFT_NODE_NAMES",
-        long_help = "Say which name in a certificate is which node, as NodeNames in [Tls] does, \
-                     for example DNS:raft-{node}.example.com."
+        long_help = "Map certificate names to nodes, like NodeNames in [Tls], for example \
+             DNS:raft-{node}.example.com."
     )]
     pub node_names: Option<String>,
 
@@ -128,7 +128,7 @@ pub struct GlobalArgs {
         long,
         value_name = "FILE",
         env = "RAFT_CERT",
-        long_help = "The certificate that says which user this is. Connects with TLS."
+        long_help = "The client certificate that identifies the user. Enables TLS."
     )]
     pub cert: Option<PathBuf>,
 
@@ -141,8 +141,8 @@ pub struct GlobalArgs {
         long,
         value_name = "FILE",
         env = "RAFT_TOKEN_FILE",
-        long_help = "A file with a token that says which user this is, in place of a certificate. \
-                     It is sent only with TLS, or to a node on this machine."
+        long_help = "A file with a token that identifies the user, instead of a certificate. The \
+                     token is sent only over TLS, or to a node on this host."
     )]
     pub token_file: Option<PathBuf>,
 
@@ -151,14 +151,14 @@ pub struct GlobalArgs {
         long,
         value_name = "ID",
         env = "RAFT_CLIENT_ID",
-        long_help = "The session of an exactly-once request. You can repeat a command with the \
-                     same --client-id and --seq, from any process, and it takes effect once, as \
-                     long as the session lives: until an hour after its last change. Number 1 \
-                     opens the session if the cluster remembers none of this name, so after that \
-                     time it would take effect again. If a request may be repeated after more \
-                     than an hour, or the session was closed, begin with `session open`, and use \
-                     numbers from 2 on. RAFT_CLIENT_ID without a number is ignored, and so is \
-                     RAFT_SEQ without a session."
+        long_help = "The session of an exactly-once request. You can retry a command with the same \
+             --client-id and --seq, from any process, and it takes effect only once while the \
+             session is alive: until an hour after its last write. Sequence number 1 opens the \
+             session if the cluster has none with this name, so that request would be executed \
+             again after the session has expired. If a request may be retried after more than an \
+             hour, or after the session was closed, run `session open` first, and start at \
+             sequence number 2. RAFT_CLIENT_ID is ignored without a sequence number, and \
+             RAFT_SEQ is ignored without a session."
     )]
     pub client_id: Option<String>,
 
@@ -176,9 +176,10 @@ pub struct GlobalArgs {
         long,
         env = "RAFT_ESCAPED",
         value_parser = BoolishValueParser::new(),
-        long_help = "Read each key and prefix as it is printed between quotation marks: \\xff is a \
-                     byte, \\u{202e} a character and \\\\ a backslash. For example, '\\xff1/' is the \
-                     prefix of Redis' database 1. Without this option, a backslash stands for itself."
+        long_help = "Interpret escape sequences in keys and prefixes, as they appear in quoted \
+                     output: \\xff is a byte, \\u{202e} a character and \\\\ a backslash. For \
+                     example, '\\xff1/' is the prefix of Redis database 1. Without this option, \
+                     backslashes are literal."
     )]
     pub escaped: bool,
 

@@ -24,7 +24,8 @@ pub(super) fn group_subcommands(command: Command) -> Command {
     for (group, names) in GROUPS {
         list += &format!("{header}{group}:{header:#}\n");
         for name in names.split(' ') {
-            let subcommand = command.find_subcommand(name).expect("the groups name commands");
+            let subcommand =
+                command.find_subcommand(name).expect("GROUPS lists only existing commands");
             let about = subcommand.get_about().map(ToString::to_string).unwrap_or_default();
             list += &format!("  {literal}{name:<15}{literal:#}  {about}");
             for alias in subcommand.get_visible_aliases() {
@@ -56,7 +57,7 @@ mod tests {
         let subcommands: BTreeSet<&str> =
             command.get_subcommands().map(Command::get_name).collect();
         assert_eq!(grouped.iter().copied().collect::<BTreeSet<_>>(), subcommands);
-        assert_eq!(grouped.len(), subcommands.len(), "one is listed twice");
+        assert_eq!(grouped.len(), subcommands.len(), "a command is listed twice");
     }
 
     #[test]

@@ -66,7 +66,7 @@ pub struct ImportArgs {
 impl ImportArgs {
     /// The file or the URL. A URL may contain a password.
     pub fn input(&self) -> &Path {
-        self.from.as_ref().or(self.file.as_ref()).expect("the parser requires one of them")
+        self.from.as_ref().or(self.file.as_ref()).expect("clap requires either FILE or --from")
     }
 
     /// The value of `--prefix`. It is empty if the option is absent, so that every key matches.

@@ -37,10 +37,10 @@ pub struct HistoryArgs {
 #[command(
     override_usage = "raft-ctl put [OPTIONS] KEY [VALUE|-|@FILE]",
     after_help = "Without VALUE, or with -, the value is read from standard input, byte for byte. \
-                  Without VALUE, a line on standard error says how many bytes that were. If you \
+                  Without VALUE, the number of bytes read is printed to standard error. If you \
                   see it in a script, a variable may be empty: write \"$VALUE\" in quotation \
                   marks.\n\n\
-                  The answer shows the version: 1 for a new key, and one more after each change."
+                  The output shows the key's version, which starts at 1 and grows with each write."
 )]
 pub struct PutArgs {
     /// The key
@@ -72,33 +72,33 @@ Example:
                 then put config new; incr changes
                 else get config'
 
-Statements end with ; or a new line. Put text with spaces between \"double quotation \
-marks\"; other marks become part of the text. Without `if`, the steps always run.
+Statements end with ; or a newline. Put text with spaces between \"double quotation \
+marks\"; other quotes become part of the text. Without `if`, the steps always run.
 
 Conditions:  value(KEY) = TEXT    byte by byte: 10 is less than 9
-             number(KEY) < N      whole numbers, as for incr
+             number(KEY) < N      integers, as for incr
              version(KEY) > N     modified(KEY) < INDEX
              exists(KEY)          absent(KEY)
-             keys(PREFIX) < N     how many keys begin with this; any sign but !=
-Signs:       =  !=  <  <=  >  >=
+             keys(PREFIX) < N     number of keys; any operator except !=
+Operators:   =  !=  <  <=  >  >=
 Steps:       get KEY              put KEY VALUE [for TIME]
              del KEY              incr KEY [BY]
              ttl KEY TIME         TIME: 30s, ever or session
 
 An absent key has the number 0 and the version 0, and every comparison with its value is false. \
-If a value isn't a number, number(KEY) refuses the whole transaction, unless \
-an earlier condition is false already. If any step is refused, nothing is changed. In keys(PREFIX), \
+If a value isn't a number, number(KEY) rejects the whole transaction, unless \
+an earlier condition is already false. If any step is rejected, nothing is changed. In keys(PREFIX), \
 N is at most 1,000. All such conditions together may count 1,024 keys, and = counts them twice.
 
-Quoted text takes the escapes of --escaped. The TIME `session` deletes the key when the session \
+Quoted text supports the escapes of --escaped. The TIME `session` deletes the key when the session \
 of --client-id ends.
 
 Exit code 1 if the conditions don't hold.";
 
 #[derive(Args, Debug)]
 #[command(
-    after_help = "Once its time has come, no read shows the key, except those with --consistency \
-                  stale. Writing a key makes it permanent, unless a new time is given."
+    after_help = "Once a key has expired, only reads with --consistency stale may still return it. \
+         Writing a key makes it permanent, unless a new TTL is given."
 )]
 pub struct TtlArgs {
     /// The key
@@ -120,8 +120,9 @@ pub struct DeleteArgs {
     override_usage = "raft-ctl cas [OPTIONS] KEY OLD NEW\n       \
                       raft-ctl cas [OPTIONS] KEY NEW --absent\n       \
                       raft-ctl cas [OPTIONS] KEY NEW --version N",
-    after_help = "OLD and NEW are values, - for standard input, or @FILE. If the key has another \
-                  value, nothing is changed, the present value is printed, and the exit code is 1."
+    after_help = "OLD and NEW are values, - for standard input, or @FILE. If the key has a \
+                  different value, nothing is changed, the current value is printed, and the exit \
+                  code is 1."
 )]
 pub struct CasArgs {
     /// The key

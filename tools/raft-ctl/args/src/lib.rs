@@ -98,15 +98,15 @@ pub fn command() -> clap::Command {
 
 const AFTER_HELP: &str = "\
 Exit codes:
-  0  done
-  1  a negative answer: no such key, not swapped, unhealthy, states differ
-  2  the command line, the configuration or the input is wrong
+  0  success
+  1  negative result: no such key, not swapped, unhealthy, states differ
+  2  invalid command line, configuration or input
   3  no node could be reached
-  4  not done, nothing written; try again
-  5  unknown whether it was done
-  6  refused to protect the data, nothing changed; the message says what to run
+  4  temporary failure, nothing written; try again
+  5  unknown outcome: the request may have taken effect
+  6  rejected to protect the data, nothing changed; the message says what to run
   7  data is corrupt
-  8  reading or writing on this machine failed";
+  8  local I/O error";
 
 /// The top-level subcommands.
 #[derive(Subcommand, Debug)]

@@ -55,12 +55,12 @@ pub struct LockOptions {
 }
 
 const LOCK_HELP: &str = "\
-COMMAND runs while the lock is held, and its exit code is that of raft-ctl. If the lock \
+COMMAND runs while the lock is held, and raft-ctl exits with its exit code. If the lock \
 is lost, for example because its key was deleted, COMMAND and everything that it has started \
 get SIGTERM, then SIGKILL, and the exit code is 5. The same happens to COMMAND if raft-ctl is \
 killed. Without COMMAND, the lock is held until standard input ends or the program is \
 stopped.
 
-COMMAND finds the fencing token in RAFT_LOCK_TOKEN. A process that was paused can't know that \
+COMMAND receives the fencing token in RAFT_LOCK_TOKEN. A process that was paused can't know that \
 it has lost its lock. So send the token with each request to the resource that the lock \
-protects, and have the resource refuse any token lower than the highest it has seen.";
+protects, and have the resource reject any token lower than the highest it has seen.";

@@ -40,8 +40,8 @@ pub enum LogCommand {
 
 const LOG_HELP: &str = "\
 DIR is the data directory of one node, such as datasets/raft/3, or one of its .seg files. \
-Without DIR, --node names a node of the configuration. Entries that a running node writes after \
-the command has started are left out. Each command reads on after damage, names it, and exits \
+Without DIR, --node selects a node from the configuration. Entries that a running node writes after \
+the command has started are omitted. Each command continues past corruption, reports it, and exits \
 with 7.";
 
 /// `log ls`, `log verify`

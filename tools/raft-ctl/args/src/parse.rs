@@ -114,7 +114,7 @@ pub(super) fn rate(text: &str) -> Result<f64, String> {
 pub(super) fn fraction(text: &str) -> Result<f64, String> {
     match text.parse::<f64>() {
         Ok(value) if (0.0..=1.0).contains(&value) => Ok(value),
-        _ => Err("expected a share from 0 to 1, for example 0.5".to_owned()),
+        _ => Err("expected a fraction from 0 to 1, for example 0.5".to_owned()),
     }
 }
 

@@ -32,7 +32,7 @@ pub enum RecoverCommand {
 }
 
 const HELP: &str = "\
-Begins a new epoch of the cluster, with the surviving nodes as its voters. They must be \
+Starts a new epoch (generation) of the cluster, with the surviving nodes as its voters. They must be \
 stopped. Acknowledged writes are lost if no surviving node holds them. The lost nodes can't \
 rejoin with their old data.
 

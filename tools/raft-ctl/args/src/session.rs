@@ -32,9 +32,9 @@ pub enum SessionCommand {
 }
 
 const OPEN_HELP: &str = "\
-Number the requests from 2 on: --client-id NAME --seq 2. Number 1 opens a session by itself \
-if the cluster remembers none, so it would be executed again after this one has expired.
+Start at sequence number 2: --client-id NAME --seq 2. Number 1 opens a session implicitly \
+if none exists, so that request would be executed again after the session has expired.
 
-Open the session again in time, with the same --ttl, to keep it alive while nothing changes. \
+To keep an idle session alive, open it again with the same --ttl before it expires. \
 If that prints `open; use it with ...`, the previous session has expired, and the cluster no \
-longer knows its numbers: requests that are repeated with them are executed again.";
+longer knows its sequence numbers: retried requests are executed again.";

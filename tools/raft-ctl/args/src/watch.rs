@@ -36,12 +36,12 @@ pub struct WatchArgs {
 }
 
 const HELP: &str = "\
-COMMAND runs once for each change, in their order. Its environment holds RAFT_EVENT (put, \
+COMMAND runs once for each change, in log order. Its environment holds RAFT_EVENT (put, \
 deleted or expired), RAFT_KEY, RAFT_INDEX, and after a put RAFT_VALUE and RAFT_VERSION; the \
-value is also its standard input. A variable is left out if it would have a zero byte or more \
+value is also its standard input. A variable is omitted if it would contain a NUL byte or more \
 than 64 KiB. If COMMAND fails, the watch ends with its exit code.
 
-Nodes remember recent changes only. If --since is older than that, or COMMAND is too slow, \
+Nodes retain only recent changes. If --since is older than that, or COMMAND is too slow, \
 the exit code is 1: read the state, then watch from the entry after its read_index. If the log \
 hasn't reached --since yet, for example after a restore from a backup, a line on standard \
 error says so, and changes before it aren't printed.";

@@ -67,7 +67,7 @@ impl ClientCache {
     }
 }
 
-const CLIENT_PRESENT: &str = "a client is there until the end";
+const CLIENT_PRESENT: &str = "the client is present until the guard is dropped";
 
 impl Deref for ClientGuard {
     type Target = Client;

@@ -119,7 +119,7 @@ pub fn no_leader_error(context: &Context) -> CliError {
         format!("no leader: {}", summaries.join("; "))
     } else {
         format!(
-            "no leader: {} of {voters} voters answered ({}); {quorum} are needed",
+            "no leader: {} of {voters} voters responded ({}); {quorum} are needed",
             statuses.len(),
             summaries.join("; ")
         )
@@ -185,7 +185,7 @@ pub(crate) fn rejection_code_name(code: RejectionCode, text: &str) -> &'static s
 fn refine_rejection(code: RejectionCode, text: &str) -> Option<(Code, &'static str)> {
     let cause = RejectionCause::from_rejection(code, text)?;
     if cause.is_permission_denied() {
-        let hint = "an admin sees with `raft-ctl role ls` what is permitted, and can change it";
+        let hint = "an admin can list the permissions with `raft-ctl role ls`, and change them";
         return Some((Code::PermissionDenied, hint));
     }
     if cause == RejectionCause::OtherMachine {
@@ -240,12 +240,12 @@ fn node_error(code: RejectionCode, text: &str, context: &Context) -> CliError {
              was written",
         ),
         RejectionCode::SnapshotGone => {
-            error(Code::SnapshotGone).hint("`raft-ctl snapshot ls` shows those that are kept")
+            error(Code::SnapshotGone).hint("`raft-ctl snapshot ls` lists the retained snapshots")
         }
         RejectionCode::ChangeUnderWay => error(Code::ChangeUnderWay)
             .hint("`raft-ctl members ls` shows its progress; try again when it is complete"),
         RejectionCode::MembersChanged => error(Code::MembersChanged)
-            .hint("check `raft-ctl members ls`, then run the command again if it still fits"),
+            .hint("check `raft-ctl members ls`, then run the command again if it still applies"),
         RejectionCode::NoLiveQuorum => error(Code::NoLiveQuorum)
             .hint("start the nodes that are down, or leave them out; nothing was changed"),
         RejectionCode::UsedBefore => error(Code::UsedBefore).hint(
@@ -293,9 +293,9 @@ fn store_error(rejection: CommandRejection) -> CliError {
 
 fn session_forgotten_error(rejection: CommandRejection) -> CliError {
     CliError::new(Code::SessionForgotten, rejection.to_string()).hint(
-        "`raft-ctl get` shows the present value. Open a new session with `raft-ctl session open`, \
-         and number its requests from 2 on. Give it another name if requests of the old session \
-         may still be repeated",
+        "`raft-ctl get` shows the current value. Open a new session with `raft-ctl session \
+         open`, and start at sequence number 2. Use a different name if requests of the old \
+         session may still be retried",
     )
 }
 
@@ -308,8 +308,8 @@ fn unknown_outcome_error(error: &UnknownOutcomeError, context: &Context) -> CliE
             "run the command again with --client-id {} --seq {seq}: it takes effect only once",
             output::shell_quote(id.as_bytes())
         ),
-        _ => "`raft-ctl get` shows the present value; with --client-id and --seq, a request can \
-              be repeated safely"
+        _ => "`raft-ctl get` shows the current value; with --client-id and --seq, a request can \
+             be retried safely"
             .to_owned(),
     };
     // With a single attempt, the message already describes it.

@@ -157,7 +157,7 @@ mod tests {
             let encoded = encode_utf16(text, to_bytes);
             for chunk_size in 1..=encoded.len() {
                 let decoded = String::from_utf8(read_in_chunks(&encoded, chunk_size)).unwrap();
-                assert_eq!(decoded, format!("{BYTE_ORDER_MARK}{text}"), "pieces of {chunk_size}");
+                assert_eq!(decoded, format!("{BYTE_ORDER_MARK}{text}"), "chunk size {chunk_size}");
             }
         }
     }

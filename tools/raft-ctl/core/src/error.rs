@@ -89,7 +89,7 @@ impl CliError {
     pub fn stdout_io(error: io::Error) -> CliError {
         let silent = error.kind() == io::ErrorKind::BrokenPipe;
         CliError { silent, ..CliError::local_io("standard output can't be written", error) }
-            .hint("the command itself was carried out; only its answer is lost")
+            .hint("the command itself was executed; only its output is lost")
     }
 
     /// Sets the hint, which says what to do next and what happened to the data.
@@ -178,7 +178,7 @@ impl CliError {
                 retry_safe: self.code.retry_safe(),
             },
         };
-        let json = serde_json::to_string(&object).expect("texts and numbers have a JSON form");
+        let json = serde_json::to_string(&object).expect("strings and numbers always serialize");
         sanitize_json(&json).into_owned()
     }
 }
@@ -189,12 +189,12 @@ mod tests {
 
     #[test]
     fn error_json_has_documented_format() {
-        let error = CliError::new(Code::NoLeader, "no leader: 1 of 3 voters answered")
+        let error = CliError::new(Code::NoLeader, "no leader: 1 of 3 voters responded")
             .hint("start raft on nodes 2 or 3");
         assert_eq!(
             error.to_json(),
             "{\"v\":1,\"outcome\":\"refused\",\"exit\":4,\"error\":{\"code\":\"no_leader\",\
-             \"message\":\"no leader: 1 of 3 voters answered\",\
+             \"message\":\"no leader: 1 of 3 voters responded\",\
              \"hint\":\"start raft on nodes 2 or 3\",\"retry_safe\":true}}"
         );
     }

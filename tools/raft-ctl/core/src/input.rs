@@ -35,7 +35,7 @@ pub fn parse_session_name(text: &OsStr) -> Result<&[u8], CliError> {
     match bytes.len() {
         1..=MAX_NAME_BYTES => Ok(bytes),
         _ => Err(CliError::usage(format!(
-            "the name of a session has 1 to {MAX_NAME_BYTES} bytes, not {}; nothing was sent",
+            "a session name must have 1 to {MAX_NAME_BYTES} bytes, not {}; nothing was sent",
             bytes.len()
         ))),
     }
@@ -46,7 +46,7 @@ const MAX_NAME_BYTES: usize = MAX_SESSION_NAME_BYTES as usize;
 /// Checks that a key is neither empty nor too long.
 pub fn validate_key(bytes: &[u8]) -> Result<(), String> {
     match bytes.len() {
-        0 => Err("a key has at least 1 byte".to_owned()),
+        0 => Err("a key must have at least 1 byte".to_owned()),
         length if length > MAX_KEY_BYTES as usize => {
             Err(format!("the key has {length} bytes, {MAX_KEY_BYTES} are allowed"))
         }
@@ -68,7 +68,7 @@ pub fn read_transaction(argument: Option<&OsString>) -> Result<String, CliError>
     let mut text = String::new();
     match Utf8Reader::new(&read_argument("transaction", argument)?[..]).read_to_string(&mut text) {
         Ok(_) => Ok(text.trim_start_matches(BYTE_ORDER_MARK).to_owned()),
-        Err(_) => Err(CliError::usage("the transaction isn't text in UTF-8; nothing was sent")),
+        Err(_) => Err(CliError::usage("the transaction isn't valid UTF-8; nothing was sent")),
     }
 }
 

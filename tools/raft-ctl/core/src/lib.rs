@@ -3,7 +3,7 @@
 //!
 //! The other commands are in `raft-ctl` itself, which is compiled without optimization.
 
-#![allow(missing_docs, reason = "this is no stable API")]
+#![allow(missing_docs, reason = "this is not a stable API")]
 
 pub(crate) mod archive;
 pub mod bench;

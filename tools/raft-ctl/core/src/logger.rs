@@ -49,7 +49,7 @@ impl Log for StderrLogger {
             return;
         }
         let message = record.args().to_string();
-        let mut last_printed = self.last_printed.lock().expect("nobody panics while holding it");
+        let mut last_printed = self.last_printed.lock().expect("the logger mutex is not poisoned");
         last_printed.retain(|_, printed_at| printed_at.elapsed() < REPEAT_INTERVAL);
         if !last_printed.contains_key(&message) {
             last_printed.insert(message.clone(), Instant::now());

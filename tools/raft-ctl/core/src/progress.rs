@@ -86,7 +86,7 @@ impl Progress {
         };
         bar.set_draw_target(target);
         let style = ProgressStyle::with_template(template);
-        bar.set_style(style.expect("the templates above are right"));
+        bar.set_style(style.expect("the templates are valid"));
         Progress { bar }
     }
 

@@ -34,7 +34,7 @@ impl Staleness {
 
     pub fn describe(self) -> String {
         match self.0 {
-            Some(Duration::ZERO) => "the answer of a node that believes it leads".into(),
+            Some(Duration::ZERO) => "read from a node that believes it is the leader".into(),
             Some(elapsed) => {
                 format!("the node heard from a leader {} ago", output::format_duration(elapsed))
             }

@@ -45,7 +45,7 @@ pub fn parse(text: &str) -> Result<ParsedTransaction, CliError> {
     };
     Err(CliError::usage(format!("line {line}: expected {expected}, found {found}"))
         .details(parser.parsed.warnings)
-        .hint("`raft-ctl txn --help` shows the form; nothing was sent"))
+        .hint("`raft-ctl txn --help` shows the syntax; nothing was sent"))
 }
 
 /// The clause that is being parsed.

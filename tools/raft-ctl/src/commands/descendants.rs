@@ -92,7 +92,7 @@ pub(super) fn terminate_all() {
     }
     if is_denied {
         output::print_note(
-            "the command runs as another user and can't be terminated: waiting until it ends",
+            "the command runs as another user and can't be terminated: waiting until it exits",
         );
     }
 }
@@ -143,6 +143,9 @@ mod tests {
         let pid = |raw| Pid::from_raw(raw);
         let actual = (Some(process.pid), process.parent, process.session);
         assert_eq!(actual, (pid(812), pid(77), pid(5)));
-        assert!(ProcessStat::parse("812 (sh) Z 77 812 5 0 -1 4194560").is_none(), "it has ended");
+        assert!(
+            ProcessStat::parse("812 (sh) Z 77 812 5 0 -1 4194560").is_none(),
+            "a zombie isn't running"
+        );
     }
 }

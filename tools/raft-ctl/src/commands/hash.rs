@@ -95,7 +95,7 @@ fn print_text(comparison: &HashComparison, out: &mut Output) -> Result<(), CliEr
     let reporting_nodes = comparison.nodes.iter().filter(|node| node.state_hash.is_some()).count();
     out.print_line(match comparison.agree {
         Some(true) if reporting_nodes == 1 => {
-            format!("{}: only one node answers", styled(WARN, "not compared"))
+            format!("{}: only one node responds", styled(WARN, "not compared"))
         }
         Some(true) => format!("{} at entry {index}", styled(GOOD, "equal")),
         Some(false) => format!(

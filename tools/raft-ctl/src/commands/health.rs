@@ -118,8 +118,8 @@ pub(super) fn print_notices(nodes: &ClusterStatus, out: &mut Output) -> Result<(
         let capped_nodes = nodes.nodes.iter().filter(|node| node.info.held_level.is_some());
         let capped_nodes = capped_nodes.map(QueriedNode::name).collect::<Vec<_>>().join(", ");
         let notice = format!(
-            "MaxFeatureLevel = {level} keeps newer features off: remove it at {capped_nodes} once \
-             you won't go back to the earlier release"
+            "MaxFeatureLevel = {level} keeps newer features off: remove it at {capped_nodes} \
+             once you no longer need to downgrade"
         );
         out.print_wrapped(&styled(WARN, notice), 0)?;
     }

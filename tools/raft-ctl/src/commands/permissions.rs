@@ -27,7 +27,8 @@ use raft_wire::{IntendedAction, StatusReply};
 use serde_json::{Value, json};
 
 /// The hint for a change that failed, or whose outcome is unknown.
-const LIST_HINT: &str = "`raft-ctl user ls` and `raft-ctl role ls` show what there is";
+const LIST_HINT: &str =
+    "`raft-ctl user ls` and `raft-ctl role ls` show the current users and roles";
 
 const PERMISSIONS_OFF_MESSAGE: &str =
     "permissions are off: whoever reaches the nodes may do everything";
@@ -249,7 +250,7 @@ fn dry_run_change(
     if let PermissionChange::Enable { by } = change {
         let identity = context.request(|client| client.known_users(&[]))?.answer;
         if identity.client.as_deref() != Some(by) {
-            let message = format!("you haven't shown that you are user {by}; nothing was changed");
+            let message = format!("you aren't authenticated as user {by}; nothing was changed");
             let hint = "see --token-file and --cert";
             return Err(CliError::new(Code::PermissionDenied, message).hint(hint));
         }

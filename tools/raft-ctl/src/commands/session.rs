@@ -74,7 +74,7 @@ fn open_session(
         // Sequence number 1 would open a new session if this one had expired.
         format!("open; use it with --client-id {name} and --seq 2, 3, ...")
     })?;
-    out.print_line(format!("it expires after {granted_ttl} without a change"))
+    out.print_line(format!("it expires after {granted_ttl} without a write"))
 }
 
 fn close_session(name: &[u8], context: &Context, out: &mut Output) -> Result<(), CliError> {
@@ -192,17 +192,17 @@ pub(crate) fn run_outcome(context: &Context, out: &mut Output) -> Result<Exit, C
         }
         SequenceOutcome::Refused(rejection) => {
             fields["refusal"] = json!(rejection.name());
-            ("refused", format!("refused for good: {rejection}"), Exit::NegativeResult)
+            ("refused", format!("permanently rejected: {rejection}"), Exit::NegativeResult)
         }
         SequenceOutcome::NotDone => {
-            let text = "not done; a request that is still on its way may be. To make sure, run the \
-                        same command again with the same number";
+            let text = "not done; a request that is still in flight may yet take effect. To make \
+                        sure, run the same command again with the same --seq";
             ("not_done", text.to_owned(), Exit::NegativeResult)
         }
         SequenceOutcome::Forgotten => {
             let text = "the cluster doesn't remember the request, or never received it";
             return Err(CliError::new(Code::SessionForgotten, text)
-                .hint("`raft-ctl get` shows the present value"));
+                .hint("`raft-ctl get` shows the current value"));
         }
     };
     fields["state"] = json!(state);

@@ -84,9 +84,10 @@ fn transfer_leadership(
     match Client::from_setup(options.with_auth(&context.auth)).transfer_leadership(target) {
         Ok(new_leader) => Ok(new_leader),
         // The target is already the leader.
-        Err(_) if target.is_some() && target == old_leader => {
-            Ok(nodes.leader().map(|leader| (leader.node.id, leader.term)).expect("it led before"))
-        }
+        Err(_) if target.is_some() && target == old_leader => Ok(nodes
+            .leader()
+            .map(|leader| (leader.node.id, leader.term))
+            .expect("the target was the leader")),
         // The old leader has stepped down and doesn't know its successor, but the other nodes do.
         Err(error @ ClientError::Unknown(_)) => {
             let new_leader =
@@ -139,7 +140,7 @@ fn resolve_target(name: &str, context: &Context) -> Result<NodeId, CliError> {
     let parse_id = || name.parse().ok().and_then(NodeId::new);
     configured.map(|node| node.id).or_else(parse_id).ok_or_else(|| {
         CliError::usage(format!("there is no node {name}"))
-            .hint("give its number, or its label with --config; nothing was changed")
+            .hint("give its id, or its label with --config; nothing was changed")
     })
 }
 

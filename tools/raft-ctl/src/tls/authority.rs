@@ -110,10 +110,10 @@ fn base_params(
 }
 
 fn parse_generated(der: &[u8]) -> Certificate {
-    Certificate::from_der(der).expect("a certificate that was just made can be read")
+    Certificate::from_der(der).expect("a freshly generated certificate can be parsed")
 }
 
 pub(super) fn generation_error(error: rcgen::Error) -> CliError {
-    CliError::local_io("a key or certificate can't be made", error)
+    CliError::local_io("can't generate a key or certificate", error)
         .hint("what was written before is complete; run the command again")
 }

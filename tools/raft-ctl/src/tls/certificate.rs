@@ -91,7 +91,7 @@ pub(super) fn parse_pem_sections(text: &[u8], tag: &str) -> Result<Vec<Pem>, Str
     if text.windows(begin_marker.len()).filter(|bytes| bytes == begin_marker).count()
         != sections.len()
     {
-        return Err("not a PEM file: the end of a part is missing".to_owned());
+        return Err("not a PEM file: a section has no END line".to_owned());
     }
     sections.retain(|section| section.tag() == tag);
     Ok(sections)

@@ -93,7 +93,7 @@ impl TlsDirectory {
             return Ok(());
         }
         let result = DirBuilder::new().recursive(true).mode(0o700).create(&self.path);
-        result.map_err(|error| CliError::file_io(&self.path, "made", &error))
+        result.map_err(|error| CliError::file_io(&self.path, "created", &error))
     }
 
     /// Lists the file stems of all certificates in the directory.
@@ -187,8 +187,8 @@ impl TlsDirectory {
                 ),
             )
             .hint(
-                "bring it back, for example from a node; if none was ever revoked, create it as an \
-                 empty file; nothing was written",
+                "restore it, for example from a node; if no certificate was ever revoked, \
+                 create it as an empty file; nothing was written",
             )),
         }
     }
@@ -212,8 +212,9 @@ impl TlsDirectory {
     pub(crate) fn load_authority(&self) -> Result<CertificateAuthority, CliError> {
         let missing_error = |path: &Path| {
             CliError::new(Code::Configuration, format!("{} is missing", path.display())).hint(
-                "run this where `raft-ctl tls init` made the cluster's certificates, or bring back \
-                 ca.pem, ca.key and revoked.pem from where you keep them; nothing was written",
+                "run this where `raft-ctl tls init` created the cluster's certificates, or \
+                 restore ca.pem, ca.key and revoked.pem from where you keep them; nothing was \
+                 written",
             )
         };
         let key_path = self.key_path(CA_STEM);
@@ -226,7 +227,7 @@ impl TlsDirectory {
                 Code::Configuration,
                 format!("{} doesn't belong to ca.pem", key_path.display()),
             )
-            .hint("they are of different CAs: bring back the right ones")),
+            .hint("they are from different CAs: restore the matching files")),
         }
     }
 

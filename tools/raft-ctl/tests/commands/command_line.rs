@@ -92,7 +92,7 @@ fn aliases_resolve_to_their_commands() {
         let (alias, canonical) = (raft_ctl(alias, b""), raft_ctl(canonical, b""));
         assert_eq!((alias.code, alias.stdout), (0, canonical.stdout));
     }
-    assert_eq!(cluster.run_line("get help").code, 1, "it is a key there");
+    assert_eq!(cluster.run_line("get help").code, 1, "`help` is a key here, not a subcommand");
 }
 
 /// The completions that bash proposes for the last of these words.

@@ -111,7 +111,7 @@ fn shell_rejects_invalid_usage() {
     let output = cluster.run_with_input(&["shell"], b"put a\nput b 1\n");
     output.expect_code(2).expect_stderr("standard input has the commands, not a value");
     let output = cluster.run_with_input(&["shell"], b"put b 1\nput 'c\n");
-    output.expect_code(2).expect_stderr("a quotation mark in line 2 has no end");
+    output.expect_code(2).expect_stderr("a quote in line 2 isn't closed");
     assert_eq!(cluster.run_line("get b").stdout, "1\n");
     cluster.run_line("--client-id s --seq 3 shell").expect_code(2);
     cluster.run_with_input(&["shell"], b"shell").expect_code(2);

@@ -113,7 +113,7 @@ fn sessions_are_opened_listed_and_closed_and_report_outcomes() {
     assert!(row.starts_with("\"job\"") && row.contains("10m"), "{listing}");
     let reopened = cluster.run_ok("session open job --ttl 5m");
     assert!(reopened.starts_with("it was open already, and stays open\n"), "{reopened}");
-    assert!(reopened.ends_with("expires after 5m without a change\n"), "{reopened}");
+    assert!(reopened.ends_with("expires after 5m without a write\n"), "{reopened}");
     run_with_seq("outcome", 1).expect_code(0);
     assert_eq!(cluster.run_ok("session close job"), "closed\n");
     run_with_seq("outcome", 1).expect_code(5);
@@ -131,7 +131,7 @@ fn session_open_prints_ttl_and_next_seq() {
     assert_eq!(
         cluster.run(&["session", "open", "my job", "--ttl", "5h"]).expect_code(0).stdout,
         "open; use it with --client-id 'my job' and --seq 2, 3, ...\n\
-         it expires after 1h without a change\n"
+         it expires after 1h without a write\n"
     );
     let json = cluster.run_ok("session open other --ttl 10m --json");
     assert!(json.contains("\"timeout_seconds\":600.0"), "{json}");
@@ -148,9 +148,13 @@ fn lock_passes_token_to_command_and_returns_its_exit_code() {
     let token =
         |stdout: &str| stdout.trim().strip_prefix("token ").unwrap().parse::<u64>().unwrap();
     assert!(token(&first) < token(&second), "{first} {second}");
-    assert_eq!(cluster.run_ok("scan l/ --keys-only"), "", "nobody is in the queue");
+    assert_eq!(cluster.run_ok("scan l/ --keys-only"), "", "the lock queue should be empty");
     cluster.run(&["lock", "l", "--", "/no such program"]).expect_code(8);
-    assert_eq!(cluster.run_ok("scan l/ --keys-only"), "", "nobody is left in it either");
+    assert_eq!(
+        cluster.run_ok("scan l/ --keys-only"),
+        "",
+        "the lock queue should be empty after a failed spawn"
+    );
 }
 
 #[test]
@@ -243,8 +247,12 @@ fn descendants_exit_before_lock_is_released() {
             spawn_and_read_line(&cluster, &[], &["lock", "l", "--", "sh", "-c", &script]);
         assert!(process_state(&pid).is_some());
         kill_process(Pid::from_child(&holder), Signal::TERM).unwrap();
-        assert_eq!(holder.wait().unwrap().code(), Some(143), "as the command ended");
-        assert_eq!(process_state(&pid), None, "{background:?} works on without the lock");
+        assert_eq!(
+            holder.wait().unwrap().code(),
+            Some(143),
+            "the holder should exit with the command's exit code"
+        );
+        assert_eq!(process_state(&pid), None, "{background:?} is still running without the lock");
     }
 }
 
@@ -276,7 +284,7 @@ fn command_does_not_outlive_lock_when_its_parent_is_killed() {
     assert_ne!(parent, Pid::from_child(&holder));
     kill_process(parent, Signal::KILL).unwrap();
     assert_eq!(holder.wait().unwrap().code(), Some(137));
-    assert_eq!(process_state(&pid), None, "it works on without the lock");
+    assert_eq!(process_state(&pid), None, "the command is still running without the lock");
 }
 
 /// A wrapper that runs a command as root without the capability to signal other users' processes.
@@ -296,9 +304,9 @@ fn lock_is_held_while_command_cannot_be_signalled() {
         spawn_and_read_line(&cluster, &WITHOUT_CAP_KILL, &["lock", "l", "--", "sh", "-c", &script]);
     let (_, shell) = process_state(&pid).unwrap();
     kill_process(Pid::from_child(&holder), Signal::TERM).unwrap();
-    wait_until("the shell to end", || process_state(&shell.to_string()).is_none());
+    wait_until("the shell to exit", || process_state(&shell.to_string()).is_none());
     let queue = cluster.run_ok("scan l/ --keys-only");
-    assert!(queue.starts_with("\"l/lock-"), "the lock was given back: {queue}");
+    assert!(queue.starts_with("\"l/lock-"), "the lock was released: {queue}");
     assert!(holder.try_wait().unwrap().is_none());
     kill_process(Pid::from_raw(pid.parse().unwrap()).unwrap(), Signal::KILL).unwrap();
     assert_eq!(holder.wait().unwrap().code(), Some(143));
@@ -357,7 +365,7 @@ fn read_until(terminal: &mut File, text: &str) {
         let ready = poll(&mut [PollFd::new(&*terminal, PollFlags::IN)], Some(&timeout)).unwrap();
         let mut buffer = [0; 1024];
         let length = if ready > 0 { terminal.read(&mut buffer).unwrap_or(0) } else { 0 };
-        assert!(length > 0, "{text:?} doesn't come: {:?}", String::from_utf8_lossy(&screen));
+        assert!(length > 0, "{text:?} didn't appear: {:?}", String::from_utf8_lossy(&screen));
         screen.extend(&buffer[..length]);
     }
 }
@@ -377,6 +385,6 @@ fn command_can_prompt_on_terminal_regardless_of_stdin() {
     let (mut child, mut terminal) = spawn_on_terminal(&cluster, &script);
     read_until(&mut terminal, "name? ");
     terminal.write_all(b"\x03").unwrap();
-    assert_eq!(child.wait().unwrap().code(), Some(130), "Ctrl-C ends it");
-    assert_eq!(cluster.run_ok("scan l/ --keys-only"), "", "the lock is given back");
+    assert_eq!(child.wait().unwrap().code(), Some(130), "Ctrl-C should interrupt the command");
+    assert_eq!(cluster.run_ok("scan l/ --keys-only"), "", "the lock should be released");
 }

@@ -26,7 +26,12 @@ fn assert_error(
         "{{\"v\":1,\"outcome\":\"{outcome}\",\"exit\":{exit_code},\"error\":{{\"code\":\"{error_code}\","
     );
     assert!(output.stdout.starts_with(&prefix), "{}", output.stdout);
-    assert_eq!(output.stdout.lines().count(), 1, "one object: {}", output.stdout);
+    assert_eq!(
+        output.stdout.lines().count(),
+        1,
+        "expected a single JSON object: {}",
+        output.stdout
+    );
     assert!(output.stderr.starts_with("error: "), "{}", output.stderr);
     output
 }
@@ -122,7 +127,7 @@ fn missing_leader_is_reported() {
     let cluster = FakeCluster::start(NodeBehavior::RejectRequests(RejectionCode::NoLeader));
     let output = assert_error(cluster.run_line("-t 1s put k v --json"), 4, "no_leader", "refused");
     let prefix =
-        "error: no leader: 1 of 1 voters answered (node 1, candidate, term 7); 1 are needed\n";
+        "error: no leader: 1 of 1 voters responded (node 1, candidate, term 7); 1 are needed\n";
     assert!(output.stderr.starts_with(prefix), "{}", output.stderr);
     assert!(output.stdout.contains("\"retry_safe\":true"), "{}", output.stdout);
     assert_error(cluster.run_line("-t 1s wait --leader --json"), 4, "timed_out", "refused");
@@ -159,7 +164,7 @@ fn node_without_data_does_not_count_as_responding_voter() {
     let (first_line, rest) = output.stderr.split_once('\n').unwrap();
     assert_eq!(
         first_line,
-        "error: no leader: 1 of 3 voters answered (node 1, candidate, term 7); 2 are needed"
+        "error: no leader: 1 of 3 voters responded (node 1, candidate, term 7); 2 are needed"
     );
     let line =
         format!("127.0.0.1:{}  has lost its data or is new, so it has no vote", empty_node.port);
@@ -262,8 +267,8 @@ fn bench_fails_if_cluster_stops_responding() {
     let output =
         cluster.run_line("bench put --clients 2 --depth 4 --no-limits --seconds 600 -t 1s --json");
     assert_error(output, 4, "timed_out", "refused")
-        .expect_stderr("the cluster stopped answering")
-        .expect_stderr("requests were answered until then");
+        .expect_stderr("the cluster stopped responding")
+        .expect_stderr("requests had completed by then");
 }
 
 #[test]
@@ -335,7 +340,7 @@ fn signals_do_not_extend_timeout() {
         if cluster.request_count() > 0 {
             kill_process(Pid::from_child(&child), Signal::HUP).unwrap();
         }
-        assert!(started_at.elapsed() < Duration::from_secs(30), "it waits for ever");
+        assert!(started_at.elapsed() < Duration::from_secs(30), "the command never timed out");
         thread::sleep(Duration::from_millis(20));
     };
     assert_eq!(status.code(), Some(4));

@@ -175,7 +175,7 @@ fn metrics_use_prometheus_text_format() {
             let (name, rest) = rest.split_once(' ').unwrap();
             match keyword {
                 "HELP" => {
-                    assert!(!families.contains(&name), "{name} comes twice");
+                    assert!(!families.contains(&name), "duplicate metric family {name}");
                     families.push(name);
                 }
                 "TYPE" => {
@@ -187,7 +187,7 @@ fn metrics_use_prometheus_text_format() {
             continue;
         }
         let (name, rest) = line.split_once('{').unwrap();
-        assert_eq!(Some(&name), families.last(), "a line stands with its family");
+        assert_eq!(Some(&name), families.last(), "a sample must follow the header of its family");
         let (labels, value) = rest.rsplit_once("} ").unwrap();
         assert!(labels.split(',').all(|label| label.contains("=\"") && label.ends_with('"')));
         assert!(value.parse::<f64>().is_ok(), "{line}");
@@ -216,7 +216,7 @@ fn nodes_with_same_id_have_distinct_samples() {
     let mut samples = BTreeSet::new();
     for line in output.stdout.lines().filter(|line| !line.starts_with('#')) {
         let (labels, _) = line.rsplit_once(' ').unwrap();
-        assert!(samples.insert(labels), "{labels} comes twice");
+        assert!(samples.insert(labels), "duplicate sample {labels}");
     }
     let new_node_sample = format!("raft_up{{address=\"127.0.0.1:{}\",node=\"1\"}}", new.port);
     assert!(
@@ -327,7 +327,7 @@ fn bench_verifies_acknowledged_writes_and_plots_latencies() {
     assert!(output.stdout.contains(check), "{}", output.stdout);
     let svg = std::fs::read_to_string(plot).unwrap();
     assert!(svg.starts_with("<svg ") && svg.ends_with("</svg>\n"), "{svg}");
-    assert_eq!(svg.matches("<polyline").count(), 3, "all, put and get");
+    assert_eq!(svg.matches("<polyline").count(), 3, "expected one curve each for all, put and get");
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! End-to-end tests of the output and exit codes of `raft-ctl`, run against a fake node that is
 //! backed by the real key-value store.
 
-#![allow(clippy::unwrap_used, reason = "the helpers of tests may panic, too")]
+#![allow(clippy::unwrap_used, reason = "test helpers may panic too")]
 
 mod command_line;
 mod console;

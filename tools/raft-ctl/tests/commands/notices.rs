@@ -70,7 +70,7 @@ fn write_to_differently_named_cluster_warns() {
     }
     assert_eq!(run(other_name, &["get", "k"]), "");
     assert_eq!(run("[Cluster]\nName = raft\n", &["put", "k", "v"]), "");
-    assert_eq!(run("", &["put", "k", "v"]), "", "no name is given, so any will do");
+    assert_eq!(run("", &["put", "k", "v"]), "", "any name is accepted if none is configured");
 }
 
 #[test]
@@ -90,7 +90,7 @@ fn members_add_waits_for_new_node_to_start() {
     let mut stderr = BufReader::new(child.stderr.take().unwrap());
     let mut line = String::new();
     stderr.read_line(&mut line).unwrap();
-    assert_eq!(line, format!("waiting for the new node to answer at {new_addr}\n"));
+    assert_eq!(line, format!("waiting for the new node to respond at {new_addr}\n"));
     let _new_node = FakeCluster::joining(port, 2);
     let add_output = child.wait_with_output().unwrap();
     let mut rest = String::new();
@@ -99,5 +99,5 @@ fn members_add_waits_for_new_node_to_start() {
     assert!(String::from_utf8(add_output.stdout).unwrap().contains(&new_addr));
 
     let output = cluster.run_line("-t 200ms members add 127.0.0.1:1");
-    output.expect_code(3).expect_stderr("the new node doesn't answer: 127.0.0.1:1");
+    output.expect_code(3).expect_stderr("the new node doesn't respond: 127.0.0.1:1");
 }

@@ -20,7 +20,7 @@ pub(crate) fn create_data_dir() -> (tempfile::TempDir, PathBuf) {
     let parent = tempfile::tempdir().unwrap();
     let path = parent.path().join("3");
     let OpenOutcome::Empty(empty_dir) = open_data_dir(&path) else {
-        panic!("the directory is new")
+        panic!("expected an empty directory")
     };
     let mut batch = BatchBuilder::default();
     let mut payload = Vec::new();
@@ -70,7 +70,8 @@ pub(crate) fn open_data_dir(path: &Path) -> OpenOutcome<RealDisk> {
         sync: SyncMode::Always,
         min_free_bytes: 0,
     };
-    let mut make_sink = || -> Box<dyn SnapshotSink> { unreachable!("there is none to be loaded") };
+    let mut make_sink =
+        || -> Box<dyn SnapshotSink> { unreachable!("there is no snapshot to load") };
     StorageDirectory::open(RealDisk, path, options, &mut make_sink).unwrap()
 }
 
@@ -223,7 +224,9 @@ fn log_tail_and_stat_report_last_entries_and_kinds() {
 
 /// Appends entry 5, as written by the leader of `term`.
 fn append_entry(path: &Path, term: u64) {
-    let OpenOutcome::Recovered(mut storage) = open_data_dir(path) else { panic!("it has a log") };
+    let OpenOutcome::Recovered(mut storage) = open_data_dir(path) else {
+        panic!("expected a directory with a log")
+    };
     let mut payload = Vec::new();
     let operation = Operation::Increment { key: b"n", by: 1 };
     Command::Change { session: None, operation }.encode(&mut payload);

@@ -26,7 +26,7 @@ fn users_get_roles_and_tokens() {
     let ann_row = listing.lines().find(|line| line.starts_with("ann ")).unwrap();
     let token_id = ann_row.split_whitespace().last().unwrap().to_owned();
     assert_eq!(token_id.len(), 8, "{listing}");
-    assert!(!listing.contains(token.trim_end()), "the token isn't kept");
+    assert!(!listing.contains(token.trim_end()), "the token itself must not be listed");
     assert!(listing.contains("billing, reader") && listing.contains("permissions are off"));
     cluster.run(&["user", "token", "ann", "--rm", &token_id]).expect_code(0);
     assert_eq!(
@@ -79,6 +79,6 @@ fn role_prefix_limit_is_enforced() {
 fn unknown_outcome_hints_at_listing_users_and_roles() {
     let cluster = FakeCluster::start(NodeBehavior::DisconnectOnWrite);
     let stderr = cluster.run(&["role", "set", "reader", "--read", ""]).expect_code(5).stderr;
-    assert!(stderr.contains("`raft-ctl role ls` show what there is"), "{stderr}");
+    assert!(stderr.contains("`raft-ctl role ls` show the current users and roles"), "{stderr}");
     assert!(!stderr.contains("--client-id"), "{stderr}");
 }

@@ -16,8 +16,8 @@ fn run_recover(args: &[&str]) -> ProcessOutput {
 
 /// Extracts the string value of `key` from a JSON document.
 fn json_string_field<'a>(json: &'a str, key: &str) -> &'a str {
-    let (_, rest) = json.split_once(&format!("\"{key}\":\"")).expect("the key is there");
-    rest.split('"').next().expect("it ends")
+    let (_, rest) = json.split_once(&format!("\"{key}\":\"")).expect("the key should be present");
+    rest.split('"').next().expect("split yields at least one item")
 }
 
 #[test]
@@ -113,7 +113,7 @@ fn corrupt_and_empty_directories_are_reported() {
     let segments = fs::read_dir(path.join("log")).unwrap().map(|entry| entry.unwrap().path());
     let segment =
         segments.filter(|path| path.extension().is_some_and(|extension| extension == "seg")).min();
-    let segment = segment.expect("there is one");
+    let segment = segment.expect("the log should have a segment");
     let mut bytes = fs::read(&segment).unwrap();
     bytes[4096 + 200] ^= 1;
     fs::write(&segment, bytes).unwrap();

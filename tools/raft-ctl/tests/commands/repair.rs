@@ -14,7 +14,7 @@ fn unrepairable_corruption_is_reported() {
     // With an older hard state, the node has lost its term, and perhaps its vote.
     let older_dir = parent.path().join("older");
     let OpenOutcome::Empty(empty_dir) = open_data_dir(&older_dir) else {
-        panic!("the directory is new")
+        panic!("expected an empty directory")
     };
     drop(empty_dir.bootstrap(&BootstrapEntry::make(sample_bootstrap(), LogTime(1))).unwrap());
     fs::copy(older_dir.join("hardstate"), path.join("hardstate")).unwrap();
@@ -25,7 +25,8 @@ fn unrepairable_corruption_is_reported() {
         raft_ctl(&[&base_args, args, &[path.as_str()]].concat(), b"")
     };
     let plan_output = run(&["plan"]).expect_code(7);
-    let (_, hash) = plan_output.stdout.split_once("\"hash\":\"").expect("the plan has one");
+    let (_, hash) =
+        plan_output.stdout.split_once("\"hash\":\"").expect("the plan should have a hash");
     let hash = &hash[..16];
     for args in [&["apply", "--plan", hash][..], &["apply", "--dry-run", "--plan", hash]] {
         run(args).expect_code(7).expect_stdout("can't be repaired");

@@ -120,7 +120,11 @@ fn implicit_read_from_stdin_prints_notice() {
         assert_eq!((output.code, &output.stderr[..]), (0, notice), "{args:?}");
     }
     cluster.run_with_input(&["put", "k"], value).expect_code(0);
-    assert_eq!(cluster.run_line("get k --raw").stdout_bytes, value, "it is stored as ever");
+    assert_eq!(
+        cluster.run_line("get k --raw").stdout_bytes,
+        value,
+        "the value should be stored unchanged"
+    );
 }
 
 #[test]

@@ -83,7 +83,9 @@ pub(crate) fn create_snapshot(entries: u64, value: &[u8]) -> SnapshotFixture {
 
 fn write_snapshot(index: u64, source: Box<dyn SnapshotSource>) -> SnapshotFixture {
     let (parent, path) = create_data_dir();
-    let OpenOutcome::Recovered(mut storage) = open_data_dir(&path) else { panic!("it has a log") };
+    let OpenOutcome::Recovered(mut storage) = open_data_dir(&path) else {
+        panic!("expected a directory with a log")
+    };
     let header = SnapshotHeader {
         cluster: sample_bootstrap().cluster,
         epoch: sample_bootstrap().epoch,
@@ -255,7 +257,7 @@ fn verify_rejects_invalid_content_with_valid_checksums() {
     let snapshot = write_snapshot(200, Box::new(ImageSource(image)));
     let output = run_with_path(&["snapshot", "verify"], &snapshot.path);
     assert_eq!(output.code, 7, "{output:?}");
-    assert!(output.stdout.contains("the head names entry "), "{}", output.stdout);
+    assert!(output.stdout.contains("the header names entry "), "{}", output.stdout);
 }
 
 #[test]

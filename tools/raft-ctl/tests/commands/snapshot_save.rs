@@ -60,7 +60,7 @@ impl SaveTarget {
         assert_eq!(output.code, exit_code, "{output:?}");
         assert!(output.stdout.contains(&format!("\"code\":\"{error_code}\"")), "{}", output.stdout);
         assert!(output.stderr.contains("  hint: "), "{}", output.stderr);
-        assert_eq!(self.file_names(), before, "something is left");
+        assert_eq!(self.file_names(), before, "the failed save left a file behind");
         output
     }
 }
@@ -278,7 +278,7 @@ fn corrupt_download_is_rejected() {
             "corrupt",
         );
         assert!(
-            output.stderr.contains("node 1 sent something else than snapshot 200@4"),
+            output.stderr.contains("node 1 sent something other than snapshot 200@4"),
             "{}",
             output.stderr
         );

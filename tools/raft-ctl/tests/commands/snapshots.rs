@@ -83,7 +83,7 @@ fn trigger_on_follower_is_rejected() {
             node.run(&[&["-n", "2", "snapshot", "trigger", "--json"][..], extra_args].concat());
         assert_eq!(output.code, 4, "{output:?}");
         assert!(output.stdout.contains("\"code\":\"not_leader\""), "{}", output.stdout);
-        assert!(output.stderr.contains("node 2 doesn't lead: node 9 does"), "{}", output.stderr);
+        assert!(output.stderr.contains("node 2 isn't the leader: node 9 is"), "{}", output.stderr);
     }
 }
 

@@ -361,7 +361,7 @@ impl NodeState {
                 ReplyBody::Snapshots(Vec::new())
             }
             (_, RequestBody::Snapshots) => ReplyBody::Snapshots(self.snapshots.clone()),
-            (_, RequestBody::Log(_)) => unreachable!("raft-ctl asks for no entries"),
+            (_, RequestBody::Log(_)) => unreachable!("raft-ctl never requests log entries"),
             (_, RequestBody::SnapshotPiece { snapshot, offset }) => {
                 return self.handle_chunk_request(*snapshot, *offset);
             }
@@ -384,7 +384,7 @@ impl NodeState {
             }
             // The fake has no archive. The tests with real nodes cover that.
             AdminRequest::Archive { .. } => String::new(),
-            other => panic!("nothing asks {other:?}"),
+            other => panic!("unexpected request {other:?}"),
         }
     }
 
@@ -445,7 +445,9 @@ impl NodeState {
         header.encode(command, &mut entry);
         let mut response = BytesMut::new();
         let result = self.machine.apply(EntryRef::read(&entry).unwrap(), &mut response).unwrap();
-        let ApplyResult::Answered { id } = result else { panic!("a command is answered") };
+        let ApplyResult::Answered { id } = result else {
+            panic!("a command always has a response")
+        };
         let mut events = Vec::new();
         Event::collect_from_entry(EntryRef::read(&entry).unwrap(), &response, &mut events);
         events.iter().for_each(|event| event.encode(&mut self.events));

@@ -158,7 +158,7 @@ fn certificates_are_issued_renewed_and_revoked() {
     host.run_tls(&["renew", "user-alice", "--valid", "20d"]);
     assert!(key == read_file(&host.path("tls/user-alice.key")));
     save_copy("second");
-    assert_eq!(host.problems(), (0, vec![]), "most of its lifetime is left");
+    assert_eq!(host.problems(), (0, vec![]), "most of the validity period remains");
 
     // A revocation also applies to the certificate that was replaced.
     assert_eq!(["first", "second"].map(is_revoked), [false, false]);
@@ -205,7 +205,10 @@ fn gate_certificates_are_issued_for_host_names_and_addresses() {
         let names = certificate.subject_alternative_name().unwrap().unwrap();
         assert_eq!(names.value.general_names, [expected]);
         let usage = certificate.extended_key_usage().unwrap().unwrap().value;
-        assert!(usage.server_auth && !usage.client_auth, "it says nothing to a node");
+        assert!(
+            usage.server_auth && !usage.client_auth,
+            "a gate certificate must be valid for server authentication only"
+        );
     }
 }
 

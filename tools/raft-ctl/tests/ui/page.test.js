@@ -89,7 +89,7 @@ async function followsAnElection() {
     const outages = (await page.locator("#outages").textContent()) ?? "";
     for (const sentence of sentences) assert.ok(outages.includes(sentence), outages);
   });
-  await sees(page, "#outages li", `node ${old}, the leader, ended without shutting down`);
+  await sees(page, "#outages li", `node ${old}, the leader, exited without shutting down`);
   await sees(page, "#remarks", `The last events of node ${old} are missing`);
   await sees(page, "#reasons", "node_down");
   cluster.start(old);

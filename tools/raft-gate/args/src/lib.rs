@@ -277,7 +277,7 @@ impl GateArgs {
         }
         for (key, value) in options {
             if let Some(value) = value {
-                gate_config.set(key, value).expect("it was checked when it was parsed");
+                gate_config.set(key, value).expect("the value parser has validated the option");
             }
         }
         gate_config.allow_flush |= self.allow_flush;

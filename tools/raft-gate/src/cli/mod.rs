@@ -77,7 +77,8 @@ fn run_gate(
     let signals = Signals::new([SIGTERM, SIGINT]).and_then(|stop_signals| {
         Ok((stop_signals, SighupReceiver::install()?, RestartHandle::install()?))
     });
-    let signals = signals.map_err(|error| fail(ExitReason::System { action: "signals", error }))?;
+    let signals = signals
+        .map_err(|error| fail(ExitReason::System { action: "install signal handlers", error }))?;
     let path = match (&args.config, args.endpoints.is_empty()) {
         // The nodes are given, so no file is needed.
         (None, false) => None,
@@ -195,7 +196,8 @@ fn serve(
         args.etcd.is_some() || loaded.is_some_and(|loaded| loaded.is_set("Gate", "Etcd"));
     let sockets = Listeners::open(&gate_config, is_etcd_requested, inherited)?;
     let retain_result = restart.retain_sockets(&sockets.fds());
-    retain_result.map_err(|error| ExitReason::System { action: "a file descriptor", error })?;
+    retain_result
+        .map_err(|error| ExitReason::System { action: "duplicate a file descriptor", error })?;
     let Listeners { redis, etcd, sentinel, unix } = sockets;
     let redis_address = bound_address(redis.as_ref());
     let etcd_address = bound_address(etcd.as_ref());
@@ -252,8 +254,7 @@ fn serve(
         max_clients,
         Arc::clone(&cluster),
     );
-    let server =
-        server.map_err(|error| ExitReason::System { action: "to wait for events", error })?;
+    let server = server.map_err(|error| ExitReason::System { action: "wait for events", error })?;
     log_start(&options, [redis_address, etcd_address, sentinel_address], &gate_config);
     if let Some(detail) = fd_warning {
         warn!(detail; "few_descriptors");

@@ -66,7 +66,7 @@ fn build_announcement(
         name += &fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     }
     let hash = Sha256::digest(name);
-    let group = u64::from_le_bytes(*hash.first_chunk().expect("the hash is longer"));
+    let group = u64::from_le_bytes(*hash.first_chunk().expect("a SHA-256 hash has 32 bytes"));
     GateAnnouncement { group, rank: GateAnnouncement::UNRANKED, gate: local_gate }
 }
 

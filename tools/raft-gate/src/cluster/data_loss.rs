@@ -9,11 +9,11 @@ use raft_client::{ClientError, RejectionReason};
 use raft_model::Index;
 use raft_wire::HelloRejection;
 
-const CLUSTER_REPLACED_DETAIL: &str = "no node of this gate's cluster answers, and nodes of \
-                                       another cluster do; the gate refuses all requests. Check \
+const CLUSTER_REPLACED_DETAIL: &str = "no node of this gate's cluster responds, but nodes of \
+                                       another cluster do; the gate rejects all requests. Check \
                                        the addresses, and that the nodes haven't come back with \
-                                       empty directories. If the cluster was restored or begun \
-                                       anew on purpose, restart the gate";
+                                       empty directories. If the cluster was restored or \
+                                       recreated on purpose, restart the gate";
 
 const CLUSTER_EMPTIED_DETAIL: &str = "the cluster has a shorter log than before: its nodes have \
                                       come back with older or empty directories, and clients now \

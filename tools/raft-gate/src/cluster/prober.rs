@@ -35,7 +35,7 @@ pub(crate) fn spawn_prober(
 ) -> Result<(), ExitReason> {
     let run = move || Prober::new(cluster, options, &auth, requires_login).run();
     let spawned = thread::Builder::new().name("cluster".to_owned()).spawn(run);
-    spawned.map(drop).map_err(|error| ExitReason::System { action: "a thread", error })
+    spawned.map(drop).map_err(|error| ExitReason::System { action: "spawn a thread", error })
 }
 
 struct Prober {

@@ -32,7 +32,7 @@ fn close_within_timeout(options: &Options, sessions: &[UserSession]) {
         let mut client = Client::from_setup(options.with_auth(auth));
         let mut names = user_sessions.iter().map(|(_, name)| name);
         if let Err(error) = names.try_for_each(|name| client.end_session(name).map(drop)) {
-            let detail = "the cluster closes them when they were idle for their timeout";
+            let detail = "the cluster closes the sessions after their idle timeout";
             warn!(reason:% = error, detail; "sessions_left");
             if Instant::now() >= deadline {
                 return;

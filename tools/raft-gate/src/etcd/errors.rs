@@ -86,5 +86,5 @@ impl CallContext {
 
 /// The error for a node's response that can't be decoded or doesn't match the request.
 pub(super) fn invalid_response_error() -> EtcdError {
-    EtcdError::new(Code::Internal, "the answer of a node can't be read")
+    EtcdError::new(Code::Internal, "a node sent an invalid response")
 }

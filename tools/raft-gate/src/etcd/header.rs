@@ -51,7 +51,10 @@ impl TermTracker {
 impl CallContext {
     /// Builds the header of a response at `revision`, confirmed by a leader of `term`. [`NO_TERM`]
     /// omits the term.
-    #[allow(clippy::unnecessary_wraps, reason = "it is the type of the field")]
+    #[allow(
+        clippy::unnecessary_wraps,
+        reason = "the `header` fields of the messages have this type"
+    )]
     pub(super) fn header(&self, revision: i64, term: u64) -> Option<ResponseHeader> {
         let api = &self.api;
         let cluster_id = api.cluster.id();

@@ -22,7 +22,7 @@ use super::messages::{
 const BASE64: GeneralPurpose =
     GeneralPurpose::new(&STANDARD, PAD.with_decode_allow_trailing_bits(true));
 
-const VEC_WRITE_CANNOT_FAIL: &str = "a vector takes everything";
+const VEC_WRITE_CANNOT_FAIL: &str = "writing to a Vec can't fail";
 
 /// A message or field value that can be converted to and from JSON.
 ///

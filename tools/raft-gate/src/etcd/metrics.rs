@@ -49,13 +49,13 @@ impl EtcdMetrics {
             ),
             (
                 "etcd_refused_connections_total",
-                "Connections of etcd clients that were refused because there were too many.",
+                "Connections of etcd clients that were rejected because there were too many.",
                 count(&self.rejected_connections),
             ),
             ("etcd_requests_total", "Requests of etcd clients.", count(&self.requests)),
             (
                 "etcd_errors_total",
-                "Requests of etcd clients that were answered with an error.",
+                "Requests of etcd clients that failed with an error.",
                 count(&self.errors),
             ),
         ]

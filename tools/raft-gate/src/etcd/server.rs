@@ -118,9 +118,9 @@ impl EtcdServer {
         (settings, spare_fds): (&config::GateConfig, u64),
         cluster: Arc<ClusterInfo>,
     ) -> Result<EtcdServer, ExitReason> {
-        let system_error = |error| ExitReason::System { action: "to wait for events", error };
-        let runtimes =
-            spawn_runtimes().map_err(|error| ExitReason::System { action: "a thread", error })?;
+        let system_error = |error| ExitReason::System { action: "wait for events", error };
+        let runtimes = spawn_runtimes()
+            .map_err(|error| ExitReason::System { action: "spawn a thread", error })?;
         // The first thread accepts the connections.
         let _guard = runtimes[0].enter();
         let scheme = if certificate.is_some() { "https" } else { "http" };

@@ -23,7 +23,7 @@ pub(crate) fn discard_input(mut streams: Vec<socket2::Socket>) {
     while !streams.is_empty() && started_at.elapsed() < DRAIN_TIMEOUT {
         let mut fds: Vec<_> =
             streams.iter().map(|stream| PollFd::new(stream, PollFlags::IN)).collect();
-        let timeout = Timespec::try_from(QUIET_PERIOD).expect("it is short");
+        let timeout = Timespec::try_from(QUIET_PERIOD).expect("the duration fits into a timespec");
         if poll(&mut fds, Some(&timeout)) == Ok(0) {
             return;
         }

@@ -116,7 +116,7 @@ async fn deadline_ends_stream_but_does_not_alter_earlier_rejection() {
     assert_eq!(rejection.headers()["grpc-status"], "3");
     assert!(
         rejection.body().is_end_stream(),
-        "gRPC takes a status from the head only if that is all"
+        "gRPC accepts a status in the headers only in a trailers-only response"
     );
 }
 

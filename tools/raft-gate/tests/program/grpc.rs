@@ -165,7 +165,7 @@ async fn range_of_any_size_is_one_message_with_one_header() {
         let (messages, status) = client.call(RANGE, encode_frame(&range)).await;
         assert_eq!((messages.len(), &*status), (1, "0"));
         let response = RangeResponse::decode(messages[0].clone()).unwrap();
-        assert!(response.encode_to_vec() == messages[0], "no field is there twice");
+        assert!(response.encode_to_vec() == messages[0], "no field may be encoded twice");
         assert_eq!((response.count, response.more), (count, limit > 0));
         assert_eq!(
             response.kvs.iter().map(|kv| &kv.key).collect::<Vec<_>>(),
@@ -283,7 +283,11 @@ async fn resumed_gate_skips_canceled_requests() {
     gate.signal(Signal::CONT);
     assert_eq!(client.call(PUT, put_request("last", 1)).await.1, "0");
     assert_eq!(cluster.get_one(b"a").unwrap().answer, None);
-    assert_eq!(etcd_metric(&mut gate, "requests_total"), 53, "all of them have arrived");
+    assert_eq!(
+        etcd_metric(&mut gate, "requests_total"),
+        53,
+        "all requests must have reached the gate"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

@@ -153,7 +153,7 @@ fn first_response_includes_cluster_id() {
     let mut gate = GateProcess::start_for_etcd(&config);
     let mut client = gate.connect();
     start_with_config(&config, BootstrapMode::AllNodes);
-    let (_, response) = wait_for("an answer", || {
+    let (_, response) = wait_for("a response", || {
         client.send(&post_request("kv/put", "", PUT_BODY));
         Some(client.read_http_response()).filter(|(status, _)| *status == 200)
     });

@@ -106,7 +106,7 @@ fn spawn_stalling_relay(node: SocketAddr) -> (SocketAddr, Receiver<TcpStream>) {
 async fn assert_disconnected(response: Response<RecvStream>) {
     let mut body = response.into_body();
     loop {
-        match body.data().await.expect("the stream has no regular end") {
+        match body.data().await.expect("the stream must not end normally") {
             Ok(chunk) => drop(body.flow_control().release_capacity(chunk.len())),
             Err(error) => return assert!(error.is_io(), "{error}"),
         }

@@ -93,7 +93,7 @@ fn logs_events_as_json() {
 /// connection.
 fn accept_as_old_node(listener: &TcpListener) -> TcpStream {
     listener.set_nonblocking(true).unwrap();
-    let (mut stream, _) = wait_for("node 1 to call", || listener.accept().ok());
+    let (mut stream, _) = wait_for("node 1 to connect", || listener.accept().ok());
     stream.set_nonblocking(true).unwrap();
     let mut reader = FrameReader::inbound();
     let hello = wait_for("its hello", || {

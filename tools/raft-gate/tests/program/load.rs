@@ -67,7 +67,7 @@ fn oversized_and_http_requests_get_error_replies() {
     client.send("\r\nSELECT 0\r\n");
     assert_eq!(
         client.read_line(),
-        "-ERR a request can have at most 16777216 bytes and 131072 words"
+        "-ERR a request can have at most 16777216 bytes and 131072 arguments"
     );
     assert_eq!(client.read_line(), "+OK");
     client.send("*2\r\n$536870913\r\n");
@@ -101,7 +101,7 @@ fn other_clients_are_served_once_endless_script_is_aborted() {
     script_client.send("EVAL 'while true do end' 0\n");
     script_client.send("EVAL \"local s = 'x' while true do s = s .. s end\" 0\n");
     assert_eq!(client.call("INCR n"), ":1");
-    assert!(script_client.read_line().starts_with("-ERR the script was ended after "));
+    assert!(script_client.read_line().starts_with("-ERR the script was aborted after "));
     let reply = script_client.read_line();
     assert!(reply.contains("not enough memory"), "{reply}");
     assert_eq!(script_client.call("INCR n"), ":2");
@@ -167,10 +167,12 @@ fn tcp_keepalive_is_enabled() {
     assert_eq!(client.call("SELECT 0"), "+OK");
     let address_pair =
         format!("{:04X} 0100007F:{:04X} 01 ", gate.address().port(), client.local_port());
-    wait_for("the timer of the gate's end", || {
+    wait_for("the keepalive timer of the gate's socket", || {
         let table = std::fs::read_to_string("/proc/net/tcp").unwrap();
-        let line =
-            table.lines().find(|line| line.contains(&address_pair)).expect("it is connected");
+        let line = table
+            .lines()
+            .find(|line| line.contains(&address_pair))
+            .expect("the connection is established");
         // Timer 2 is the keepalive timer.
         (line.split_whitespace().nth(5).unwrap().starts_with("02:")).then_some(())
     });
@@ -202,7 +204,7 @@ fn client_over_limit_is_rejected_until_another_disconnects() {
     assert_eq!(first.call("SELECT 0"), "+OK");
     assert_eq!(gate.connect().read_line(), "-ERR max number of clients reached");
     drop(first);
-    wait_for("a free place", || {
+    wait_for("a free connection slot", || {
         let mut client = gate.connect();
         // If the client was rejected, the connection is already closed.
         client.try_send("SELECT 0\n").ok().filter(|()| client.read_line() == "+OK")

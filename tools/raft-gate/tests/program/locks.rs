@@ -84,7 +84,7 @@ fn gate_rolls_back_timed_out_lock_put_but_not_its_replacement() {
         has_key().then_some(())
     });
     drop_replies.store(false, Ordering::Relaxed);
-    wait_for("its withdrawal", || (!has_key()).then_some(()));
+    wait_for("the rollback of the put", || (!has_key()).then_some(()));
 
     time_out_lock(&drop_requests);
     wait_for("the lock", || {

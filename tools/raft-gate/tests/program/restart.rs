@@ -119,7 +119,11 @@ fn gate_keeps_serving_until_new_binary_accepts_config() {
         configure(invalid_setting).unwrap();
         request_restart(&mut gate, "not_restarted");
     }
-    gate.wait_for_outputs(&["must be a host with a port", "must be names", "none.pem"]);
+    gate.wait_for_outputs(&[
+        "must be a host with a port",
+        "must be comma-separated names",
+        "none.pem",
+    ]);
     assert_eq!(client.call("PING"), "+PONG");
 
     configure("AllowFlush = True").unwrap();
@@ -156,7 +160,7 @@ fn restart_unblocks_with_nil_only_if_command_has_timeout() {
     without_timeout.send("BLPOP jobs 0\n");
     let mut with_timeout = gate.connect();
     with_timeout.send("BLPOP jobs 1000\n");
-    wait_for("both to wait", || {
+    wait_for("both clients to block", || {
         let mut observer = gate.connect();
         observer.send("INFO clients\n");
         String::from_utf8_lossy(&observer.half_close_and_read())

@@ -101,7 +101,7 @@ fn tls_connection_closes_on_close_notify_or_corrupt_record() {
     let (_, socket) = stream.parts_mut();
     socket.write_all(&corrupt_record).unwrap();
     let mut rest = Vec::new();
-    assert!(socket.read_to_end(&mut rest).is_ok(), "the gate has closed it");
+    assert!(socket.read_to_end(&mut rest).is_ok(), "the gate must close the connection");
 }
 
 /// Starts a gate that requires TLS from etcd clients. Also returns client credentials and a cluster

@@ -55,7 +55,7 @@ impl History {
                     QuotedBytes(&page.from)
                 )
             }
-            RecordedRequest::FinalState => "all that is there".to_owned(),
+            RecordedRequest::FinalState => "final state".to_owned(),
         }
     }
 
@@ -79,7 +79,7 @@ impl History {
     fn format_outcome(&self, outcome: &CallCompletion) -> String {
         match outcome {
             CallCompletion::Unknown => "outcome unknown".to_owned(),
-            CallCompletion::Rejected => "refused".to_owned(),
+            CallCompletion::Rejected => "rejected".to_owned(),
             CallCompletion::Mismatched(response) => response.clone(),
             CallCompletion::Applied { entry_id, result } => {
                 let entry_id =
@@ -116,7 +116,7 @@ impl History {
                 let observed = match observed {
                     ObservedValue::Full(content) => self.format_value(content),
                     ObservedValue::Length(length) => format!("{length} bytes"),
-                    ObservedValue::Omitted => "there".to_owned(),
+                    ObservedValue::Omitted => "present".to_owned(),
                 };
                 format!("{observed} version {version} written at {mod_index}")
             }
@@ -127,7 +127,7 @@ impl History {
         match value {
             InternedValue::Number(number) => number.to_string(),
             InternedValue::Text { id, .. } => QuotedBytes(self.texts.resolve(id)).to_string(),
-            InternedValue::Unobserved => "something".to_owned(),
+            InternedValue::Unobserved => "an unobserved value".to_owned(),
         }
     }
 

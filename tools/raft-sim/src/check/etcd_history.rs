@@ -101,7 +101,7 @@ impl EtcdHistory {
         match self.last_observed_index() {
             last_observed if last_observed <= replay.store.applied().index => Ok(()),
             last_observed => Err(format!(
-                "revisions: a reply shows entry {last_observed}, which isn't committed"
+                "revisions: a reply refers to entry {last_observed}, which isn't committed"
             )),
         }
     }
@@ -117,7 +117,7 @@ impl EtcdHistory {
         let old_keys = replay.apply(entry)?;
         let keys_by_revision = &replay.keys_by_revision[..];
         let revision = index.0.cast_signed();
-        let new_keys = keys_by_revision.last().expect("it has applied an entry");
+        let new_keys = keys_by_revision.last().expect("an entry was just applied");
         let lease_session = |lease| replay.store.session(&lease_session_name(lease));
         let is_open = |lease| {
             lease_session(lease).is_some_and(|session| session.lowest != CLOSED_SESSION_SEQ)
@@ -168,7 +168,8 @@ impl ReplayState {
     fn apply(&mut self, entry: EntryRef<'_>) -> Result<KeyValueMap, String> {
         let revision = entry.id().index.0.cast_signed();
         self.store.apply(entry, &mut BytesMut::new()).map_err(|error| error.to_string())?;
-        let mut old_keys = self.keys_by_revision.last().expect("there is an empty state").clone();
+        let mut old_keys =
+            self.keys_by_revision.last().expect("the replay starts with the empty state").clone();
         let mut events: Vec<Event> = Vec::new();
         let (expired_before_command, _) = self.store.expired();
         for key in expired_before_command {
@@ -223,7 +224,7 @@ impl ReplayState {
             return check_equal("whether a poll is compacted", &true, &is_valid);
         }
         let subject =
-            format!("a poll from entry {}, answered from {from} through {through},", poll.from);
+            format!("a poll from entry {}, served from {from} through {through},", poll.from);
         // A node that has no new entry responds with this empty range.
         let is_empty = through + 1 == from;
         let entries = self.events_by_revision.get(from as usize..=through as usize);
@@ -232,7 +233,7 @@ impl ReplayState {
         };
         // A poll from 0 starts at the earliest entry whose changes the node still has.
         if poll.from != 0 && poll.from != from {
-            return Err(format!("{subject} begins elsewhere"));
+            return Err(format!("{subject} starts at the wrong entry"));
         }
         check_polled_changes(&subject, poll, &changes.events, entries)
     }
@@ -313,7 +314,7 @@ pub(super) fn check_equal<T: PartialEq + Debug>(
     let [actual, expected] = [&actual, &expected]
         .map(|text| &text[common_prefix_len.saturating_sub(MAX_RESPONSE_CHARS / 2)..]);
     Err(format!(
-        "{subject} is {actual:.MAX_RESPONSE_CHARS$}, and in the model \
+        "{subject} is {actual:.MAX_RESPONSE_CHARS$}, but the model has \
          {expected:.MAX_RESPONSE_CHARS$}"
     ))
 }

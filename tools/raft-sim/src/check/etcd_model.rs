@@ -69,7 +69,7 @@ impl EtcdModel<'_> {
         }
         let subject = match past_revision {
             Some(revision) => format!("a read at revision {revision}"),
-            None => "an answer".to_owned(),
+            None => "a response".to_owned(),
         };
         check_equal(&subject, &actual, &expected)
     }

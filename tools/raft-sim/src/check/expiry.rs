@@ -67,8 +67,8 @@ impl ExpiryChecker {
             {
                 let early_by = Duration::from_nanos((skew(time, written_at) - max_skew) as u64);
                 return Err(format!(
-                    "nothing expires early: entry {id} would end a lifetime that entry \
-                     {granting_entry} has granted {early_by:?} before its time"
+                    "nothing expires early: entry {id} would expire a TTL granted by entry \
+                     {granting_entry} {early_by:?} too early"
                 ));
             }
             if let Some(&called_at) = self.call_times.get(&id) {
@@ -106,7 +106,7 @@ mod tests {
     fn log_time_may_lag_but_not_run_ahead_of_the_fastest_clock() {
         assert_eq!(check(55, 0), Ok(()));
         assert_eq!(check(60, 0), Ok(()));
-        assert!(check(61, 0).unwrap_err().contains("1s before its time"));
+        assert!(check(61, 0).unwrap_err().contains("1s too early"));
         assert_eq!(check(61, 100_000), Ok(()));
     }
 }

@@ -241,12 +241,12 @@ impl GateHistory {
                 let waited_ms = (now - pending.sent_at).div_ceil(NANOS_PER_MS);
                 match timeout_ms {
                     Some(timeout_ms) if timeout_ms <= waited_ms => Ok(()),
-                    _ => Err(format!("it has waited for only {waited_ms} ms")),
+                    _ => Err(format!("it waited for only {waited_ms} ms")),
                 }
             }
             _ => Ok(()),
         };
-        result.map_err(|reason| format!("{operation:?} ends as {outcome:?}, but {reason}"))
+        result.map_err(|reason| format!("{operation:?} returned {outcome:?}, but {reason}"))
     }
 
     /// Records that an operation wasn't executed, and never will be.
@@ -337,7 +337,7 @@ impl GateHistory {
             let history = &self.counters[counter as usize];
             let result = history.check_bounds(count, history.highest_observed);
             result.map_err(|reason| {
-                format!("the counter {counter:?} ends at {count}, but {reason}")
+                format!("the final value of counter {counter:?} is {count}, but {reason}")
             })?;
         }
         for (queue, key) in QUEUE_KEYS.iter().enumerate() {
@@ -359,7 +359,7 @@ impl FinalState {
             |args: &[&'static str]| Ok::<u64, String>(read_numbers(state, args)?.iter().sum());
         let pair_count = read_counter(&["GET", PAIR_KEYS[0]])?;
         if read_counter(&["GET", PAIR_KEYS[1]])? != pair_count {
-            return Err("gates: a transaction has taken effect in part".to_owned());
+            return Err("gates: a transaction was partially applied".to_owned());
         }
         let counts = [
             read_counter(&["GET", STRING_KEY])?,
@@ -386,18 +386,18 @@ fn read_numbers(state: &State, args: &[&'static str]) -> Result<Vec<u64>, String
     let call = Call::single(Database::default(), args.iter().copied().map(Bytes::from).collect());
     let batch = Batch { calls: vec![call], ..Batch::default() };
     let response = redis::read(state, state.log_time(), &batch, &ExecutionEnv::default(), None)
-        .map_err(|reason| format!("the last state doesn't answer {args:?}: {reason:?}"))?;
+        .map_err(|reason| format!("{args:?} failed on the final state: {reason:?}"))?;
     let outcomes =
         redis::CallOutcome::decode_all(&response.into()).map_err(|error| error.to_string())?;
     let replies = match &outcomes[..] {
         [redis::CallOutcome::Reply(Reply::Null)] => &[],
         [redis::CallOutcome::Reply(Reply::Array(replies))] => &replies[..],
         [redis::CallOutcome::Reply(reply)] => std::slice::from_ref(reply),
-        _ => return Err(format!("the last state answers {args:?} with {outcomes:?}")),
+        _ => return Err(format!("{args:?} returned {outcomes:?} on the final state")),
     };
     let parse_reply = |reply: &Reply| match reply {
         Reply::Bulk(digits) => parse_number(digits),
-        _ => Err(format!("the last state answers {args:?} with {reply:?}")),
+        _ => Err(format!("{args:?} returned {reply:?} on the final state")),
     };
     replies.iter().map(parse_reply).collect()
 }

@@ -234,7 +234,7 @@ impl History {
             Operation { client, called_us: time_us, returned_us: None, request: recorded, outcome };
         self.operations.push(operation);
         let seq = self.operations.len() - 1;
-        CallId(u32::try_from(seq).expect("a history has less than 2^32 calls"))
+        CallId(u32::try_from(seq).expect("a history has fewer than 2^32 calls"))
     }
 
     /// Records that the entry `entry_id` applied a write.
@@ -358,7 +358,7 @@ impl History {
     fn check_response_shapes(&self, report: &mut CheckReport) {
         for (call_id, operation) in self.operations.iter().enumerate() {
             if let CallCompletion::Mismatched(_) = operation.outcome {
-                let message = "the answer isn't one to what was asked";
+                let message = "the response doesn't match the request";
                 report.add_violation(self, CheckKind::ResponseShape, None, message, &[call_id]);
             }
         }
@@ -366,8 +366,8 @@ impl History {
 
     fn record_return(&mut self, call_id: CallId, time_us: u64, outcome: CallCompletion) {
         let operation = &mut self.operations[call_id.as_usize()];
-        assert!(operation.returned_us.is_none(), "a call returns once");
-        assert!(operation.called_us <= time_us, "a call returns after it was called");
+        assert!(operation.returned_us.is_none(), "the call has already returned");
+        assert!(operation.called_us <= time_us, "the call returned before it started");
         operation.returned_us = Some(time_us);
         operation.outcome = outcome;
     }
@@ -379,7 +379,7 @@ impl History {
     fn intern_request_id(&mut self, session_seq: &SessionSeq<'_>) -> u32 {
         let SessionId { name, opened_at } = session_seq.session;
         let next_id =
-            u32::try_from(self.request_ids.len()).expect("a history has less than 2^32 calls");
+            u32::try_from(self.request_ids.len()).expect("a history has fewer than 2^32 calls");
         *self.request_ids.entry((name.to_vec(), opened_at, session_seq.seq)).or_insert(next_id)
     }
 
@@ -401,7 +401,7 @@ impl History {
             }
             kv::Operation::Increment { by, .. } => WriteOp::Increment(*by),
             kv::Operation::PutFor { .. } | kv::Operation::SetLifetime { .. } => {
-                unreachable!("no client whose calls are recorded has keys go by themselves")
+                unreachable!("clients whose calls are recorded don't set TTLs")
             }
         }
     }

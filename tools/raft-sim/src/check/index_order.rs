@@ -116,12 +116,12 @@ impl<'a> KnownEntries<'a> {
             if index == 0 {
                 self.report_violation(
                     key,
-                    "a change at index 0, where no entry is",
+                    "a write at index 0, which has no entry",
                     &[call_id],
                     report,
                 );
             } else if let Some(existing) = self.by_index.insert(index, entry) {
-                let message = format!("two changes at index {index}");
+                let message = format!("two writes at index {index}");
                 self.inconsistent_keys.insert(existing.key);
                 self.report_violation(key, &message, &[existing.call_id, call_id], report);
             }
@@ -130,7 +130,7 @@ impl<'a> KnownEntries<'a> {
         for pair in ids.windows(2) {
             if pair[0].0.term > pair[1].0.term {
                 let call_ids = [pair[0].1, pair[1].1];
-                let message = "a later entry is of an earlier term";
+                let message = "a later entry has an earlier term";
                 report.add_violation(self.history, CheckKind::Indexes, None, message, &call_ids);
             }
         }
@@ -147,7 +147,9 @@ impl<'a> KnownEntries<'a> {
         let KeyObservation::Present { observed, version, mod_index } = observation else { return };
         let existing = self.by_index.get_mut(&mod_index);
         let (message, call_ids) = match existing {
-            None if mod_index == 0 => ("what was seen was written by no entry", vec![call_id]),
+            None if mod_index == 0 => {
+                ("the observed value has modification index 0, which has no entry", vec![call_id])
+            }
             None => {
                 let effect = EntryEffect::Inferred { version, observed: vec![observed] };
                 self.by_index.insert(mod_index, KnownEntry { key, call_id, effect });
@@ -155,11 +157,12 @@ impl<'a> KnownEntries<'a> {
             }
             Some(entry) if entry.key != key => {
                 let call_ids = vec![entry.call_id, call_id];
-                ("what one entry wrote was seen under another key", call_ids)
+                ("one entry's write was observed under two different keys", call_ids)
             }
-            Some(entry) if !entry.effect.is_consistent_with(observed, version) => {
-                ("one entry was seen to write two things", vec![entry.call_id, call_id])
-            }
+            Some(entry) if !entry.effect.is_consistent_with(observed, version) => (
+                "one entry's write was observed with two different values or versions",
+                vec![entry.call_id, call_id],
+            ),
             Some(entry) => return entry.effect.add_observation(observed),
         };
         self.report_violation(key, message, &call_ids, report);
@@ -252,7 +255,7 @@ fn build_timelines(
     }
     let per_key = events.into_iter().zip(unknown_writes).zip(rejected_writes).enumerate();
     let to_timeline = |(id, ((events, unknown_writes), rejected_writes))| {
-        let key = KeyId(u32::try_from(id).expect("keys are numbered so"));
+        let key = KeyId(u32::try_from(id).expect("key ids fit in a u32"));
         let unknown_writes: BTreeMap<WriteOp, Vec<UnknownWrite>> = unknown_writes;
         let unknown_writes = unknown_writes
             .into_iter()
@@ -315,7 +318,8 @@ fn report_too_few_entries(
     report: &mut CheckReport,
 ) {
     let timeline = timelines[dead_end.position.0];
-    let message = "each key could be explained, but there aren't entries enough for all of them";
+    let message = "each key can be explained on its own, but there are too few free entries for \
+                   all keys together";
     let call_id = timeline.events.get(dead_end.position.1).map(|event| event.call_id);
     let call_ids: Vec<usize> = dead_end.witness_call.into_iter().chain(call_id).collect();
     report.add_violation(history, CheckKind::Indexes, Some(timeline.key), message, &call_ids);

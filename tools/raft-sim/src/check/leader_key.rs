@@ -79,16 +79,21 @@ impl LeaderKeyHistory {
     #[must_use]
     pub fn check(&self) -> Option<String> {
         self.tenures.iter().find_map(|(leader, tenure)| {
-            let differing = self.observations.iter().filter(|observation| observation.leader.as_ref() != Some(leader));
+            let differing = self
+                .observations
+                .iter()
+                .filter(|observation| observation.leader.as_ref() != Some(leader));
             let mut since_election = differing.filter(|observation| observation.index >= leader.0);
             let conflict = since_election.find(|observation| {
-                let is_lease_valid = !tenure.has_resigned && observation.log_time < tenure.lease_expiry;
+                let is_lease_valid =
+                    !tenure.has_resigned && observation.log_time < tenure.lease_expiry;
                 observation.index <= tenure.confirmed_index || is_lease_valid
             })?;
             let format_leader = |(create_index, name): &LeaderIdentity| {
                 format!("\"{}\" since entry {create_index}", name.escape_ascii())
             };
-            let observed_leader = conflict.leader.as_ref().map_or("nobody".to_owned(), format_leader);
+            let observed_leader =
+                conflict.leader.as_ref().map_or("nobody".to_owned(), format_leader);
             Some(format!(
                 "{} leads until entry {} and log time {:?}, but after entry {} at log time {:?} \
                  {observed_leader} leads",
@@ -127,7 +132,7 @@ mod tests {
 
     #[test]
     fn leader_cannot_change_before_lease_expiry_or_resignation() {
-        assert!(!has_violation(false, 4, 90, None), "that was before");
+        assert!(!has_violation(false, 4, 90, None), "the observation precedes the election");
         assert!(!has_violation(false, 9, 99, Some((5, "a"))));
         assert!(!has_violation(false, 10, 100, Some((10, "b"))));
         assert!(!has_violation(true, 9, 99, Some((9, "b"))));
@@ -137,6 +142,6 @@ mod tests {
                 "the lease lasts until 100: {observed_leader:?}"
             );
         }
-        assert!(has_violation(true, 8, 90, Some((7, "b"))), "it led after entry 8");
+        assert!(has_violation(true, 8, 90, Some((7, "b"))), "a was still the leader after entry 8");
     }
 }

@@ -49,7 +49,7 @@ pub(super) fn check(
         }
     }
     for (id, steps) in steps_by_key.iter_mut().enumerate() {
-        let key = KeyId(u32::try_from(id).expect("keys are numbered so"));
+        let key = KeyId(u32::try_from(id).expect("key ids fit in a u32"));
         if order.unexplained_keys.contains(&key) || !is_index_order_valid(steps) {
             steps.sort_by_key(|(call_id, _, step)| (step.called_us, *call_id));
             check_key(history, key, steps, report);
@@ -74,8 +74,8 @@ fn check_key(history: &History, key: KeyId, steps: &[OrderedStep], report: &mut 
         SearchResult::NotLinearizable { last_steps, failed_step } => {
             let step_ids = last_steps.into_iter().chain([failed_step]);
             let call_ids: Vec<usize> = step_ids.map(|step_id| steps[step_id].0).collect();
-            let message =
-                "no order of the calls explains the answers; the longest one ends like this";
+            let message = "no order of the calls explains the responses; the longest valid order \
+                           ends with these calls";
             report.add_violation(history, CheckKind::RealTime, Some(key), message, &call_ids);
         }
         SearchResult::Undecided(step_count) => {

@@ -121,7 +121,9 @@ fn nest_after_rejected_transaction(payment: &TransactionBuilder) -> TransactionB
     rejected.then_do(&Action::Change(Operation::Increment { key: EXPIRING_KEY, by: 1 }));
     let mut builder = TransactionBuilder::default();
     for nested in [&rejected, payment] {
-        builder.then_do(&Action::Nested(nested.transaction().expect("it is short")));
+        builder.then_do(&Action::Nested(
+            nested.transaction().expect("the transaction is within the size limit"),
+        ));
     }
     builder
 }
@@ -228,7 +230,7 @@ impl PaymentHistory {
     #[must_use]
     pub fn check(&self) -> Option<String> {
         if let Some(index) = self.mismatched.first() {
-            return Some(format!("the answer of {index} isn't one to its payment"));
+            return Some(format!("the response of entry {index} doesn't match its payment"));
         }
         let mut applied = self.applied.clone();
         applied.sort_by_key(|applied| applied.index);
@@ -236,13 +238,13 @@ impl PaymentHistory {
             applied.iter().find(|applied| applied.total_balance != 4 * INITIAL_BALANCE)
         {
             return Some(format!(
-                "after the payment of {}, all have {}",
+                "after the payment at index {}, the total balance is {}",
                 invalid.index, invalid.total_balance
             ));
         }
         if let Some(invalid) = applied.iter().find(|applied| applied.payer_balance < 0) {
             return Some(format!(
-                "the payment of {} wasn't covered: {}",
+                "the payment at index {} overdrew its account: {}",
                 invalid.index, invalid.payer_balance
             ));
         }
@@ -254,7 +256,7 @@ impl PaymentHistory {
                 || next.index == previous.index
             {
                 return Some(format!(
-                    "the payment of {} doesn't see that of {}",
+                    "the payment at index {} doesn't see the payment at index {}",
                     next.index, previous.index
                 ));
             }
@@ -263,7 +265,8 @@ impl PaymentHistory {
         for applied in &applied {
             if applied.returned_us < latest_call_us {
                 return Some(format!(
-                    "the payment of {} was over before an earlier one was asked for",
+                    "the payment at index {} returned before a payment with a lower index was \
+                     requested",
                     applied.index
                 ));
             }
@@ -277,7 +280,8 @@ impl PaymentHistory {
             + self.unknown_count;
         (executed_count > requested_count).then(|| {
             format!(
-                "{executed_count} payments were carried out, and {requested_count} were asked for"
+                "{executed_count} payments were executed, but only {requested_count} were \
+                 requested"
             )
         })
     }
@@ -328,7 +332,7 @@ mod tests {
             None
         );
         for (payments, expected) in [
-            (vec![(1, 2, 5, ["95", "100", "100", "100"], first)], "all have 395"),
+            (vec![(1, 2, 5, ["95", "100", "100", "100"], first)], "the total balance is 395"),
             (
                 vec![
                     (1, 2, 5, BALANCES_AFTER_PAYMENT, first),
@@ -338,14 +342,14 @@ mod tests {
             ),
             (
                 vec![(5, 6, 5, BALANCES_AFTER_PAYMENT, first), (1, 2, 6, INITIAL_BALANCES, second)],
-                "was over before",
+                "returned before",
             ),
             (
                 vec![(1, 2, 5, BALANCES_AFTER_PAYMENT, [4, 4, 1, 1])],
-                "3 payments were carried out, and 1",
+                "3 payments were executed, but only 1",
             ),
         ] {
-            let violation = check(&payments).expect("it isn't correct");
+            let violation = check(&payments).expect("the history should have a violation");
             assert!(violation.contains(expected), "{violation}");
         }
         assert_eq!(check(&[(1, 2, 5, INITIAL_BALANCES, INITIAL_VERSIONS)]), None);
@@ -367,7 +371,7 @@ mod tests {
             history.check()
         };
         assert_eq!(check(Response::Refused(CommandRejection::NotANumber)), None);
-        let expected = "the answer of 5 isn't one to its payment".to_owned();
+        let expected = "the response of entry 5 doesn't match its payment".to_owned();
         assert_eq!(check(Response::Transacted { matched: true, answers: vec![] }), Some(expected));
     }
 
@@ -378,7 +382,7 @@ mod tests {
             let Response::Transacted { answers: mut responses, .. } =
                 payment_response(["100"; 4], [2, 2, 1, 1])
             else {
-                panic!("it is one")
+                panic!("expected a transaction response")
             };
             if matched {
                 responses.insert(0, Response::Incremented { value: payer_balance, version: 2 });
@@ -393,8 +397,11 @@ mod tests {
             history.check()
         };
         assert_eq!(check(0, true), None);
-        assert_eq!(check(-1, true), Some("the payment of 5 wasn't covered: -1".to_owned()));
-        let expected = "1 payments were carried out, and 0 were asked for";
-        assert_eq!(check(0, false), Some(expected.to_owned()), "it has only looked");
+        assert_eq!(
+            check(-1, true),
+            Some("the payment at index 5 overdrew its account: -1".to_owned())
+        );
+        let expected = "1 payments were executed, but only 0 were requested";
+        assert_eq!(check(0, false), Some(expected.to_owned()), "an unmatched payment only reads");
     }
 }

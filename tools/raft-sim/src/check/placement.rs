@@ -208,7 +208,7 @@ impl PlacementSearch<'_> {
                 budget = remaining;
                 let Some(point) = stack.last_mut() else {
                     return PlacementResult::Impossible(
-                        self.furthest_dead_end.expect("it was noted where it got stuck"),
+                        self.furthest_dead_end.expect("a failed search has recorded a dead end"),
                     );
                 };
                 let (origin, placed) = (point.cursor, point.placement_count);
@@ -527,16 +527,20 @@ impl PlacementSearch<'_> {
         let (write, index) = match choice {
             Choice::AcceptEvent => {
                 let state = event.and_then(|event| event.apply(cursor.state));
-                return self.step_past_event(cursor, event, state.expect("it was right as it is"));
+                return self.step_past_event(
+                    cursor,
+                    event,
+                    state.expect("an accepted event is consistent with the state"),
+                );
             }
             Choice::PlaceUnknown { class, index } => (WriteRef::Unknown(class), index),
             Choice::MatchInferred { class } => {
-                (WriteRef::Unknown(class), event.expect("something was written there").index)
+                (WriteRef::Unknown(class), event.expect("an inferred write has an event").index)
             }
             Choice::PlaceRejected { position, index } => (WriteRef::Rejected(position), index),
         };
         let placement =
-            self.try_place(cursor.timeline, write, index).expect("it was found to be free");
+            self.try_place(cursor.timeline, write, index).expect("a candidate index is free");
         let max_index = match choice {
             Choice::AcceptEvent | Choice::MatchInferred { .. } => index,
             Choice::PlaceUnknown { .. } => {
@@ -554,7 +558,7 @@ impl PlacementSearch<'_> {
         };
         self.placed_counts[cursor.timeline][class] += 1;
         let op = self.timelines[cursor.timeline].unknown_classes[class].op;
-        let state = apply_write(cursor.state, op, index).expect("it has an effect");
+        let state = apply_write(cursor.state, op, index).expect("a chosen write has an effect");
         let witness_call = Some(placement.call_id);
         match choice {
             Choice::MatchInferred { .. } => Cursor {

@@ -57,7 +57,8 @@ pub(super) fn collect_writes(history: &History, report: &mut CheckReport) -> Vec
         let ack = match operation.outcome {
             CallCompletion::Unknown => None,
             CallCompletion::Applied { entry_id, result } => {
-                let returned_us = operation.returned_us.expect("what is done has returned");
+                let returned_us =
+                    operation.returned_us.expect("an applied write has a return time");
                 Some(WriteAck { returned_us, entry_id, result })
             }
             CallCompletion::Rejected
@@ -77,7 +78,7 @@ pub(super) fn collect_writes(history: &History, report: &mut CheckReport) -> Vec
         let first = &mut writes[first];
         first.called_us = first.called_us.min(write.called_us);
         if (first.key, first.op) != (key, op) {
-            let message = "one number was given to two changes";
+            let message = "two different writes have the same sequence number";
             report.add_violation(
                 history,
                 CheckKind::SequenceNumbers,
@@ -92,7 +93,7 @@ pub(super) fn collect_writes(history: &History, report: &mut CheckReport) -> Vec
                 if (first_ack.entry_id, first_ack.result)
                     != (retry_ack.entry_id, retry_ack.result) =>
             {
-                let message = "one number was answered in two ways";
+                let message = "calls with the same sequence number got different responses";
                 report.add_violation(
                     history,
                     CheckKind::SequenceNumbers,
@@ -138,7 +139,7 @@ fn to_read_record(history: &History, call_id: usize, operation: &Operation) -> O
     Some(ReadRecord {
         call_id,
         called_us: operation.called_us,
-        returned_us: operation.returned_us.expect("what was seen has returned"),
+        returned_us: operation.returned_us.expect("a completed read has a return time"),
         index: *index,
         observations,
         is_fresh: freshness == Freshness::Fresh,

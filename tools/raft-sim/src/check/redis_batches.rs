@@ -87,9 +87,9 @@ impl BatchHistory {
         }
         match self.last_observed_index() {
             last_observed if last_observed <= index => Ok(()),
-            last_observed => {
-                Err(format!("batches: a reply shows entry {last_observed}, which isn't committed"))
-            }
+            last_observed => Err(format!(
+                "batches: a reply refers to entry {last_observed}, which isn't committed"
+            )),
         }
     }
 
@@ -113,14 +113,14 @@ impl BatchHistory {
                         check_outcomes_equal("the reply", outcomes, expected)
                     }
                     _ => Err(format!(
-                        "it is said to have executed {}, and hasn't",
+                        "a reply claims that the entry executed {}, but it did not",
                         format_request_id(id)
                     )),
                 },
                 RedisObservation::Incremented(value) if Some(*value) == expected_count => Ok(()),
-                RedisObservation::Incremented(value) => {
-                    Err(format!("an increment gives {value}, and the model {expected_count:?}"))
-                }
+                RedisObservation::Incremented(value) => Err(format!(
+                    "an increment returned {value}, but the model returned {expected_count:?}"
+                )),
                 RedisObservation::Read(calls, time, outcomes) => {
                     // A read has its own log time, by which more keys may have expired. That must
                     // not affect the replay of later entries, so the read runs on a copy of the
@@ -133,9 +133,9 @@ impl BatchHistory {
                         &execute_first_calls(&mut model, calls, outcomes.len()),
                     )
                 }
-                RedisObservation::NotWoken(key) if replay.model.contains_key(key) => {
-                    Err(format!("{key:?} has a job, and the client that waits for it isn't woken"))
-                }
+                RedisObservation::NotWoken(key) if replay.model.contains_key(key) => Err(format!(
+                    "{key:?} has a job, but the client that is blocked on it wasn't woken"
+                )),
                 RedisObservation::NotWoken(_) => Ok(()),
             }
         })
@@ -153,17 +153,20 @@ impl BatchHistory {
         replay: &mut ReplayState,
         executed: &ExecutedCommand<'_>,
     ) -> Result<Option<(RequestId, Vec<CallOutcome>)>, String> {
-        let session = executed.session.ok_or("it has lost its session")?;
+        let session = executed.session.ok_or("the entry has no session")?;
         let id = (session.id.name.to_vec(), session.number);
         let previous_seq = replay.last_seqs.insert(session.id.name.to_vec(), session.number);
         if previous_seq.is_some_and(|previous| previous >= session.number) {
             return Err(format!(
-                "{} is executed again, or after a later one",
+                "{} was executed twice, or after a later request",
                 format_request_id(&id)
             ));
         }
         if self.rejected.contains(&id) {
-            return Err(format!("{} is executed, although it was refused", format_request_id(&id)));
+            return Err(format!(
+                "{} was executed although it was rejected",
+                format_request_id(&id)
+            ));
         }
         let is_from_gate = session.id.name.starts_with(GATE_SESSION_PREFIX);
         if self.etcd.sent.contains_key(&id) || is_from_gate {
@@ -172,12 +175,12 @@ impl BatchHistory {
         let calls = self
             .sent
             .get(&id)
-            .ok_or_else(|| format!("nobody has sent {}", format_request_id(&id)))?;
+            .ok_or_else(|| format!("no worker sent {}", format_request_id(&id)))?;
         // The entry contains the response so that the session can cache it for retries.
         let cached = CallOutcome::decode_all(&Bytes::copy_from_slice(executed.response))
-            .map_err(|error| format!("its answer can't be read: {error}"))?;
+            .map_err(|error| format!("failed to decode the entry's response: {error}"))?;
         let expected = execute_first_calls(&mut replay.model, calls, cached.len());
-        check_outcomes_equal("the remembered answer", &cached, &expected)?;
+        check_outcomes_equal("the cached response", &cached, &expected)?;
         Ok(Some((id, expected)))
     }
 }
@@ -202,7 +205,7 @@ fn is_shared_counter_increment(entry: EntryRef<'_>) -> bool {
 }
 
 fn format_request_id((session, seq): &RequestId) -> String {
-    format!("number {seq} of \"{}\"", session.escape_ascii())
+    format!("request {seq} of session \"{}\"", session.escape_ascii())
 }
 
 /// Fails with a description of the first outcome that differs.
@@ -218,7 +221,7 @@ fn check_outcomes_equal(
     let [actual, expected] =
         [actual, expected].map(|outcomes| format!("{:?}", outcomes.get(position)));
     Err(format!(
-        "{subject} has {actual:.MAX_REPLY_CHARS$} for call {position}, and the model \
+        "{subject} has {actual:.MAX_REPLY_CHARS$} for call {position}, but the model has \
          {expected:.MAX_REPLY_CHARS$}"
     ))
 }

@@ -103,7 +103,8 @@ impl RedisModel {
             }
             // Setting an expiry doesn't count as a write, so `mod_index` is unchanged.
             b"PEXPIRE" => {
-                let ttl_ms = String::from_utf8_lossy(&args[2]).parse().expect("it is a number");
+                let ttl_ms =
+                    String::from_utf8_lossy(&args[2]).parse().expect("the TTL is a number");
                 let expiry = self.time + Duration::from_millis(ttl_ms);
                 let Some(value) = self.keys.get_mut(key) else { return Ok(Reply::Integer(0)) };
                 value.expires_at = Some(expiry);

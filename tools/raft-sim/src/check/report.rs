@@ -66,10 +66,10 @@ impl CheckReport {
 impl fmt::Display for CheckKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            CheckKind::ResponseShape => "form",
-            CheckKind::SequenceNumbers => "numbers",
+            CheckKind::ResponseShape => "response shape",
+            CheckKind::SequenceNumbers => "sequence numbers",
             CheckKind::Sums => "sums",
-            CheckKind::FinalState => "contents",
+            CheckKind::FinalState => "final state",
             CheckKind::Indexes => "indexes",
             CheckKind::RealTime => "real time",
         })
@@ -100,7 +100,7 @@ impl fmt::Display for UndecidedCheck {
 impl fmt::Display for CheckReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.is_legal() {
-            return f.write_str("the history is one of a correct store");
+            return f.write_str("the history is consistent with a correct store");
         }
         let violations = self.violations.iter().map(ToString::to_string);
         let undecided = self.undecided.iter().map(ToString::to_string);

@@ -243,7 +243,7 @@ impl<'a> LinearizationSearch<'a> {
 
     fn into_failure(self) -> SearchResult {
         let (_, last_steps, failed_step) =
-            self.longest_prefix.expect("it was noted before it was taken back");
+            self.longest_prefix.expect("a dead end is recorded before backtracking");
         SearchResult::NotLinearizable { last_steps, failed_step }
     }
 }

@@ -68,17 +68,18 @@ fn find_violation(counter: &CounterTotals, observation: KeyObservation) -> Optio
                 .contains(&i128::from(sum))
             {
                 return Some(format!(
-                    "{acked_sum} was added, and maybe {unknown_sum_range:?}; the sum is {sum}"
+                    "acknowledged increments add {acked_sum}, and unknown ones an amount in the \
+                     range {unknown_sum_range:?}, but the counter is {sum}"
                 ));
             }
         }
-        ObservedValue::Full(_) => return Some("a counter holds no number".to_owned()),
+        ObservedValue::Full(_) => return Some("a counter's value is not a number".to_owned()),
         ObservedValue::Length(_) | ObservedValue::Omitted => {}
     }
     if !(*acked_count..=acked_count + unknown_count).contains(&version) {
         return Some(format!(
-            "it was added to {acked_count} times, and perhaps {unknown_count} times more; it \
-             changed {version} times"
+            "the counter has {acked_count} acknowledged and {unknown_count} unknown increments, \
+             but its version is {version}"
         ));
     }
     None

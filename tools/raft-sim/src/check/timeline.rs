@@ -258,7 +258,7 @@ impl TimelineEvent {
         let result = match &self.kind {
             TimelineEventKind::Write(_, result) => result,
             TimelineEventKind::InferredWrite { .. } => {
-                return "no change wrote the value that was read";
+                return "no write produced the value that was read";
             }
             TimelineEventKind::Read(observation) => {
                 return read_violation_message(*observation, state, self.index);
@@ -270,25 +270,27 @@ impl TimelineEvent {
             | WriteResult::Incremented { version, .. }
                 if version <= current_version =>
             {
-                "a version doesn't continue the one before, and nobody deleted the key"
+                "the version did not increase, although the key was not deleted"
             }
             WriteResult::Put { version }
             | WriteResult::Swapped { version }
             | WriteResult::Incremented { version, .. }
                 if version > current_version + 1 =>
             {
-                "a version counts more changes than were sent"
+                "the version implies more writes than were sent"
             }
-            WriteResult::Put { .. } => "a version doesn't follow the one before",
+            WriteResult::Put { .. } => "the version doesn't follow the previous version",
             WriteResult::Swapped { .. } => {
                 "a value was swapped although it wasn't the expected one"
             }
-            WriteResult::Incremented { .. } => "a sum isn't the old number plus what was added",
+            WriteResult::Incremented { .. } => {
+                "an increment's result isn't the old value plus the delta"
+            }
             WriteResult::Deleted { existed: false } => {
-                "a deletion found no key, and nobody had deleted it"
+                "a delete found no key, although the key was not deleted before"
             }
             WriteResult::Deleted { existed: true } => {
-                "a deletion found a key that nobody had written"
+                "a delete found a key that no client had written"
             }
             WriteResult::NotSwapped(observation) if !matches_observation(observation, state) => {
                 read_violation_message(observation, state, self.index.saturating_sub(1))
@@ -300,8 +302,7 @@ impl TimelineEvent {
 }
 
 /// The violation message for an increment that was rejected without cause.
-pub(super) const UNJUSTIFIED_REJECTION: &str =
-    "an increment was refused although the sum was possible";
+pub(super) const UNJUSTIFIED_REJECTION: &str = "an increment was rejected although it was valid";
 
 fn matches_observation(observation: KeyObservation, state: Option<IndexedValue>) -> bool {
     let mod_index_matches = match (observation, state) {
@@ -317,7 +318,7 @@ fn read_violation_message(
     index: u64,
 ) -> &'static str {
     match observation {
-        KeyObservation::Absent => "a read found no key, and nobody had deleted it",
+        KeyObservation::Absent => "a read found no key, although the key was not deleted",
         KeyObservation::Present { mod_index, .. } if mod_index > index => {
             "a read returned a value that was written after its index"
         }

@@ -34,7 +34,8 @@ impl Interner {
         if let Some(id) = self.ids.get(bytes) {
             return *id;
         }
-        let id = u32::try_from(self.strings.len()).expect("a history has less than 2^32 names");
+        let id = u32::try_from(self.strings.len())
+            .expect("a history has fewer than 2^32 distinct strings");
         let bytes: Arc<[u8]> = bytes.into();
         self.strings.push(bytes.clone());
         self.ids.insert(bytes, id);

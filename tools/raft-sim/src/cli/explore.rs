@@ -19,8 +19,9 @@ const CUSTOM_SCOPE_NAME: &str = "setup";
 
 pub(super) fn explore(args: &ExploreArgs) -> CommandResult {
     if cfg!(panic = "abort") {
-        let message = "this build ends when the core panics, so it can't say how that came about. \
-                    Build another one: cargo build --profile sim -p raft-sim";
+        let message = "this build aborts when the core panics, so it can't report the trace that \
+                       led to the panic. Build one that unwinds: cargo build --profile sim -p \
+                       raft-sim";
         return Err(message.to_owned());
     }
     let scopes = select_scopes(args)?;
@@ -132,8 +133,8 @@ fn format_report(report: &ExploreReport, started_at: Instant) -> String {
     let total_suffix =
         if report.is_complete() { String::new() } else { format!(" of at least {states}") };
     format!(
-        "{visited}{total_suffix} states, {steps} steps, {node_states} states of single nodes, \
-         {core_runs} runs of the core, {:.1} s",
+        "{visited}{total_suffix} states, {steps} steps, {node_states} node states, {core_runs} \
+         core runs, {:.1} s",
         started_at.elapsed().as_secs_f64()
     )
 }

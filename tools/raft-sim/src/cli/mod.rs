@@ -50,7 +50,8 @@ type CommandResult = Result<u8, String>;
     version,
     max_term_width = 80,
     disable_help_subcommand = true,
-    after_help = "Exit codes:\n    0  nothing was found\n    1  a finding: a check has failed\n    2  the command line is wrong\n  130  a sweep was interrupted before it found something"
+    after_help = "Exit codes:\n    0  no violation was found\n    1  a check failed\n    2  the command \
+         line is invalid\n  130  a sweep was interrupted before it found a violation"
 )]
 struct Cli {
     #[command(subcommand)]

@@ -90,9 +90,9 @@ fn evaluate_all(
     mutants: Vec<Mutant>,
 ) -> Result<Vec<MutantReport>, MutantError> {
     let progress_bar =
-        new_progress_bar(mutants.len() as u64, "{pos} of {len} judged  {elapsed}  {msg}");
+        new_progress_bar(mutants.len() as u64, "{pos} of {len} tested  {elapsed}  {msg}");
     progress_bar.enable_steady_tick(Duration::from_secs(1));
-    progress_bar.set_message("builds the simulator with all bugs");
+    progress_bar.set_message("building the simulator with all mutants");
     let bench = MutantHarness::prepare(root, work_dir, BuildConfig::default())?;
     let cache = ResultCache::open(work_dir.join("judged.jsonl"), bench.source_tag()?)?;
     let limits = MutantLimits { seeds: args.seeds, jobs: args.jobs };
@@ -131,7 +131,7 @@ fn select_mutants(root: &Path, filters: &[String]) -> Result<Vec<Mutant>, Mutant
         |full_name: &str| filters.iter().any(|filter| full_name.contains(filter.as_str()));
     mutants.retain(|mutant| filters.is_empty() || matches_filter(&mutant.full_name()));
     if mutants.is_empty() {
-        return Err(MutantError::new("mutants", "no planted bug has such a name"));
+        return Err(MutantError::new("mutants", "no mutant matches the given names"));
     }
     Ok(mutants)
 }

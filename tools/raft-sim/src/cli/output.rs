@@ -20,7 +20,7 @@ pub(super) fn print_lines<T: Display>(lines: impl IntoIterator<Item = T>) -> io:
 pub(super) fn exit_code_after_print(print_result: io::Result<()>, code: u8) -> u8 {
     match print_result {
         Err(error) if error.kind() != ErrorKind::BrokenPipe => {
-            print_error(&format!("standard output can't be written: {error}"));
+            print_error(&format!("failed to write to standard output: {error}"));
             EXIT_USAGE
         }
         _ => code,
@@ -34,7 +34,7 @@ pub(super) fn print_error(message: &str) {
 
 /// Creates a progress bar, which is drawn only on a terminal.
 pub(super) fn new_progress_bar(count: u64, template: &str) -> ProgressBar {
-    let style = ProgressStyle::with_template(template).expect("the template is right");
+    let style = ProgressStyle::with_template(template).expect("the template is valid");
     ProgressBar::new(count).with_style(style)
 }
 

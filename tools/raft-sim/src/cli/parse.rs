@@ -21,8 +21,8 @@ impl Seed {
     pub(crate) fn warn_on_version_mismatch(&self) {
         if let Some(tag) = self.tag.as_ref().filter(|tag| *tag != VERSION_TAG) {
             print_error(&format!(
-                "seed {} was printed by version {tag}, and this is version {VERSION_TAG}: what \
-                 happens may be something else",
+                "seed {} was printed by version {tag}, but this is version {VERSION_TAG}: the \
+                 simulation may differ",
                 self.number
             ));
         }
@@ -79,7 +79,9 @@ pub(super) fn parse_duration(text: &str) -> Result<Duration, String> {
     let number: u64 = number.parse().map_err(|_| syntax_error())?;
     let milliseconds =
         number.checked_mul(unit_ms).filter(|total_ms| (1..=86_400_000).contains(total_ms));
-    milliseconds.map(Duration::from_millis).ok_or_else(|| "from 1ms to 86400s".to_owned())
+    milliseconds
+        .map(Duration::from_millis)
+        .ok_or_else(|| "the time must be between 1ms and 86400s".to_owned())
 }
 
 pub(super) fn parse_faults(text: &str) -> Result<FaultList, String> {
@@ -91,7 +93,7 @@ pub(super) fn parse_faults(text: &str) -> Result<FaultList, String> {
                 Fault::from_str(name, false).map_err(|_| {
                     let names =
                         Vec::from_iter(Fault::all().iter().map(|fault| fault.name())).join(", ");
-                    format!("there is no fault {name:?}; there are {names}")
+                    format!("there is no fault {name:?}; the valid faults are {names}")
                 })
             };
             names.split(',').map(parse_fault).collect::<Result<_, _>>()?

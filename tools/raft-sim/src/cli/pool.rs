@@ -147,7 +147,7 @@ impl WorkerPool {
             self.workers[slot] = Some(self.spawn_worker(slot, seed)?);
             return Ok(None);
         } else {
-            format!("the process of the simulation ended: {status}")
+            format!("the simulation process exited: {status}")
         };
         let next_seed = self.config.seed_after(seed);
         self.workers[slot] = next_seed.map(|next| self.spawn_worker(slot, next)).transpose()?;
@@ -170,7 +170,7 @@ impl WorkerPool {
         }
         let mut child =
             command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
-        let stdout = child.stdout.take().expect("it is a pipe");
+        let stdout = child.stdout.take().expect("stdout is piped");
         let sender = self.sender.clone();
         thread::spawn(move || forward_output(slot, stdout, &sender));
         Ok(Worker { child, seed, seed_started_at: Instant::now() })

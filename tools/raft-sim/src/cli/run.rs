@@ -55,8 +55,8 @@ fn format_header(scenario: &Scenario) -> String {
 
 fn format_summary(report: &RunReport) -> String {
     let mut text = format!(
-        "trace {:016x}, {} steps in {:.1} simulated s and {:.1} s of processor time, {} entries \
-         committed, {} calls answered\n",
+        "trace {:016x}, {} steps in {:.1} simulated s and {:.1} s of CPU time, {} entries \
+         committed, {} calls completed\n",
         report.hash,
         report.steps,
         report.simulated_time.as_secs_f64(),
@@ -70,7 +70,7 @@ fn format_summary(report: &RunReport) -> String {
     text + &match &report.violation {
         Some(violation) => format!("FOUND {violation}"),
         None if report.undecided_checks.is_empty() => "nothing was found".to_owned(),
-        None => "nothing was found in what could be decided".to_owned(),
+        None => "nothing was found, but some checks are undecided".to_owned(),
     }
 }
 
@@ -139,7 +139,7 @@ mod tests {
         };
         let text = format_summary(&undecided);
         assert!(text.contains("UNDECIDED indexes, key \"k\"\n"), "{text}");
-        assert!(text.ends_with("nothing was found in what could be decided"), "{text}");
+        assert!(text.ends_with("nothing was found, but some checks are undecided"), "{text}");
         assert_eq!(exit_code(&undecided), EXIT_OK);
         let json: serde_json::Value = serde_json::from_str(&format_json(&undecided)).unwrap();
         assert_eq!(json["undecided"][0], "indexes, key \"k\"");

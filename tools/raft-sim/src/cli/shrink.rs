@@ -37,7 +37,7 @@ pub(super) fn shrink(args: &RunArgs) -> CommandResult {
     args.seed.warn_on_version_mismatch();
     let (seed, overrides) = (args.seed.number, args.choices.to_overrides());
     let scenario = Scenario::generate(seed, &overrides);
-    let spawn_error = |error| format!("a world can't be run in a process of its own: {error}");
+    let spawn_error = |error| format!("failed to run a simulation in a subprocess: {error}");
     let Some(failure) = run_in_subprocess(seed, &overrides).map_err(spawn_error)? else {
         return Ok(report_no_failure(args, &scenario));
     };
@@ -86,7 +86,7 @@ fn minimize(args: &RunArgs, mut smallest: FailingCase) -> io::Result<io::Result<
             let scenario = Scenario::generate(seed, &overrides);
             smallest = FailingCase { overrides, scenario, failure };
             print_result =
-                print_result.and(print_progress(format!("still found with {}", smallest.scenario)));
+                print_result.and(print_progress(format!("still fails with {}", smallest.scenario)));
         }
     }
     let command = rerun_command("replay", seed, &overrides_to_args(&smallest.overrides));
@@ -94,7 +94,8 @@ fn minimize(args: &RunArgs, mut smallest: FailingCase) -> io::Result<io::Result<
         smallest.to_json(attempts, &command)
     } else {
         format!(
-            "{attempts} worlds were tried; in the smallest:\nFOUND {}\nreplay it with: {command}",
+            "{attempts} simulations were tried; in the smallest:\nFOUND {}\nreplay it with: \
+             {command}",
             smallest.failure.message
         )
     };

@@ -47,7 +47,7 @@ pub(super) fn sweep(args: &SweepArgs) -> CommandResult {
     );
     let interrupted = Arc::new(AtomicBool::new(false));
     flag::register(SIGINT, interrupted.clone())
-        .map_err(|error| format!("signals can't be waited for: {error}"))?;
+        .map_err(|error| format!("failed to install the SIGINT handler: {error}"))?;
     let (mut summary, started_at) = (SweepSummary::default(), Instant::now());
     let config = PoolConfig {
         seeds: args.seeds.start..=args.seeds.end - 1,
@@ -56,7 +56,7 @@ pub(super) fn sweep(args: &SweepArgs) -> CommandResult {
         seed_timeout: Duration::from_secs(300),
         detach_workers: true,
     };
-    let spawn_error = |error| format!("a process can't be started: {error}");
+    let spawn_error = |error| format!("failed to start a worker process: {error}");
     let mut pool = WorkerPool::start(config).map_err(spawn_error)?;
     // Without `--all`, a sweep ends once every seed below the lowest failing seed has finished. So
     // it reports the same seed regardless of the number of processes.
@@ -126,10 +126,9 @@ impl SweepSummary {
     fn to_text(&self, elapsed: Duration, args: &SweepArgs) -> String {
         let hours = self.simulated_us as f64 / 3.6e9;
         let mut text = format!(
-            "{} seeds in {:.1} s ({:.1} a second), {:.2} simulated hours, {} steps\n\
-             in each minute of processor time: {:.2} simulated hours, {:.0} calls answered, {:.0} \
-             entries committed\n\
-             in each second of processor time: {:.0} steps\n",
+            "{} seeds in {:.1} s ({:.1} per second), {:.2} simulated hours, {} steps\nper \
+             minute of CPU time: {:.2} simulated hours, {:.0} calls completed, {:.0} entries \
+             committed\nper second of CPU time: {:.0} steps\n",
             self.seeds,
             elapsed.as_secs_f64(),
             self.seeds as f64 / elapsed.as_secs_f64().max(0.001),
@@ -146,21 +145,22 @@ impl SweepSummary {
         for (name, _) in self.marker_counts().filter(|(_, count)| *count == 0) {
             text += &format!("       never  {name}\n");
         }
-        text += "seeds that could find a planted bug, for bugs that need a rare state:\n";
+        text += "seeds that could detect a mutant, for mutants that need a rare state:\n";
         for (mutant, marker, seeds) in self.mutant_coverage() {
             let seeds = if seeds > 0 { seeds.to_string() } else { "none".to_owned() };
             text += &format!("{seeds:>12}  {mutant} ({marker})\n");
         }
         for (seed, checks) in &self.undecided {
-            text +=
-                &format!("UNDECIDED seed {seed}@{VERSION_TAG}: {checks} checks were given up\n");
+            text += &format!(
+                "UNDECIDED seed {seed}@{VERSION_TAG}: {checks} checks reached their step limit\n"
+            );
         }
         if self.violations.is_empty() {
             return text
                 + if self.undecided.is_empty() {
                     "nothing was found"
                 } else {
-                    "nothing was found in what could be decided"
+                    "nothing was found, but some checks are undecided"
                 };
         }
         let override_args = overrides_to_args(&args.choices.to_overrides());

@@ -41,7 +41,7 @@ impl SimulatedFile {
     fn lock_state(&self) -> io::Result<MutexGuard<'_, DiskState>> {
         let state = Some(self.disk.lock_state())
             .filter(|state| state.process_generation == self.process_generation);
-        state.ok_or_else(|| io::Error::other("the process that opened the file has ended"))
+        state.ok_or_else(|| io::Error::other("the process that opened the file has exited"))
     }
 }
 
@@ -245,8 +245,8 @@ impl DiskFile for SimulatedFile {
     fn cut(&self, len: u64) -> io::Result<()> {
         let mut state = self.lock_state()?;
         let file = &state.files[self.file_id as usize];
-        assert!(file.map_count == 0, "a file is cut while it is mapped");
-        assert!(len <= file.len, "a file of {} is cut to {len}", file.len);
+        assert!(file.map_count == 0, "a file was truncated while it was mapped");
+        assert!(len <= file.len, "cannot truncate a file of {} bytes to {len} bytes", file.len);
         let span = state.simulate_file_io(IoKind::WriteMetadata, self.file_id)?;
         state.resize(self.file_id, span, len);
         Ok(())

@@ -59,7 +59,7 @@ impl SimulatedDisk {
     }
 
     fn lock_state(&self) -> MutexGuard<'_, DiskState> {
-        self.state.lock().expect("nothing goes on after a panic inside the disk")
+        self.state.lock().expect("the disk's mutex is poisoned")
     }
 
     pub(crate) fn set_faults(&self, faults: DiskFaults) {

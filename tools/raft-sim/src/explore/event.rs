@@ -152,7 +152,7 @@ impl ModelEvent {
             ModelEvent::Lose(_) => {}
             ModelEvent::Timeout => host.time_out(),
             ModelEvent::PortClosed => {
-                host.handle_port_closed(followed_leader(host).expect("it has a leader"))
+                host.handle_port_closed(followed_leader(host).expect("the node follows a leader"))
             }
             ModelEvent::Persist(count) => host.persist(usize::from(count)),
             ModelEvent::PersistHardState => host.persist_votes(),

@@ -87,7 +87,7 @@ pub(super) fn hash_host(host: &ScriptHost, ignored: &[&str]) -> u128 {
     } = disk;
     let mut text = String::with_capacity(4096);
     let mut append = |partial_snapshot: std::fmt::Arguments<'_>| {
-        text.write_fmt(partial_snapshot).expect("a string takes everything");
+        text.write_fmt(partial_snapshot).expect("writing to a String cannot fail");
     };
     append(format_args!(
         "{} {:?} {:?} {file_work:?} ",
@@ -133,7 +133,8 @@ fn hash_message(message: &Message, ignored: &[&str]) -> u128 {
     if let MessageBody::Append(AppendEntries { batch: Some(batch), .. }) = &message.body {
         for entry in batch.iter() {
             let payload_hash = Hash128::new().bytes(entry.payload()).finish();
-            write!(text, " {} {payload_hash}", entry.id()).expect("a string takes everything");
+            write!(text, " {} {payload_hash}", entry.id())
+                .expect("writing to a String cannot fail");
         }
     }
     hash_normalized(&text, ignored, Time::ZERO, Duration::ZERO)

@@ -56,7 +56,10 @@ fn inbox_after(inbox: &[u32], event: ModelEvent) -> Vec<u32> {
     };
     let mut remaining = inbox.to_vec();
     remaining.remove(
-        inbox.iter().position(|packet_id| *packet_id == removed_id).expect("it was in flight"),
+        inbox
+            .iter()
+            .position(|packet_id| *packet_id == removed_id)
+            .expect("the packet is in flight"),
     );
     remaining
 }

@@ -78,7 +78,7 @@ fn rollback_scopes() -> Vec<NamedScope> {
     vec![
         NamedScope {
             name: "rollback",
-            description: "a node returns on an old image, and the only witness has restarted",
+            description: "a node restarts from an old disk image, and the only witness has restarted",
             scope: Scope { rollback_terms: Some(0), elections: 2, ..base.clone() },
         },
         NamedScope {
@@ -99,12 +99,12 @@ fn election_scopes(fresh: &Scope, with_leader: &Scope) -> Vec<NamedScope> {
     vec![
         NamedScope {
             name: "elections",
-            description: "three elections, also with two candidates at a time",
+            description: "three elections, including concurrent candidates",
             scope: Scope { elections: 3, ..fresh.clone() },
         },
         NamedScope {
             name: "split-votes",
-            description: "nodes whose clocks run in step, so that only chance ends a split vote",
+            description: "nodes whose clocks run in step, so that only randomness resolves a split vote",
             scope: Scope { recovery_interval: 5, ..fresh.clone() },
         },
         NamedScope {
@@ -119,7 +119,7 @@ fn election_scopes(fresh: &Scope, with_leader: &Scope) -> Vec<NamedScope> {
         },
         NamedScope {
             name: "logs",
-            description: "two elections after a leader has written entries that nobody else has",
+            description: "two elections after a leader has written unreplicated entries",
             scope: Scope {
                 elections: 2,
                 recovery_interval: 5,
@@ -129,7 +129,7 @@ fn election_scopes(fresh: &Scope, with_leader: &Scope) -> Vec<NamedScope> {
         },
         NamedScope {
             name: "pre-vote",
-            description: "nodes that ask whether they would win, before they stand for election",
+            description: "nodes that run a pre-vote before they campaign",
             scope: Scope {
                 elections: 2,
                 recovery_interval: 20,
@@ -157,7 +157,7 @@ fn closed_port_scopes() -> Vec<NamedScope> {
         },
         NamedScope {
             name: "leases",
-            description: "the same with followers that have granted leases",
+            description: "like closed-ports, with followers that have granted leases",
             scope: Scope { elections: 1, ..scope("3 leases=on") },
         },
     ]
@@ -178,12 +178,12 @@ fn request_scopes(with_leader: &Scope) -> Vec<NamedScope> {
         },
         NamedScope {
             name: "full-disks",
-            description: "nodes that have room for term and vote, but not for entries at first",
+            description: "nodes that have disk space for the term and vote, but initially not for entries",
             scope: Scope { full_disks: 1, entries: 1, ..with_leader.clone() },
         },
         NamedScope {
             name: "transfers",
-            description: "a leader that transfers its leadership, or should because its disk stands still",
+            description: "a leader that transfers its leadership, or should because its disk is stalled",
             scope: Scope {
                 elections: 0,
                 transfers: 1,
@@ -202,7 +202,7 @@ fn membership_scopes(fresh: &Scope, with_leader: &Scope) -> Vec<NamedScope> {
     vec![
         NamedScope {
             name: "members",
-            description: "a change from three voters to others",
+            description: "a membership change that replaces one of three voters",
             scope: Scope {
                 membership_changes: 1,
                 voter_sets: vec![0b1011, 0b1110],
@@ -214,7 +214,7 @@ fn membership_scopes(fresh: &Scope, with_leader: &Scope) -> Vec<NamedScope> {
         },
         NamedScope {
             name: "two-changes",
-            description: "changes that two leaders of four nodes make",
+            description: "membership changes by two leaders in a cluster of four nodes",
             scope: Scope {
                 membership_changes: 2,
                 voter_sets: vec![0b0111, 0b1110],
@@ -224,7 +224,7 @@ fn membership_scopes(fresh: &Scope, with_leader: &Scope) -> Vec<NamedScope> {
         },
         NamedScope {
             name: "joint",
-            description: "the steps of a change of members, each with the leader or another node gone",
+            description: "each step of a membership change, with the leader or another node down",
             scope: Scope {
                 elections: 0,
                 recovery_interval: 1,
@@ -234,7 +234,7 @@ fn membership_scopes(fresh: &Scope, with_leader: &Scope) -> Vec<NamedScope> {
         },
         NamedScope {
             name: "leaving",
-            description: "a leader that is to be removed, and crashes",
+            description: "a leader that crashes while it is being removed",
             scope: Scope {
                 elections: 0,
                 crashes: 1,
@@ -259,7 +259,7 @@ fn membership_scopes(fresh: &Scope, with_leader: &Scope) -> Vec<NamedScope> {
         },
         NamedScope {
             name: "replaced-change",
-            description: "a change of members that another leader replaces by its own",
+            description: "a membership change that another leader replaces with its own",
             scope: Scope {
                 elections: 2,
                 heartbeats: 1,
@@ -277,7 +277,7 @@ fn snapshot_scopes(with_leader: &Scope) -> Vec<NamedScope> {
     vec![
         NamedScope {
             name: "snapshots",
-            description: "a snapshot for a member that lacks removed entries, while a leader is replaced",
+            description: "a snapshot for a member that lacks compacted entries, while a leader is replaced",
             scope: Scope {
                 recovery_interval: 50,
                 setup: setup_script(
@@ -289,7 +289,7 @@ fn snapshot_scopes(with_leader: &Scope) -> Vec<NamedScope> {
         },
         NamedScope {
             name: "compaction",
-            description: "nodes that remove entries which snapshots cover, and crash",
+            description: "nodes that compact their logs and crash",
             scope: Scope {
                 elections: 0,
                 entries: 1,

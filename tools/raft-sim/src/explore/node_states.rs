@@ -325,7 +325,10 @@ fn apply_event(
             }
             Output::SendAppendEntries { term, .. } => {
                 let durable_term = host.disk.hard_state.term;
-                assert!(durable_term == *term, "entries of term {term} leave before it is durable");
+                assert!(
+                    durable_term == *term,
+                    "entries of term {term} are sent before the term is durable"
+                );
             }
             Output::Proposed { configuration: Some(next), .. } => check_new_voters(host, next),
             Output::ReadAt { token, index } => read_outcomes.push((token.0 as u8, Some(*index))),
@@ -337,7 +340,10 @@ fn apply_event(
         host.raft().check_invariants();
         check_configuration(&host);
         if event == ModelEvent::DiskStall && should_transfer_leadership(&host) {
-            panic!("node {} leads on with a disk that stands still", host.local_member());
+            panic!(
+                "node {} keeps its leadership although its disk is stalled",
+                host.local_member()
+            );
         }
         let sent = host.outbox.drain(..).collect();
         (host, sent, read_outcomes)
@@ -353,7 +359,7 @@ fn check_configuration(host: &ScriptHost) {
     let active_index = host.raft().configuration().0;
     assert!(
         last_index.is_none_or(|last_index| last_index == active_index),
-        "node {} goes by configuration {active_index}, not by the last one of its log",
+        "node {} uses configuration {active_index}, not the last one in its log",
         host.local_member()
     );
 }
@@ -368,7 +374,7 @@ fn check_leader_stickiness(before: &ScriptHost, after: &ScriptHost, packet: &Pac
     if has_leader && is_vote && depends_on_leader_timeout(before, message) {
         assert!(
             old_term == new_term,
-            "node {} gives up a leader that it hears",
+            "node {} abandons a leader despite recent contact",
             after.local_member()
         );
     }
@@ -380,7 +386,7 @@ fn check_closed_port(before: &ScriptHost, after: &ScriptHost) {
     let (old_term, new_term) = (before.raft().hard_state().term, after.raft().hard_state().term);
     assert!(
         old_term == new_term,
-        "node {} alone ends the term of its leader",
+        "node {} unilaterally ends its leader's term",
         after.local_member()
     );
     let had_granted_lease = before.raft().has_granted_lease();
@@ -400,7 +406,11 @@ fn check_new_voters(leader: &ScriptHost, next: &Configuration) {
     let is_new_voter =
         |member| next.member(member).is_some_and(|info| info.standing == MemberRole::Incoming);
     for peer in status.peers.iter().filter(|peer| is_new_voter(peer.member)) {
-        assert!(peer.match_index >= join_index, "node {} gets a vote without the log", peer.member);
+        assert!(
+            peer.match_index >= join_index,
+            "node {} becomes a voter before it has caught up",
+            peer.member
+        );
     }
 }
 

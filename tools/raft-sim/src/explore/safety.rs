@@ -78,8 +78,8 @@ impl SafetyHistory {
                 && index.0 < committed.into()
             {
                 return Err(format!(
-                    "a read is answered as of entry {index}, although entry {committed} was \
-                     committed before the client asked"
+                    "a read was served at entry {index}, although entry {committed} was \
+                     committed before the client requested it"
                 ));
             }
         }
@@ -100,7 +100,9 @@ impl SafetyHistory {
                 nodes.iter().find(|other| !after.log.satisfies_log_matching(other.log))
         {
             let other = other.node_index + 1;
-            return Err(format!("the logs of nodes {node_id} and {other} differ below a match"));
+            return Err(format!(
+                "the logs of nodes {node_id} and {other} differ before a common entry"
+            ));
         }
         if after.is_leader && !(before.is_leader && before.term == after.term) {
             let leader = &mut self.leader_by_term[after.term.0 as usize];
@@ -136,7 +138,8 @@ impl SafetyHistory {
         }
         if !prefix.starts_with(self.committed) {
             return Err(format!(
-                "node {node_id} commits other entries up to {commit} than another"
+                "node {node_id} commits entries up to {commit} that conflict with entries \
+                 committed before"
             ));
         }
         let holders = nodes.iter().filter(|node| node.durable_log.starts_with(prefix));
@@ -220,7 +223,10 @@ mod tests {
         assert_eq!(violation, "node 3 leads term 2 without an entry that was committed before");
         nodes[2] = node_view(2, 2, false, &[0, 1, 2], 3);
         let violation = check(&mut history, &follower, &nodes).unwrap_err();
-        assert_eq!(violation, "node 3 commits other entries up to 3 than another");
+        assert_eq!(
+            violation,
+            "node 3 commits entries up to 3 that conflict with entries committed before"
+        );
     }
 
     #[test]

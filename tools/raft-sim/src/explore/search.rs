@@ -202,7 +202,7 @@ impl<const N: usize> StateSearch<N> {
         for host in hosts.iter().filter(|host| leads_other_voters(host)) {
             if catch_panic(|| stays_leader_when_isolated(&mut host.clone())) != Ok(false) {
                 let violation =
-                    format!("node {} leads on although nobody answers it", host.local_member());
+                    format!("node {} stays leader although no peer responds", host.local_member());
                 let failing_step =
                     FailingStep::Command(format!("tick {} 120ms", host.local_member()));
                 return Err(self.build_counterexample(state_index, failing_step, violation));

@@ -62,7 +62,7 @@ impl ScriptWriter {
                 if *after_leader_timeout {
                     self.emit(format!("wait {node_id}"));
                 }
-                let packet = packet.as_ref().expect("a packet arrives");
+                let packet = packet.as_ref().expect("a delivery has a packet");
                 let mut later = later.iter().filter_map(|later_step| later_step.packet.as_ref());
                 if later
                     .any(|other| self.packet_fingerprint(other) == self.packet_fingerprint(packet))
@@ -73,11 +73,15 @@ impl ScriptWriter {
                 format!("deliver {}{batch_option}", self.packet_selector(packet))
             }
             ModelEvent::Lose(_) => {
-                format!("drop {}", self.packet_selector(packet.as_ref().expect("a packet is lost")))
+                format!(
+                    "drop {}",
+                    self.packet_selector(packet.as_ref().expect("a loss has a packet"))
+                )
             }
             ModelEvent::Timeout => format!("timeout {node_id}"),
             ModelEvent::PortClosed => {
-                let leader = followed_leader(&self.runner.hosts[node_id]).expect("it has a leader");
+                let leader = followed_leader(&self.runner.hosts[node_id])
+                    .expect("the node follows a leader");
                 format!("port-closed {node_id} {}", leader.id)
             }
             ModelEvent::Persist(count) => format!("persist {node_id} count={count}"),

@@ -122,7 +122,7 @@ impl MutantHarness {
             self.run_simulator(None, &["sweep", "--seeds", "0..1", "--time", "1ms", "--json"])?;
         let report: Value = serde_json::from_slice(&sweep_output.stdout).unwrap_or_default();
         let tag = report["tag"].as_str().map(str::to_owned);
-        tag.ok_or_else(|| command_error("a sweep without bugs", &sweep_output))
+        tag.ok_or_else(|| command_error("a sweep without mutants", &sweep_output))
     }
 
     /// Searches for a mutant, first with the scope or seed recorded in its patch, then with all
@@ -217,7 +217,8 @@ fn lock_work_dir(work_dir: &Path) -> Result<fs::File, MutantError> {
 }
 
 fn build_simulator(config: &BuildConfig, tree: &Path, target: &Path) -> Result<(), MutantError> {
-    let (program, args) = config.build_command.split_first().expect("the tools name a program");
+    let (program, args) =
+        config.build_command.split_first().expect("the build command isn't empty");
     let mut command = Command::new(program);
     command.args(args).env("CARGO_TARGET_DIR", target).current_dir(tree);
     let build_output = run_command(&mut command)?;
@@ -226,7 +227,7 @@ fn build_simulator(config: &BuildConfig, tree: &Path, target: &Path) -> Result<(
     }
     // Any patch may be the cause, and only the compiler's messages show which.
     let messages = String::from_utf8_lossy(&build_output.stderr);
-    Err(MutantError::new(tree.display(), format!("the build has failed:\n{messages}")))
+    Err(MutantError::new(tree.display(), format!("the build failed:\n{messages}")))
 }
 
 /// Checks that a seed that found the mutant reaches the marker that the mutant is declared to
@@ -242,8 +243,10 @@ fn check_required_marker(
     if report["markers"][marker].as_u64().is_some_and(|count| count > 0) {
         return Ok(());
     }
-    let message =
-        format!("seed {seed} finds it without the state that required_markers.rs names: {marker}");
+    let message = format!(
+        "seed {seed} finds the mutant without reaching the marker listed in \
+         required_markers.rs: {marker}"
+    );
     Err(MutantError::new(mutant.path.display(), message))
 }
 

@@ -84,7 +84,10 @@ impl Mutant {
     pub fn record_seed(&self, seed: u64) -> Result<(), MutantError> {
         let patch = self.read_patch()?;
         let Some((header, diff)) = patch.split_once("\n\n") else {
-            return Err(MutantError::new(self.path.display(), "no empty line follows its head"));
+            return Err(MutantError::new(
+                self.path.display(),
+                "expected an empty line after the header",
+            ));
         };
         let fields: Vec<&str> =
             header.lines().filter(|line| !line.starts_with(SEED_FIELD)).collect();
@@ -100,7 +103,7 @@ impl Mutant {
             let line = lines.next().and_then(|line| line.strip_prefix(name));
             let value = line.and_then(|rest| rest.strip_prefix(": ")).map(str::to_owned);
             value.ok_or_else(|| {
-                invalid(format!("its head has no line \"{name}: ...\" in its place"))
+                invalid(format!("the header line \"{name}: ...\" is missing or out of order"))
             })
         };
         let (catalogue_id, broken_behavior, user_impact) =
@@ -108,12 +111,14 @@ impl Mutant {
         let optional_field = |field| text.lines().find_map(|line| line.strip_prefix(field));
         let scope = optional_field(SCOPE_FIELD).map(str::to_owned);
         let seed = optional_field(SEED_FIELD).map(str::parse);
-        let seed = seed.transpose().map_err(|_| invalid("its seed is no number".to_owned()))?;
+        let seed = seed.transpose().map_err(|_| invalid("the seed isn't a number".to_owned()))?;
         let stem = path.file_stem().and_then(|stem| stem.to_str()).unwrap_or_default();
         let Some(name) =
             stem.strip_prefix(catalogue_id.as_str()).and_then(|rest| rest.strip_prefix('-'))
         else {
-            return Err(invalid(format!("its head says row {catalogue_id}, and its name another")));
+            return Err(invalid(format!(
+                "the file name doesn't match row {catalogue_id} in the header"
+            )));
         };
         Ok(Mutant {
             name: name.to_owned(),

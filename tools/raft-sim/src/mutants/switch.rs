@@ -53,7 +53,8 @@ impl Visit<'_> for BodyCollector {
 
 impl SourceFile<'_> {
     fn parse(text: &str) -> Result<SourceFile<'_>, String> {
-        let file = syn::parse_file(text).map_err(|error| format!("it isn't Rust: {error}"))?;
+        let file =
+            syn::parse_file(text).map_err(|error| format!("invalid Rust syntax: {error}"))?;
         let mut bodies = BodyCollector::default();
         bodies.visit_file(&file);
         let mut functions = Vec::new();
@@ -117,7 +118,7 @@ pub(super) fn apply_changes(
         match change {
             FunctionChange::ReplaceBody { function_index: function, body } => {
                 branches[*function] +=
-                    &format!("if {crate_name}::is_planted({mutant_index}) {body} else ");
+                    &format!("if {crate_name}::is_mutant_enabled({mutant_index}) {body} else ");
             }
             FunctionChange::Insert { function_index: function, text } => {
                 additions[*function] += text
@@ -142,15 +143,15 @@ pub(super) fn apply_changes(
 pub(super) fn switch_source(names: &[String]) -> String {
     format!(
         r#"
-/// Whether this planted bug is switched on.
+/// Whether this mutant is enabled.
 #[inline]
-pub fn is_planted(bug: usize) -> bool {{
+pub fn is_mutant_enabled(bug: usize) -> bool {{
     static IS_ON: std::sync::LazyLock<Vec<bool>> = std::sync::LazyLock::new(|| {{
         let names: &[&str] = &{names:?};
         let mut is_on = vec![false; names.len()];
         for chosen in std::env::var("{MUTANT_ENV_VAR}").unwrap_or_default().split_terminator(',') {{
             let Some(bug) = names.iter().position(|name| *name == chosen) else {{
-                eprintln!("error: {MUTANT_ENV_VAR} names no planted bug: {{chosen}}");
+                eprintln!("error: {MUTANT_ENV_VAR} names an unknown mutant: {{chosen}}");
                 std::process::exit(2);
             }};
             is_on[bug] = true;

@@ -29,13 +29,13 @@ pub fn run(text: &str) -> String {
     let mut lines = text.lines().peekable();
     while let Some(line) = lines.next() {
         if line.is_empty() || line.starts_with('#') {
-            writeln!(result, "{line}").expect("into a string");
+            writeln!(result, "{line}").expect("writing to a String can't fail");
             continue;
         }
         while lines.next_if(|next| !next.is_empty()).is_some() {}
         let output = runner.execute(line);
         let output = if output.is_empty() { "ok\n".to_owned() } else { output };
-        write!(result, "{line}\n----\n{output}").expect("into a string");
+        write!(result, "{line}\n----\n{output}").expect("writing to a String can't fail");
     }
     result
 }
@@ -179,7 +179,7 @@ impl ScriptRunner {
     }
 
     pub(super) fn print(&mut self, line: &str) {
-        writeln!(self.output, "{line}").expect("into a string");
+        writeln!(self.output, "{line}").expect("writing to a String can't fail");
     }
 
     /// `cluster 3 [vacant=N] [learner=N] [spare=2] [option=value ...]`: starts a new cluster. Nodes
@@ -276,7 +276,7 @@ impl ScriptRunner {
     }
 
     pub(super) fn host_mut(&mut self, id: u16) -> &mut ScriptHost {
-        self.hosts.get_mut(&id).expect("a node")
+        self.hosts.get_mut(&id).expect("the node exists")
     }
 
     /// Returns the nodes that a command lists, or all nodes if it lists none.

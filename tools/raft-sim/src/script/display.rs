@@ -122,17 +122,19 @@ pub(crate) fn format_output(host: &ScriptHost, output: &Output) -> Option<String
             let mut line = format!("write {}", write.seq);
             if let Some(hard_state) = write.hard_state {
                 let vote = hard_state.vote.map_or("-".to_owned(), |vote| vote.to_string());
-                write!(line, " term={} vote={vote}", hard_state.term).expect("into a string");
+                write!(line, " term={} vote={vote}", hard_state.term)
+                    .expect("writing to a String can't fail");
                 if !hard_state.pledge.is_zero() {
-                    write!(line, " pledge={:?}", hard_state.pledge).expect("into a string");
+                    write!(line, " pledge={:?}", hard_state.pledge)
+                        .expect("writing to a String can't fail");
                 }
             }
             if let Some(entries) = write.range {
                 write!(line, " keep={} entries={}", write.last_kept, format_range(entries))
-                    .expect("a string");
+                    .expect("writing to a String can't fail");
             }
             if let Some(base) = write.reset {
-                write!(line, " log restarts after {base}").expect("into a string");
+                write!(line, " log restarts after {base}").expect("writing to a String can't fail");
             }
             line
         }
@@ -345,13 +347,15 @@ pub fn format_status(status: &Status) -> String {
     );
     for peer in &status.peers {
         let (member, matched, next) = (peer.member, peer.match_index, peer.next_index);
-        write!(line, " [{member} matched={matched} next={next}").expect("into a string");
+        write!(line, " [{member} matched={matched} next={next}")
+            .expect("writing to a String can't fail");
         if peer.inflight_bytes > 0 {
-            write!(line, " inflight={}", peer.inflight_bytes).expect("into a string");
+            write!(line, " inflight={}", peer.inflight_bytes)
+                .expect("writing to a String can't fail");
         }
         if let Some((snapshot, received_bytes)) = peer.snapshot {
             write!(line, " snapshot={} has={received_bytes}", snapshot.last)
-                .expect("into a string");
+                .expect("writing to a String can't fail");
         }
         line.push(']');
     }
@@ -367,7 +371,7 @@ pub fn format_membership_change(status: &Status) -> String {
     for peer in &status.peers {
         let caught_up = if peer.is_caught_up { "caught up" } else { "not caught up" };
         write!(line, " [{} {} behind, {caught_up}]", peer.member, peer.lag_entries)
-            .expect("a string");
+            .expect("writing to a String can't fail");
     }
     line
 }

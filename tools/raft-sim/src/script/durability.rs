@@ -29,8 +29,8 @@ pub fn find_durability_violation(host: &ScriptHost, message: &Message) -> Option
         _ => true,
     };
     if hard_state.term < message.term {
-        Some("it names a term that isn't durable")
+        Some("the message has a term that isn't durable")
     } else {
-        (!is_claim_durable).then_some("it promises what isn't durable")
+        (!is_claim_durable).then_some("the message claims a vote or entry that isn't durable")
     }
 }

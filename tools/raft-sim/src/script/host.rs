@@ -101,7 +101,7 @@ impl ScriptDisk {
         }
         self.hard_state = write.request.hard_state.unwrap_or(self.hard_state);
         self.entries.truncate((write.request.last_kept.index.0 - self.base.index.0) as usize);
-        assert_eq!(self.last_id(), write.request.last_kept, "what is kept isn't on the disk");
+        assert_eq!(self.last_id(), write.request.last_kept, "the last entry to keep isn't on disk");
         assert!(write.entries.iter().all(|entry| entry.header.id.term <= self.hard_state.term));
         self.entries.extend(write.entries.iter().cloned());
     }
@@ -225,7 +225,7 @@ impl ScriptHost {
 
     /// Starts the node from its disk. `seed` determines all random numbers of the core.
     pub fn start(&mut self, seed: u64) {
-        assert!(self.raft.is_none(), "it runs already");
+        assert!(self.raft.is_none(), "the node is already running");
         self.disk.boot = self.disk.boot.next();
         self.disk.recover();
         (self.entries, self.base) = (self.disk.entries.clone(), self.disk.base);
@@ -268,7 +268,7 @@ impl ScriptHost {
     ///
     /// If the node is down.
     pub fn raft(&self) -> &Raft {
-        self.raft.as_ref().expect("it runs")
+        self.raft.as_ref().expect("the node is running")
     }
 
     /// Passes an input to the core.
@@ -277,7 +277,7 @@ impl ScriptHost {
     ///
     /// If the node is down.
     pub fn handle(&mut self, input: Input) {
-        self.raft.as_mut().expect("it runs").handle(self.now, input);
+        self.raft.as_mut().expect("the node is running").handle(self.now, input);
     }
 
     /// Proposes an entry with this payload on behalf of a client.
@@ -294,7 +294,7 @@ impl ScriptHost {
     }
 
     fn time_until_deadline(&self) -> Duration {
-        self.raft().deadline().expect("a node always waits for something").since(self.now)
+        self.raft().deadline().expect("a node always has a deadline").since(self.now)
     }
 
     /// Advances the node's clock to its next deadline and ticks the core.
@@ -384,7 +384,9 @@ impl ScriptHost {
             Output::Proposed { token, header, configuration } => {
                 let payload = match (token, configuration) {
                     (_, Some(configuration)) => encode_configuration(&configuration),
-                    (Some(token), None) => self.proposals.remove(&token).expect("it was proposed"),
+                    (Some(token), None) => {
+                        self.proposals.remove(&token).expect("the token belongs to a proposal")
+                    }
                     (None, None) => Vec::new(),
                 };
                 assert_eq!(header.id.index, self.last_index().next(), "not the next entry");
@@ -404,7 +406,10 @@ impl ScriptHost {
             }
             Output::Write(request) => {
                 let entries = request.range.map_or_else(Vec::new, |range| {
-                    assert!(range.first > self.released_through, "a write of what isn't in memory");
+                    assert!(
+                        range.first > self.released_through,
+                        "the entries to write aren't in memory"
+                    );
                     self.slice(range).to_vec()
                 });
                 self.pending_writes.push_back(PendingWrite { request, entries });
@@ -414,7 +419,10 @@ impl ScriptHost {
                 let read = self.last_read.get(&to);
                 let was_read =
                     read.is_some_and(|read| read.first <= range.first && range.last <= read.last);
-                assert!(range.first > self.released_through || was_read, "{range:?} isn't at hand");
+                assert!(
+                    range.first > self.released_through || was_read,
+                    "{range:?} is neither in memory nor in the last read"
+                );
                 let batch = Some(build_batch(self.slice(range)));
                 let body = MessageBody::Append(AppendEntries {
                     prev: prev_log_id,
@@ -471,7 +479,7 @@ pub fn build_batch(entries: &[StoredEntry]) -> Batch {
     for entry in entries {
         builder.push(entry.header, &entry.payload);
     }
-    builder.take().expect("a span is never empty")
+    builder.take().expect("there is at least one entry")
 }
 
 fn decode_configuration(entry: &StoredEntry) -> Option<Configuration> {

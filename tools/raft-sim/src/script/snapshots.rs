@@ -157,11 +157,11 @@ impl ScriptHost {
             }
             Output::SendChunk { to, term, snapshot, offset, bytes } => {
                 let chunk =
-                    self.file_work.last_read.remove(&to).expect("it was read for this member");
+                    self.file_work.last_read.remove(&to).expect("a chunk was read for this member");
                 assert_eq!(
                     (chunk.snapshot, chunk.offset),
                     (snapshot, offset),
-                    "what was read last"
+                    "the chunk to send must be the one read last"
                 );
                 assert_eq!(chunk.bytes.len() as u64, bytes);
                 let body = MessageBody::Piece(chunk);
@@ -171,7 +171,11 @@ impl ScriptHost {
                 self.file_work.stores.push_back(InstallSnapshot { snapshot, offset, bytes });
             }
             Output::LoadSnapshot(snapshot) => {
-                assert_eq!(self.file_work.loading.replace(snapshot), None, "one at a time");
+                assert_eq!(
+                    self.file_work.loading.replace(snapshot),
+                    None,
+                    "a load is already pending"
+                );
             }
             Output::DiscardSnapshot(snapshot) => {
                 self.file_work.stores.retain(|chunk| chunk.snapshot != snapshot);
@@ -199,7 +203,8 @@ impl ScriptHost {
             return None;
         }
         let configuration = self.raft().configuration_as_of(last.index);
-        let (index, configuration) = configuration.expect("the latest is remembered");
+        let (index, configuration) =
+            configuration.expect("the core retains the applied configuration");
         let snapshot = ScriptSnapshot::new(&self.state_machine, (index, configuration.clone()));
         let id = snapshot.id;
         self.disk.add_snapshot(snapshot);
@@ -232,7 +237,7 @@ impl ScriptHost {
         let partial =
             self.disk.partial_snapshot.take().filter(|partial| partial.snapshot == snapshot);
         let mut partial = partial.unwrap_or(empty);
-        assert!(offset as usize <= partial.bytes.len(), "a hole in what was received");
+        assert!(offset as usize <= partial.bytes.len(), "gap in the received snapshot");
         partial.bytes.truncate(offset as usize);
         partial.bytes.extend_from_slice(&bytes);
         let received_bytes = partial.bytes.len() as u64;
@@ -244,7 +249,7 @@ impl ScriptHost {
     /// corruption from that offset on.
     pub fn load_snapshot(&mut self, corrupt_offset: Option<u64>) {
         let Some(snapshot) = self.file_work.loading.take() else { return };
-        let mut partial = self.disk.partial_snapshot.take().expect("all of it was stored");
+        let mut partial = self.disk.partial_snapshot.take().expect("the whole snapshot was stored");
         assert_eq!(partial.snapshot, snapshot);
         match ScriptSnapshot::decode(snapshot, &partial.bytes).filter(|_| corrupt_offset.is_none())
         {
@@ -261,7 +266,7 @@ impl ScriptHost {
     /// Accepts the received file whatever it contains, as if its sender had lied about it.
     pub fn load_snapshot_unchecked(&mut self, configuration: (Index, Configuration)) {
         let Some(snapshot) = self.file_work.loading.take() else { return };
-        let partial = self.disk.partial_snapshot.take().expect("all of it was stored");
+        let partial = self.disk.partial_snapshot.take().expect("the whole snapshot was stored");
         let (state_machine, bytes) = (RecordingMachine::new(snapshot.last), partial.bytes.into());
         self.accept_snapshot(ScriptSnapshot { id: snapshot, configuration, state_machine, bytes });
     }
@@ -286,11 +291,11 @@ impl ScriptHost {
 
     /// Replaces the state machine's state with the loaded snapshot, which must be newer.
     pub(crate) fn install_snapshot(&mut self, snapshot: SnapshotId, resets_log: bool) {
-        let loaded = self.file_work.loaded.take().expect("it was loaded");
+        let loaded = self.file_work.loaded.take().expect("the snapshot was loaded");
         assert_eq!(loaded.id, snapshot);
         assert!(
             loaded.state_machine.last.index > self.state_machine.last.index,
-            "the state goes back"
+            "the snapshot isn't newer than the applied state"
         );
         self.state_machine = loaded.state_machine;
         if resets_log {

@@ -146,7 +146,9 @@ impl Simulation {
     fn recover_without_loss(&mut self) -> Result<(), CheckError> {
         self.heal_and_finish();
         if self.is_forked {
-            return Err("the log has forked, although a member has warned the copy".to_owned());
+            return Err(
+                "the log forked, although a member had warned the rolled-back node".to_owned()
+            );
         }
         Ok(())
     }
@@ -165,7 +167,7 @@ impl Simulation {
         self.run_for(downtime);
         self.reconverge()?;
         if !matches!(self.list_quarantines(roles.witness)[..], [Quarantine::Entries(_)]) {
-            return Err("committed entries are lost, and nobody sets them aside".to_owned());
+            return Err("committed entries were lost without being quarantined".to_owned());
         }
         Ok(())
     }
@@ -191,7 +193,7 @@ impl Simulation {
         let clone_host = self.install_intruder(self.node_count(), victim, &copy);
         let generation = self.hosts[victim].generation;
         self.start_process(clone_host);
-        self.expect_stable("the original stays, and the clone stays out", |sim| {
+        self.expect_stable("the original keeps running and the clone is rejected", |sim| {
             let is_voting = sim.hosts[victim].raft().is_some_and(|raft| !raft.is_abstaining());
             is_voting && sim.hosts[victim].generation == generation && !sim.has_leader(clone_host)
         })
@@ -210,7 +212,9 @@ impl Simulation {
             node.host = node.host.replace("10.0.0.", "10.0.1.");
         }
         self.start_process(clone_host);
-        self.expect_stable("the stranger stays out", |sim| sim.hosts[clone_host].driver().is_none())
+        self.expect_stable("the foreign node is rejected", |sim| {
+            sim.hosts[clone_host].driver().is_none()
+        })
     }
 
     fn run_foreign_history(&mut self, victim: usize) -> Result<(), CheckError> {
@@ -220,7 +224,7 @@ impl Simulation {
         foreign.commit_entries()?;
         // A longer log counts as proof of membership.
         let local_commit = self.cluster.commit_index();
-        foreign.wait_until("it is ahead", |foreign| {
+        foreign.wait_until("the foreign cluster is ahead", |foreign| {
             foreign.observed[victim].commit > local_commit + ENTRIES_AT_RISK
         })?;
         self.kill_if_alive(victim, CrashKind::ProcessKill);
@@ -275,7 +279,7 @@ impl Simulation {
     ) -> Result<(), CheckError> {
         self.wait_until("the node votes again", |sim| sim.has_replaced_member(victim, old_member))?;
         if !matches!(self.list_quarantines(victim)[..], [Quarantine::Directory(_), ..]) {
-            return Err("its old directory isn't set aside".to_owned());
+            return Err("the node's old directory wasn't quarantined".to_owned());
         }
         self.heal_and_finish();
         Ok(())

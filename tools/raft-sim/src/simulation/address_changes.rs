@@ -80,7 +80,7 @@ impl Simulation {
             let is_empty = self.is_up(host_id) && self.hosts[host_id].driver().is_none();
             if is_empty && !self.knows_member_address(host_id) {
                 recorder::mark_regression("has an applicant that knows no address");
-                self.log_event(Some(host_id), || "gets the present addresses".to_owned());
+                self.log_event(Some(host_id), || "gets the current addresses".to_owned());
                 self.update_addresses(host_id);
                 self.kill(host_id, CrashKind::ProcessKill);
                 self.queue.push(self.now, SimEvent::Start { host_id });

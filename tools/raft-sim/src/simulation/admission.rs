@@ -175,8 +175,8 @@ mod tests {
         assert!(is_violation(5, 4, 20), "an earlier term");
         assert!(is_violation(5, 5, 19), "a shorter log in that term");
         assert!(is_violation(5, 6, 9), "less than was committed");
-        assert!(!is_violation(5, 6, 10), "what wasn't committed may have been replaced");
-        assert!(!is_violation(4, 5, 0), "what was told of a start may overtake its hello");
+        assert!(!is_violation(5, 6, 10), "uncommitted entries may have been replaced");
+        assert!(!is_violation(4, 5, 0), "a report about the same boot may be newer than the hello");
     }
 
     #[test]

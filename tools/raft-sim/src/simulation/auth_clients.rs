@@ -47,7 +47,7 @@ pub(super) fn client_auth(scenario: &Scenario) -> ClientAuth {
 }
 
 fn token_auth(token: &[u8]) -> ClientAuth {
-    ClientAuth::new().token(token).expect("it has a token's length")
+    ClientAuth::new().token(token).expect("the token has a valid length")
 }
 
 /// Returns the changes that create the users and roles and then enable permissions.
@@ -130,16 +130,18 @@ impl AuthHistory {
             |index: Index| states.partition_point(|(min_index, ..)| *min_index <= index) - 1;
         self.responses.iter().find_map(|response| match *response {
             GuestResponse::Read(index) if !states[state_at(index)].1 => {
-                Some(format!("permissions: the guest read the state at {index}, where it may not"))
+                Some(format!("permissions: the guest read the state at {index} without permission"))
             }
             GuestResponse::Write(index) if !states[state_at(index.previous())].2 => {
-                Some(format!("permissions: the guest wrote entry {index}, when it might not"))
+                Some(format!("permissions: the guest wrote entry {index} without permission"))
             }
             GuestResponse::Denied { min_index, max_index }
-                if states[state_at(min_index)..=state_at(max_index)].iter().all(|(_, may_read, _)| *may_read) =>
+                if states[state_at(min_index)..=state_at(max_index)]
+                    .iter()
+                    .all(|(_, may_read, _)| *may_read) =>
             {
                 Some(format!(
-                    "permissions: the guest was refused a read that every state from {min_index} \
+                    "permissions: the guest was denied a read that every state from {min_index} \
                      to {max_index} permits"
                 ))
             }

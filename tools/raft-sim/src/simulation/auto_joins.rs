@@ -151,7 +151,8 @@ impl Simulation {
             self.advance();
             if wiped.clone().any(|host_id| self.hosts[host_id].driver().is_some()) {
                 self.report_violation(
-                    "empty nodes form a second cluster without the node that has data".to_owned(),
+                    "empty nodes bootstrapped a second cluster without the node that has data"
+                        .to_owned(),
                 );
             }
         }
@@ -169,7 +170,7 @@ fn check_automatic_change(
     let target = after.configuration.target_members();
     for info in before.configuration.members() {
         if !target.iter().any(|target_member| target_member.id == info.id) {
-            return Err(format!("node {} is removed, though nobody has asked for that", info.id));
+            return Err(format!("node {} was removed without a request", info.id));
         }
     }
     let is_joining =

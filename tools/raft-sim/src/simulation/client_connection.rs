@@ -147,7 +147,7 @@ impl ClientConnection {
         // without TLS the client sends its token only there.
         let connection =
             Connection::new(handshake, target.node, io::empty(), Ipv4Addr::LOCALHOST.into());
-        let channel = connection.expect("tokens are sent to the own host").channel;
+        let channel = connection.expect("tokens may be sent to localhost").channel;
         Some(ClientConnection {
             stream,
             channel,

@@ -281,7 +281,7 @@ impl SimClient {
     /// Prepares a request for the dispatcher. With `use_random_node`, the dispatcher tries a random
     /// node first.
     fn submit(&mut self, request: ClientRequest, purpose: CallPurpose, use_random_node: bool) {
-        let handle = self.dispatcher.as_mut().expect("it has a dispatcher");
+        let handle = self.dispatcher.as_mut().expect("the client has a dispatcher");
         handle.purpose = Some(purpose);
         let preferred_endpoint =
             self.rng.pick(&self.options.endpoints).filter(|_| use_random_node).cloned();
@@ -305,9 +305,9 @@ impl SimClient {
         node: Option<NodeId>,
         result: Result<ReplyBody, ClientError>,
     ) {
-        let handle = self.dispatcher.as_mut().expect("it has a dispatcher");
+        let handle = self.dispatcher.as_mut().expect("the client has a dispatcher");
         handle.last_node = node;
-        let purpose = handle.purpose.take().expect("a dispatcher ends each request once");
+        let purpose = handle.purpose.take().expect("a dispatcher completes each request once");
         self.on_call_finished(now, history, purpose, result);
     }
 

@@ -56,7 +56,7 @@ impl Simulation {
     pub(super) fn inject_misdirected_write(&mut self) {
         let Some(host_id) = self.choose_corruption_victim() else { return };
         let path = self.hosts[host_id].disk.misdirect_random_write(&mut self.faults.rng);
-        self.record_corruption(host_id, "will write astray in", path);
+        self.record_corruption(host_id, "will misdirect a write in", path);
     }
 
     /// Counts the host's misdirected writes. If the last write was one, kills the process soon in

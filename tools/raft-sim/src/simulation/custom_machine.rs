@@ -216,7 +216,7 @@ impl Simulation {
         if self.scenario.runs_store() {
             return Ok(raft_kv_server::KV_STORE);
         }
-        let custom = self.custom_machine.as_ref().expect("`simulate_with` has set it");
+        let custom = self.custom_machine.as_ref().expect("`simulate_with` has set the hooks");
         (custom.open)(&custom.files.directory(host_id))
             .map_err(|error| ExitReason::Panic(format!("can't open the state machine: {error}")))
     }
@@ -237,12 +237,11 @@ impl Simulation {
         workload: &CustomWorkload,
     ) -> Result<(), CheckError> {
         // Any running node has the bootstrap entry, with which the replay starts.
-        let driver = self.hosts.iter().find_map(|host| host.driver()).expect("it has recovered");
+        let driver =
+            self.hosts.iter().find_map(|host| host.driver()).expect("the cluster has recovered");
         let latest = workload.responses.keys().next_back();
         if let Some(index) = latest.filter(|index| **index > self.cluster.commit_index()) {
-            return Err(format!(
-                "a request is answered as of entry {index}, which isn't committed"
-            ));
+            return Err(format!("a response reflects entry {index}, which isn't committed"));
         }
         for entry in driver.bootstrap().batch().iter().chain(self.committed_entries()) {
             let index = entry.id().index;
@@ -300,6 +299,6 @@ fn describe_difference(response: &[u8], expected: &[u8]) -> String {
     let response = excerpt(response);
     let expected = excerpt(expected);
     format!(
-        "has \"{response}\" around byte {common_len}, and a replay of the log gives \"{expected}\""
+        "has \"{response}\" around byte {common_len}, but a replay of the log gives \"{expected}\""
     )
 }

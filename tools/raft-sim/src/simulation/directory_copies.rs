@@ -57,7 +57,9 @@ impl Simulation {
         self.observed[host_id] = ObservedState::default();
         self.ledgers[host_id].mark_lost();
         recorder::mark("world", "copy put back");
-        self.log_event(Some(host_id), || "has an older copy of its directory put back".to_owned());
+        self.log_event(Some(host_id), || {
+            "is restored from an older copy of its directory".to_owned()
+        });
     }
 
     pub(super) fn copy_directory(&mut self, host_id: usize) -> SimulatedDisk {
@@ -199,14 +201,15 @@ impl Simulation {
                         && !events.contains(&ObservedEvent::ReadFailed);
                     if was_notified && !self.hosts[host_id].directory.was_in_doubt {
                         return Err(
-                            "it isn't in doubt, although it was told of its loss".to_owned()
+                            "the node isn't in doubt, although it was notified of its data loss"
+                                .to_owned(),
                         );
                     }
                 }
                 ObservedEvent::DoubtRaised
                     if !self.hosts[host_id].is_tainted && !self.is_non_member(host_id) =>
                 {
-                    return Err("a false alarm: a sound member stops voting".to_owned());
+                    return Err("false alarm: an intact member stopped voting".to_owned());
                 }
                 ObservedEvent::PeerAdmitted => {
                     // A node evaluates a handshake as soon as it reads it.
@@ -256,7 +259,7 @@ impl Simulation {
             self.hosts[host_id].process.admission.remove_match(member);
         }
         if let Some(message) = self.hosts[host_id].process.admission.record_admission(peer) {
-            return Err(format!("a copy that can be told: {message}"));
+            return Err(format!("a detectable copy was admitted: {message}"));
         }
         if self.hosts[peer_host].is_clone {
             // Having admitted the clone, this node will reject the original.

@@ -238,7 +238,7 @@ impl Simulation {
         let LinkOutage { link: (a, b), until, mode } = outage;
         if mode == OutageMode::Reject {
             self.network.borrow_mut().reject_connections(a, b, until);
-            self.log_event(None, || format!("rejects the link of {} and {}", a + 1, b + 1));
+            self.log_event(None, || format!("rejects connections between {} and {}", a + 1, b + 1));
         } else {
             self.cut_link(a, b, until);
             self.cut_link(b, a, until);
@@ -313,9 +313,9 @@ impl Simulation {
         let lease_remaining =
             election_timeout - 2 * self.scenario.heartbeat_interval.as_nanos() as u64;
         if drill.elections > 1 {
-            Some("it takes more than one election")
+            Some("the failover took more than one election")
         } else if drill.elections > 0 && has_leases && elapsed < lease_remaining {
-            Some("an election begins while the leader has its lease")
+            Some("an election started during the leader's lease")
         } else {
             let is_late =
                 drill.failover_nanos.is_none() && elapsed > allowed_wait + ELECTION_ALLOWANCE_NANOS;

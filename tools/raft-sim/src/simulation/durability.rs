@@ -37,12 +37,12 @@ impl Simulation {
         let ledger = &self.ledgers[host_id];
         if term > ledger.term() {
             return Err(format!(
-                "no promise before it is durable: it speaks in term {term}, and on its disk is {}",
+                "durability: sent a message in term {term}, but the durable term is {}",
                 ledger.term()
             ));
         }
         let Some(local_member) = self.ledgers.member(host_id) else {
-            return Err("it speaks and has no directory".to_owned());
+            return Err("sent a message without having a directory".to_owned());
         };
         match claim {
             DurabilityClaim::SelfVote => {
@@ -54,15 +54,15 @@ impl Simulation {
                     durable_vote.filter(|member| usize::from(member.id.number()) == to + 1);
                 let Some(candidate) = matching else {
                     return Err(format!(
-                        "no promise before it is durable: it votes for node {} in term {term}, \
-                         and on its disk is {durable_vote:?}",
+                        "durability: voted for node {} in term {term}, but the durable vote is \
+                         {durable_vote:?}",
                         to + 1
                     ));
                 };
                 let vote = GrantedVote { voter: local_member, term, candidate };
                 let host = &self.hosts[host_id];
                 if !host.is_tainted && !host.disk.has_durable_vote(self.now, &vote) {
-                    return Err(format!("it gives a vote that isn't on its disk: {vote:?}"));
+                    return Err(format!("granted a vote that isn't on disk: {vote:?}"));
                 }
                 self.check_vote(vote)
             }
@@ -97,13 +97,14 @@ impl Simulation {
         }
         if index > raft.last_log_id().index {
             return Err(format!(
-                "it says that the log of term {term} is durable up to {index}, and that ends at {}",
+                "reported the log of term {term} as durable up to {index}, but the leader's log \
+                 ends at {}",
                 raft.last_log_id()
             ));
         }
         match raft.log_id_at(index) {
             Some(id) if !self.ledgers[host_id].was_ever_durable(id) => Err(format!(
-                "no promise before it is durable: it says that {id} is durable, and its disk has {}",
+                "durability: reported {id} as durable, but the durable log ends at {}",
                 self.ledgers[host_id].last()
             )),
             _ => Ok(()),
@@ -123,8 +124,8 @@ impl Simulation {
             Ok(())
         } else {
             Err(format!(
-                "no answer before it is committed: a client is told {response:?}, and up to {} all \
-                 is committed",
+                "response before commit: a client received {response:?}, but the commit index \
+                 is {}",
                 self.cluster.commit_index()
             ))
         }
@@ -175,13 +176,13 @@ mod tests {
         let to = (follower + 1) % 3;
         let wrong_vote =
             ObservedEvent::MessageSent { to: follower, term, claim: DurabilityClaim::Vote };
-        assert!(violation_for(&mut sim, follower, wrong_vote).contains("it votes for node"));
+        assert!(violation_for(&mut sim, follower, wrong_vote).contains("voted for node"));
         let later_term = ObservedEvent::MessageSent {
             to,
             term: Term(term.0 + 1),
             claim: DurabilityClaim::TermOnly,
         };
-        assert!(violation_for(&mut sim, follower, later_term).contains("it speaks in term"));
+        assert!(violation_for(&mut sim, follower, later_term).contains("sent a message in term"));
         let same_term = ObservedEvent::MessageSent { to, term, claim: DurabilityClaim::TermOnly };
         assert_eq!(violation_for(&mut sim, follower, same_term), "");
     }
@@ -203,11 +204,9 @@ mod tests {
         sim.ledgers[follower] = Default::default();
         sim.ledgers[follower].start_work(&LogWork::Write { seq, hard_state, prev, batches });
         sim.ledgers[follower].finish_work(LogWorkOutcome::Durable);
-        assert!(
-            violation_for(&mut sim, follower, ack(last)).contains("is durable, and its disk has")
-        );
+        assert!(violation_for(&mut sim, follower, ack(last)).contains("the durable log ends at"));
         let beyond_log = ack(Index(1 << 40));
-        assert!(violation_for(&mut sim, follower, beyond_log).contains("and that ends at"));
+        assert!(violation_for(&mut sim, follower, beyond_log).contains("the leader's log ends at"));
     }
 
     #[test]
@@ -215,14 +214,15 @@ mod tests {
         let mut sim = running_simulation();
         let (leader, _, _) = leader_and_follower(&sim);
         let committed = sim.cluster.commit_index();
-        let term = sim.cluster.committed_term(committed).expect("it is committed");
+        let term = sim.cluster.committed_term(committed).expect("the entry is committed");
         let write =
             |index| ObservedEvent::ResponseSent(ObservedResponse::Write(LogId::new(term, index)));
         assert_eq!(violation_for(&mut sim, leader, write(committed)), "");
         assert!(
-            violation_for(&mut sim, leader, write(committed.next())).contains("no answer before")
+            violation_for(&mut sim, leader, write(committed.next()))
+                .contains("response before commit")
         );
         let read = ObservedEvent::ResponseSent(ObservedResponse::Read(committed.next()));
-        assert!(violation_for(&mut sim, leader, read).contains("no answer before"));
+        assert!(violation_for(&mut sim, leader, read).contains("response before commit"));
     }
 }

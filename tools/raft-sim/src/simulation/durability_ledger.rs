@@ -195,14 +195,17 @@ impl DurabilityLedger {
         let status = raft.status();
         if status.term < self.term {
             let term = self.term;
-            return Some(format!("term {term} was durable, and it begins in term {}", status.term));
+            return Some(format!(
+                "term {term} was durable, but the node started in term {}",
+                status.term
+            ));
         }
         if status.term == self.term
             && let Some(vote) = self.vote(self.term)
             && status.voted_for != Some(vote)
         {
             return Some(format!(
-                "its vote for node {} in term {} was durable, and it begins with {:?}",
+                "the vote for node {} in term {} was durable, but the node started with {:?}",
                 vote.id, self.term, status.voted_for
             ));
         }
@@ -213,7 +216,7 @@ impl DurabilityLedger {
             && raft.log_id_at(self.last.index) != Some(self.last)
         {
             return Some(format!(
-                "{} was durable, and it begins with {:?} there, the last being {}",
+                "{} was durable, but the node started with {:?} at that index and last entry {}",
                 self.last,
                 raft.log_id_at(self.last.index),
                 raft.last_log_id()

@@ -18,7 +18,7 @@ impl Simulation {
 
     /// Handles a process that exited by itself, and whose disk finished its work at time `at`.
     pub(super) fn on_exit_at(&mut self, host_id: usize, exit: &ExitReason, at: u64) {
-        self.log_event(Some(host_id), || format!("ends with code {}: {exit}", exit.code()));
+        self.log_event(Some(host_id), || format!("exits with code {}: {exit}", exit.code()));
         let is_read_only = self.hosts[host_id].disk.is_read_only();
         // Once the faults have ended, an operator power-cycles a host whose disk is read-only.
         let needs_power_cycle = is_read_only && self.phase != SimulationPhase::Faulty;
@@ -28,7 +28,7 @@ impl Simulation {
             at,
         );
         if !self.is_expected_exit(host_id, exit) {
-            let message = format!("node {} ends with code {}: {exit}", host_id + 1, exit.code());
+            let message = format!("node {} exited with code {}: {exit}", host_id + 1, exit.code());
             return self.report_violation_even_if_forked(message);
         }
         if matches!(exit, ExitReason::Rejected(_)) && self.try_schedule_rejoin(host_id) {
@@ -85,7 +85,7 @@ impl Simulation {
                     recorder::mark_regression("has a disk error before it is a member");
                 }
                 self.scenario.has_fault(Fault::DiskErrors)
-                    || self.scenario.has_fault(Fault::FullDisks) && message.contains("no room for")
+                    || self.scenario.has_fault(Fault::FullDisks) && message.contains("no space for")
                     || may_be_damaged
             }
             ExitReason::DiskStalled(_) => self.scenario.has_fault(Fault::SlowDisks),

@@ -176,7 +176,9 @@ impl Simulation {
                 let both_ends = self.faults.rng.permille(600);
                 let owners = self.network.borrow_mut().reset_random_connection(both_ends);
                 if let Some((a, b)) = owners {
-                    self.log_event(None, || format!("breaks the connection of {a:?} and {b:?}"));
+                    self.log_event(None, || {
+                        format!("breaks the connection between {a:?} and {b:?}")
+                    });
                 }
             }
             Fault::Cuts => self.inject_partition(host_id),
@@ -196,7 +198,7 @@ impl Simulation {
             Fault::Pauses => self.inject_pause(host_id),
             Fault::Clocks => {
                 self.log_event(Some(host_id), || {
-                    "has another clock from its next start on".to_owned()
+                    "gets a different clock at its next start".to_owned()
                 });
                 self.inject_clock_jump(host_id);
             }
@@ -255,7 +257,7 @@ impl Simulation {
     pub(super) fn cut_link(&mut self, from: usize, to: usize, until: u64) {
         self.network.borrow_mut().set_link_cut(from, to, true);
         self.queue.push(until, SimEvent::RestoreLink { from, to });
-        self.log_event(None, || format!("cuts the way from {} to {}", from + 1, to + 1));
+        self.log_event(None, || format!("cuts the link from {} to {}", from + 1, to + 1));
     }
 
     /// Partitions a host from the first `count` hosts, in both directions.
@@ -298,7 +300,7 @@ impl Simulation {
         }
         self.log_event(Some(host_id), || match crash_kind {
             CrashKind::ProcessKill => "is killed".to_owned(),
-            CrashKind::PowerLoss => "loses its power".to_owned(),
+            CrashKind::PowerLoss => "loses power".to_owned(),
         });
         self.kill(host_id, crash_kind);
         let starts_at = self.now + self.choose_fault_duration();

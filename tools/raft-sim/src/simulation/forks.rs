@@ -149,7 +149,7 @@ impl Simulation {
     pub(super) fn record_fork(&mut self, reason: &str) {
         if !self.forks.has_undetected_copy_voted {
             self.report_violation_even_if_forked(format!(
-                "{reason}, although no unexposed copy has voted"
+                "{reason}, although no undetected copy has voted"
             ));
         }
         if !std::mem::replace(&mut self.forks.has_forked, true) {
@@ -202,7 +202,7 @@ impl Simulation {
         let known_commit = view.commit.max(host.directory.durable_commit);
         if !self.forks.may_contain(last, known_commit) {
             return Err(format!(
-                "it had committed {known_commit}, and has dropped it for a log up to {last}"
+                "committed entry {known_commit} was dropped for a log that ends at {last}"
             ));
         }
         view.commit = known_commit.max(commit.unwrap_or_default());

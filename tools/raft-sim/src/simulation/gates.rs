@@ -117,7 +117,7 @@ impl Gates {
         let mut clients = self.instances.iter().flat_map(|gate| &gate.clients);
         let pending = clients.find_map(|client| client.describe_pending(&self.history));
         let is_busy = self.instances.iter().any(SimGate::is_busy);
-        pending.or_else(|| is_busy.then(|| "a gate still has a batch under way".to_owned()))
+        pending.or_else(|| is_busy.then(|| "a gate still has a batch in flight".to_owned()))
     }
 }
 
@@ -213,7 +213,7 @@ impl SimGate {
                 }
                 GateOutput::Close(connection) => {
                     if self.find_caching_client(connection).is_some() {
-                        return Err("it disconnects a client with a cache".to_owned());
+                        return Err("the caching client was disconnected".to_owned());
                     }
                     let Some(client) = self.find_client(connection) else { continue };
                     client.on_closed_by_gate(context)?;
@@ -271,7 +271,7 @@ impl SimGate {
         // remains.
         self.process.run_iteration(Time::from_nanos(context.now));
         match self.process.find_client_resource() {
-            Some(leaked) => Err(format!("it keeps {leaked} after all its clients have left")),
+            Some(leaked) => Err(format!("leaked {leaked} after all clients disconnected")),
             None => Ok(()),
         }
     }

@@ -116,7 +116,7 @@ pub(crate) struct ProcessState {
 
 impl SimHost {
     pub(crate) fn new(scenario: &Scenario, host_id: usize) -> SimHost {
-        let id = NodeId::new(host_id as u16 + 1).expect("machines are counted from 0");
+        let id = NodeId::new(host_id as u16 + 1).expect("node ids start at 1");
         let is_spare = (scenario.nodes..scenario.nodes + scenario.spares).contains(&host_id);
         // Initial members know each other; a node that waits to be added knows all nodes.
         let known_nodes = scenario.nodes + if is_spare { scenario.spares } else { 0 };

@@ -100,7 +100,7 @@ impl ClusterChecker {
             (raft.leadership_term(), raft.last_log_id(), raft.commit_index());
         if term < observed.term || (commit < observed.commit && !observed.has_just_started) {
             return Err(format!(
-                "terms and commit never go back: {} {} after {} {}",
+                "term or commit index decreased: {} {} after {} {}",
                 term, commit, observed.term, observed.commit
             ));
         }
@@ -171,8 +171,7 @@ impl ClusterChecker {
         }
         if index > Index::ZERO && !self.configurations.was_created(local_entry, index, members) {
             return Err(format!(
-                "configurations are made by leaders: none made {local_entry:?}, and here is \
-                 {members:?}"
+                "no leader created the configuration at {local_entry:?}: {members:?}"
             ));
         }
         // Configurations in a snapshot are committed.
@@ -198,7 +197,7 @@ impl ClusterChecker {
         previous_members: &Configuration,
     ) -> Result<(), CheckError> {
         let (_, Some(leader)) = raft.term_and_leader() else {
-            return Err("a leader that doesn't know itself".to_owned());
+            return Err("the leader doesn't report itself as leader".to_owned());
         };
         let known_leader = *self.leaders.entry(term).or_insert(leader);
         if known_leader != leader {
@@ -253,7 +252,10 @@ impl ClusterChecker {
             if base.index > Index::ZERO && run.term == base.term {
                 // The start of the term has been compacted away.
                 if self.term_starts.get(&run.term).is_some_and(|(first, _)| *first > run.first) {
-                    return Err(format!("log matching: term {} is here at {base}", run.term));
+                    return Err(format!(
+                        "log matching: term {} already appears at {base} on this node",
+                        run.term
+                    ));
                 }
                 continue;
             }
@@ -285,8 +287,8 @@ impl ClusterChecker {
                 (self.committed_terms[common_commit.0 as usize - 1], raft.log_id_at(common_commit));
             if actual != Some(LogId::new(expected, common_commit)) {
                 return Err(format!(
-                    "state machine safety: node {} has committed {actual:?} at {common_commit}, \
-                     others term {expected}",
+                    "state machine safety: node {} committed {actual:?} at {common_commit}, but \
+                     other nodes committed term {expected}",
                     host_id + 1
                 ));
             }
@@ -302,7 +304,7 @@ impl ClusterChecker {
         }
         for index in known_commit.0 + 1..=commit.0 {
             let Some(id) = raft.log_id_at(Index(index)) else {
-                return Err(format!("entry {index} is committed and isn't in the log"));
+                return Err(format!("entry {index} is committed but isn't in the log"));
             };
             self.committed_terms.push(id.term);
         }
@@ -321,7 +323,7 @@ impl ClusterChecker {
         (ledgers, previous_members): (&LedgerSet, &Configuration),
     ) -> Result<(), CheckError> {
         let Some(id) = raft.log_id_at(commit) else {
-            return Err(format!("entry {commit} is committed and isn't in the log"));
+            return Err(format!("entry {commit} is committed but isn't in the log"));
         };
         let (_, members) = raft.configuration();
         let has_entry = |info: &MemberInfo| {
@@ -331,7 +333,7 @@ impl ClusterChecker {
         if !is_quorum(members, has_entry) && !is_quorum(previous_members, has_entry) {
             let last_ids = ledgers.last_ids();
             return Err(format!(
-                "{id} is committed and not durable on a quorum: the durable logs end at \
+                "{id} is committed but not durable on a quorum: the durable logs end at \
                  {last_ids:?}"
             ));
         }
@@ -357,7 +359,7 @@ impl ClusterChecker {
             return Ok(());
         }
         if applied.index > self.commit_index() {
-            return Err(format!("{applied} is applied and not committed"));
+            return Err(format!("{applied} is applied but not committed"));
         }
         let hash = driver.state_hash();
         let expected_hash = *self.state_hashes.entry(applied.index).or_insert(hash);
@@ -375,7 +377,8 @@ fn check_claimed_durability(raft: &Raft, ledger: &DurabilityLedger) -> Result<()
         raft.log_id_at(raft.durable_index()).filter(|id| !ledger.was_ever_durable(*id));
     if term > ledger.term() || missing_entry.is_some() {
         return Err(format!(
-            "it takes term {term} and the log up to {} for durable, and its disk has {} and {}",
+            "term {term} and the log up to {} are considered durable, but the disk has term {} \
+             and entry {}",
             raft.durable_index(),
             ledger.term(),
             ledger.last()

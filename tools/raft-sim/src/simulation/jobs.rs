@@ -170,7 +170,7 @@ impl Simulation {
     #[cfg(feature = "store")]
     fn check_revisions(&self, revisions: &EtcdHistory) -> Result<(), CheckError> {
         let driver = self.leader_host().and_then(|leader| self.hosts[leader].driver());
-        let driver = driver.expect("the cluster has a leader when a world ends");
+        let driver = driver.expect("the cluster has a leader at the end of a simulation");
         let mut host_ids = 0..self.hosts.len();
         let may_lack_space = host_ids.any(|host_id| has_small_disk(&self.scenario, host_id));
         let bootstrap = driver.bootstrap().batch();
@@ -212,14 +212,14 @@ mod tests {
         assert!(uncommitted.contains("isn't committed"), "{uncommitted}");
         let rejected =
             violation_after(&|batches| batches.rejected.extend(batches.sent.keys().cloned()));
-        assert!(rejected.contains("although it was refused"), "{rejected}");
+        assert!(rejected.contains("although it was rejected"), "{rejected}");
         let reordered =
             violation_after(&|batches| batches.sent.values_mut().for_each(|calls| calls.reverse()));
-        assert!(reordered.contains("and the model"), "{reordered}");
+        assert!(reordered.contains("but the model"), "{reordered}");
         let observation =
             RedisObservation::Executed((b"nobody".into(), 1), vec![CallOutcome::Reply(Reply::OK)]);
         let invented = violation_after(&|batches| batches.record(last, observation.clone()));
-        assert!(invented.contains("and hasn't"), "{invented}");
+        assert!(invented.contains("but it did not"), "{invented}");
     }
 
     #[test]
@@ -247,7 +247,7 @@ mod tests {
         });
         // Pretend that each read requested the latest revision, which makes the historical
         // responses wrong.
-        assert_detects("an answer is Ok", |observation| {
+        assert_detects("a response is Ok", |observation| {
             if let etcd_history::EtcdObservation::Read(request, EtcdResponse { code: 0, .. }) =
                 observation
             {

@@ -58,7 +58,7 @@ impl Simulation {
         let remaining = (self.scenario.duration.as_nanos() as u64).saturating_sub(self.now);
         let until = self.now + remaining / 1000 * downtime_permille;
         self.log_event(Some(host_id), || {
-            "crashes before it has stored the founding entry".to_owned()
+            "crashes before it has stored the bootstrap entry".to_owned()
         });
         self.latecomer = Some(Latecomer { host_id, downtime_permille, down_until: Some(until) });
         recorder::mark_regression("has a founder that comes late");

@@ -219,8 +219,8 @@ impl Simulation {
         }
         if let Some(SnapshotTransfer { to, snapshot, received_bytes, .. }) = abandoned {
             self.report_violation(format!(
-                "node {} gives up snapshot {snapshot}, of which {to:?} has {received_bytes} \
-                 bytes, and its log begins at {}",
+                "node {} abandoned snapshot {snapshot}, of which {to:?} has {received_bytes} \
+                 bytes; its log starts at {}",
                 host_id + 1,
                 status.log_base
             ));
@@ -248,6 +248,7 @@ fn check_quorum_contact(raft: &Raft, term: Term, election_timeout: Duration) -> 
         peer.and_then(|peer| peer.since_last_contact)
             .is_some_and(|elapsed| elapsed > 2 * election_timeout)
     };
-    is_quorum(members, is_silent)
-        .then(|| format!("most voters are silent, and the leader of {term} stays leader"))
+    is_quorum(members, is_silent).then(|| {
+        format!("a majority of voters is silent, but the leader of term {term} hasn't stepped down")
+    })
 }

@@ -32,7 +32,7 @@ impl SimLeaderProbe {
     }
 
     fn lock(&self) -> MutexGuard<'_, ProbeState> {
-        self.0.lock().expect("a world ends at the first panic")
+        self.0.lock().expect("a simulation stops at the first panic")
     }
 }
 

@@ -35,7 +35,7 @@ impl Simulation {
         let problem = if self.scenario.node_priority(to) <= self.scenario.node_priority(from) {
             "whose priority isn't higher"
         } else if driver.status().role_for < 10 * host.config.cluster.election_timeout {
-            "which it hasn't seen steady"
+            "which it hasn't observed for long enough"
         } else {
             return;
         };

@@ -33,7 +33,7 @@ impl Simulation {
     /// another node.
     fn check_lease(&mut self, host_id: usize, time: Time) {
         if self.would_serve_lease_read(host_id, time) && !self.has_lease_quorum(host_id) {
-            let problem = "would answer a read alone, while the others may elect a leader";
+            let problem = "would serve a lease read while the other nodes may elect a leader";
             self.report_violation(format!("node {} {problem}", host_id + 1));
         }
     }
@@ -49,7 +49,8 @@ impl Simulation {
     }
 
     fn has_lease_quorum(&self, leader: usize) -> bool {
-        let (_, configuration) = self.hosts[leader].raft().expect("it leads").configuration();
+        let (_, configuration) =
+            self.hosts[leader].raft().expect("the leader is running").configuration();
         let local_member = self.ledgers.member(leader);
         let has_granted = |voter| Some(voter) == local_member || !self.may_vote_for_another(voter);
         is_quorum(configuration, |info: &MemberInfo| info.identity().is_some_and(has_granted))
@@ -116,6 +117,6 @@ mod tests {
             clock.set(SimClock { drift_ppm: 1_000_000, ..clock.get() });
             sim.check_leases();
         }
-        assert!(sim.violation.take().unwrap().text.contains("would answer a read alone"));
+        assert!(sim.violation.take().unwrap().text.contains("would serve a lease read"));
     }
 }

@@ -274,7 +274,7 @@ impl Simulation {
             sim.queue.push(start_at, SimEvent::Start { host_id });
         }
         for clone_host in sim.node_count()..host_count {
-            sim.retire_host(clone_host, "nothing runs on it".to_owned());
+            sim.retire_host(clone_host, "unused".to_owned());
         }
         sim.start_clients();
         sim.start_gates();
@@ -288,7 +288,7 @@ impl Simulation {
         if self.scenario.has_fault(Fault::Walls) && self.scenario.spares == 0 {
             let host_id = self.rng.below(self.scenario.nodes as u64) as usize;
             self.network.borrow_mut().hosts[host_id].is_firewalled = true;
-            self.log_event(Some(host_id), || "can't be called by the others".to_owned());
+            self.log_event(Some(host_id), || "accepts no inbound connections".to_owned());
         }
         if self.scenario.accident().is_none() {
             self.queue.push(self.scenario.duration.as_nanos() as u64, SimEvent::Heal);
@@ -328,7 +328,7 @@ impl Simulation {
     fn advance(&mut self) {
         let Some((at, event)) = self.queue.pop() else {
             return self.report_violation_even_if_forked(
-                "the world is stuck: no event is planned".to_owned(),
+                "the simulation is stuck: no event is scheduled".to_owned(),
             );
         };
         self.now = at;

@@ -55,7 +55,7 @@ impl Simulation {
         let mut rng = Random::stream(seed, "process");
         let entropy =
             (u128::from(rng.next_u64()) << 64 | u128::from(rng.next_u64()), rng.next_u64());
-        let node = host.config.node_by_id(host.id).cloned().expect("the file names it");
+        let node = host.config.node_by_id(host.id).cloned().expect("raft.ini lists the node");
         host.disk.start_work(now);
         let opened = state_machine.and_then(|state_machine| {
             open_on_disk(host.disk.clone(), &host.config, &node, state_machine, entropy, None)
@@ -74,7 +74,7 @@ impl Simulation {
             // share a node id permanently.
             drop(store);
             self.drop_process(host_id, CrashKind::ProcessKill, ready_at);
-            return self.retire_host(host_id, "it is no clone any more".to_owned());
+            return self.retire_host(host_id, "no longer a clone".to_owned());
         }
         self.on_directory_opened(host_id, store.member());
         let feature_level = self.supported_feature_level(host_id);
@@ -111,7 +111,7 @@ impl Simulation {
         if report.torn_tail.is_some() {
             recorder::mark("world", "torn end cut at start");
         }
-        if report.notes.iter().any(|note| note.starts_with("the log begins anew")) {
+        if report.notes.iter().any(|note| note.starts_with("the log was reset")) {
             recorder::mark("world", "log begun anew at start");
         }
         if report.notes.iter().any(|note| note.starts_with("the state machine resumes")) {
@@ -360,8 +360,8 @@ impl Simulation {
             if let Some(path) = unsynced {
                 let path = path.display();
                 self.report_violation_even_if_forked(format!(
-                    "node {}: no promise before it is durable: {path} isn't, and the write is \
-                     reported as done",
+                    "node {}: durability: the write is reported as complete, but {path} isn't \
+                     synced",
                     host_id + 1
                 ));
             }

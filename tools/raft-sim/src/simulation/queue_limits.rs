@@ -47,10 +47,10 @@ impl Simulation {
             let SendQueueStats { is_node, urgent_bytes, entry_bytes } = unsent;
             let max_urgent =
                 if is_node { MAX_URGENT_BYTES } else { MAX_URGENT_BYTES + max_response };
-            check_limit("bytes unsent before entries", urgent_bytes as u64, max_urgent as u64)?;
+            check_limit("unsent urgent bytes", urgent_bytes as u64, max_urgent as u64)?;
             let max_entry_bytes =
                 if is_node { 2 * window + 2 * max_frame + MAX_ENTRY_OVERHEAD_BYTES } else { 0 };
-            check_limit("bytes of entries unsent", entry_bytes as u64, max_entry_bytes)?;
+            check_limit("unsent entry bytes", entry_bytes as u64, max_entry_bytes)?;
         }
         let Some(driver) = server.driver() else { return Ok(()) };
         let memory = driver.raft().memory_usage();
@@ -75,7 +75,7 @@ fn check_limit(description: &str, count: u64, limit: u64) -> Result<(), CheckErr
     if count <= limit {
         return Ok(());
     }
-    Err(format!("bounded queues: {count} {description}, and no more than {limit} are allowed"))
+    Err(format!("bounded queues: {count} {description}, but the limit is {limit}"))
 }
 
 #[cfg(test)]
@@ -85,6 +85,6 @@ mod tests {
     #[test]
     fn only_count_above_limit_is_violation() {
         assert_eq!(check_limit("bytes", 7, 7), Ok(()));
-        assert!(check_limit("bytes", 8, 7).unwrap_err().contains("8 bytes, and no more than 7"));
+        assert!(check_limit("bytes", 8, 7).unwrap_err().contains("8 bytes, but the limit is 7"));
     }
 }

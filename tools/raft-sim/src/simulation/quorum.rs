@@ -64,7 +64,7 @@ mod tests {
         use MemberRole::{Demoted, Incoming, Outgoing, Voter};
         let roles = [Voter, Outgoing, Demoted, Incoming, Incoming];
         assert!(ids_form_quorum(&roles, &[1, 2, 4]));
-        assert!(!ids_form_quorum(&roles, &[1, 2, 3]), "one of the three that are to vote");
-        assert!(!ids_form_quorum(&roles, &[1, 4, 5]), "one of the three that have voted");
+        assert!(!ids_form_quorum(&roles, &[1, 2, 3]), "only one of the three new voters");
+        assert!(!ids_form_quorum(&roles, &[1, 4, 5]), "only one of the three old voters");
     }
 }

@@ -165,7 +165,7 @@ impl Simulation {
         for clone in self.node_count()..self.hosts.len() {
             self.kill_if_alive(clone, CrashKind::ProcessKill);
             if !self.hosts[clone].is_retired() {
-                self.retire_host(clone, "an operator has stopped it".to_owned());
+                self.retire_host(clone, "stopped by an operator".to_owned());
             }
         }
     }
@@ -271,7 +271,7 @@ impl Simulation {
             )
         };
         Err(format!(
-            "the nodes don't reach one log: {}",
+            "the nodes don't converge to one log: {}",
             Vec::from_iter(self.original_hosts().iter().map(describe)).join("; ")
         ))
     }

@@ -94,7 +94,7 @@ impl Log for RecordingLogger {
             let mut visitor =
                 FieldVisitor { reason: None, text: recording.keeps_lines.then(String::new) };
             let result = record.key_values().visit(&mut visitor);
-            debug_assert!(result.is_ok(), "pairs take every value");
+            debug_assert!(result.is_ok(), "the visitor accepts every value");
             if let Some(marker) = super::markers::find_marker(event, visitor.reason.as_deref()) {
                 *recording.markers.entry(marker).or_default() += 1;
             }

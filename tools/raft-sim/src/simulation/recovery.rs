@@ -146,12 +146,12 @@ impl Simulation {
                 } else if elapsed > LEADER_ELECTION_TIMEOUTS * election_timeout + reconnect_time
                     && !self.has_had_leader
                 {
-                    return self.report_liveness_violation("no node leads", elapsed);
+                    return self.report_liveness_violation("there is no leader", elapsed);
                 } else if elapsed
                     > CONVERGENCE_TIMEOUTS * election_timeout + 3 * SETTLE_TIME + 2 * max_think_time
                 {
                     let message = if all_served {
-                        "the members aren't repaired"
+                        "the membership isn't repaired"
                     } else {
                         "not every client is served"
                     };
@@ -227,7 +227,7 @@ impl Simulation {
         self.phase = SimulationPhase::Finished;
         let hashes: Vec<u128> = self.member_drivers().map(Driver::state_hash).collect();
         if hashes.iter().any(|hash| *hash != hashes[0]) {
-            return self.report_violation(format!("the states differ in the end: {hashes:x?}"));
+            return self.report_violation(format!("the final states differ: {hashes:x?}"));
         }
         #[cfg(feature = "store")]
         if self.scenario.runs_store()

@@ -129,7 +129,7 @@ impl Fault {
     /// The name of the fault on the command line.
     #[must_use]
     pub fn name(self) -> String {
-        self.to_possible_value().expect("none is skipped").get_name().to_owned()
+        self.to_possible_value().expect("no variant is skipped").get_name().to_owned()
     }
 
     /// Returns the share of simulations that have this fault, in permille.
@@ -590,7 +590,8 @@ impl fmt::Display for Scenario {
         let names = if names.is_empty() { "none".to_owned() } else { names.join(" ") };
         write!(
             f,
-            "{} nodes and {} that wait, {} clients, {:?}, election timeout {:?}, segments of {} bytes, faults: {names}",
+            "{} nodes and {} spares, {} clients, {:?}, election timeout {:?}, segments of {} \
+             bytes, faults: {names}",
             self.nodes,
             self.spares,
             self.clients,

@@ -231,11 +231,17 @@ impl Io for SimIo {
     }
 
     fn submit_log_work(&mut self, work: LogWork) {
-        assert!(self.log_work.replace(work).is_none(), "the log thread has one work at a time");
+        assert!(
+            self.log_work.replace(work).is_none(),
+            "the log thread has one work item at a time"
+        );
     }
 
     fn submit_file_work(&mut self, work: FileWork) {
-        assert!(self.file_work.replace(work).is_none(), "the file thread has one work at a time");
+        assert!(
+            self.file_work.replace(work).is_none(),
+            "the file thread has one work item at a time"
+        );
     }
 
     fn submit_executor_job(&mut self, job: Job) {

@@ -21,7 +21,7 @@ impl Simulation {
             let until = self.now + self.choose_fault_duration();
             self.hosts[host_id].files_slow_until = until;
             self.log_event(Some(host_id), || {
-                format!("is slow with all files but its log until {until}")
+                format!("has slow I/O on all files except its log until {until}")
             });
         }
         if let Some(leader) = self.leader_host().filter(|_| self.faults.rng.permille(500)) {

@@ -291,7 +291,7 @@ mod tests {
         for chunk_size in 1..stream.len() {
             let mut tap = WireTap::new(direction);
             stream.chunks(chunk_size).for_each(|bytes| tap.observe(bytes));
-            assert_eq!(recorder::take_events(), expected, "in pieces of {chunk_size}");
+            assert_eq!(recorder::take_events(), expected, "in chunks of {chunk_size}");
         }
     }
 

@@ -88,18 +88,19 @@ impl Simulation {
             _ if ExecutedCommand::from_entry(*entry).is_some() => match cluster_level {
                 MAPS_LEVEL.. => Ok(()),
                 _ => Err(format!(
-                    "{id} was executed, and the cluster has feature level {cluster_level}"
+                    "{id} is an executed command, but the cluster has feature level \
+                     {cluster_level}"
                 )),
             },
             EntryKind::COMMAND => match required_feature_level(entry.payload(), u64::MAX) {
                 Ok(level) if level <= cluster_level => Ok(()),
                 Ok(level) => Err(format!(
-                    "{id} needs feature level {level}, and the cluster has reached {cluster_level}"
+                    "{id} needs feature level {level}, but the cluster has level {cluster_level}"
                 )),
                 Err(error) => Err(format!("{id} can't be read: {error}")),
             },
             EntryKind::USER_COMMAND if cluster_level < 6 => {
-                Err(format!("{id} names a user, and the cluster has feature level {cluster_level}"))
+                Err(format!("{id} names a user, but the cluster has feature level {cluster_level}"))
             }
             EntryKind::FEATURE_LEVEL => {
                 let decoded = FeatureLevel::decode(entry.payload());
@@ -129,7 +130,7 @@ impl Simulation {
             return;
         }
         recorder::mark("world", "too old for an entry");
-        self.log_event(Some(host_id), || "is too old for an entry that it has got".to_owned());
+        self.log_event(Some(host_id), || "is too old for an entry that it received".to_owned());
         let node_index = self.hosts[host_id].node_index();
         self.hosts[node_index].feature_level = FEATURE_LEVEL;
         self.crash_and_restart(host_id, CrashKind::ProcessKill);

@@ -112,7 +112,7 @@ impl Simulation {
             state.stable_leadership = None;
             if term > stable && config_index == index {
                 return Err(format!(
-                    "term {term} ends term {stable} while its leader is heard, without any fault"
+                    "term {term} deposed the reachable leader of term {stable} without any fault"
                 ));
             }
         }
@@ -135,8 +135,8 @@ impl Simulation {
             let last = ledger.map_or(Index::ZERO, |ledger| ledger.last().index);
             if last < old_last_index && info.identity() != self.ledgers.member(host_id) {
                 return Err(format!(
-                    "node {} is to vote with a log up to {last}, and more than three election \
-                     timeouts ago the leader's ended at {old_last_index}",
+                    "node {} becomes a voter with a log up to {last}, but the leader's log \
+                     already ended at {old_last_index} more than three election timeouts ago",
                     info.id
                 ));
             }

@@ -212,7 +212,7 @@ impl Watcher {
         let is_created_here = current.created.is_none_or(|created| created == *index);
         if !(is_consistent && (is_created_here || version > 1)) && self.violation.is_none() {
             self.violation = Some(format!(
-                "a watch was told of {current:?} of \"{}\" at entry {index}, after {previous:?}",
+                "a watch reported {current:?} for \"{}\" at entry {index}, after {previous:?}",
                 key.escape_ascii()
             ));
         }

@@ -48,7 +48,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
     read("pfcount", -2, ALL_KEYS, pfcount,
         ("key [key ...]", "Estimates the number of distinct elements in HyperLogLogs.")),
     write("pfmerge", -2, ALL_KEYS, pfmerge,
-        ("destination [source [source ...]]", "Adds the elements of HyperLogLogs to another.")),
+        ("destination [source [source ...]]", "Merges HyperLogLogs into the destination.")),
 ];
 
 impl From<CorruptSketchError> for CommandError {

@@ -67,7 +67,10 @@ fn estimate_is_within_three_percent() {
         add_element(&mut sketch, &count.to_string());
         if count.is_power_of_two() {
             let estimated = sketch.count().unwrap() as u64;
-            assert!(estimated.abs_diff(count) <= count * 3 / 100, "{estimated} for {count}");
+            assert!(
+                estimated.abs_diff(count) <= count * 3 / 100,
+                "estimated {estimated} for {count} elements"
+            );
         }
     }
 }

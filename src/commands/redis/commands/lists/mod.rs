@@ -18,7 +18,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
     )),
     blocking("blmpop", -5, KeySpec::Counted(2), queue::blmpop, (
         "timeout numkeys key [key ...] LEFT|RIGHT [COUNT count]",
-        "Pops elements from the first list that has any, or waits for them.",
+        "Pops elements from the first non-empty list, or blocks until there is one.",
     )),
     blocking("blpop", -3, ALL_BUT_LAST, queue::blpop,
         ("key [key ...] timeout", "Pops the first element, or waits for one.")),
@@ -36,7 +36,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         ("source destination LEFT|RIGHT LEFT|RIGHT", "Moves an element to another list.")),
     write("lmpop", -4, KeySpec::Counted(1), queue::lmpop, (
         "numkeys key [key ...] LEFT|RIGHT [COUNT count]",
-        "Pops elements from the first list that has any.",
+        "Pops elements from the first non-empty list.",
     )),
     write("lpop", -2, ONE_KEY, queue::lpop,
         ("key [count]", "Pops the first elements.")),
@@ -49,7 +49,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
     read("lrange", 4, ONE_KEY, indexed::lrange,
         ("key start stop", "Reads a range of elements.")),
     write("lrem", 4, ONE_KEY, search::lrem,
-        ("key count element", "Removes the elements that have a value.")),
+        ("key count element", "Removes the elements equal to a value.")),
     write("lset", 4, ONE_KEY, indexed::lset,
         ("key index element", "Replaces the element at an index.")),
     write("ltrim", 4, ONE_KEY, indexed::ltrim,

@@ -20,7 +20,7 @@ use crate::redis::table::{CommandSpec, ONE_KEY, TWO_KEYS, blocking, read, write}
 pub(super) const COMMANDS: &[CommandSpec] = &[
     blocking("bzmpop", -5, Counted(2), queue::bzmpop, (
         "timeout numkeys key [key ...] MIN|MAX [COUNT count]",
-        "Pops members from the first sorted set that has any, or waits for them.",
+        "Pops members from the first non-empty sorted set, or blocks until there is one.",
     )),
     blocking("bzpopmax", -3, ALL_BUT_LAST, queue::bzpopmax,
         ("key [key ...] timeout", "Pops the member with the highest score, or waits for one.")),
@@ -35,11 +35,11 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
     read("zcount", 4, ONE_KEY, ranges::zcount,
         ("key min max", "Counts the members in a range of scores.")),
     read("zdiff", -3, Counted(1), set_operations::zdiff,
-        ("numkeys key [key ...] [WITHSCORES]", "Reads the members that only the first sorted set has.")),
+        ("numkeys key [key ...] [WITHSCORES]", "Reads the difference of sorted sets.")),
     write("zdiffstore", -4, DestinationAndCounted, set_operations::zdiffstore,
-        ("destination numkeys key [key ...]", "Stores the members that only the first sorted set has.")),
+        ("destination numkeys key [key ...]", "Stores the difference of sorted sets.")),
     write("zincrby", 4, ONE_KEY, members::zincrby,
-        ("key increment member", "Adds to the score of a member.")),
+        ("key increment member", "Increments the score of a member.")),
     read("zinter", -3, Counted(1), set_operations::zinter, (
         "numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]",
         "Reads the intersection of sorted sets.",
@@ -51,10 +51,10 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         "Stores the intersection of sorted sets.",
     )),
     read("zlexcount", 4, ONE_KEY, ranges::zlexcount,
-        ("key min max", "Counts the members in a range of names.")),
+        ("key min max", "Counts the members in a lexicographic range.")),
     write("zmpop", -4, Counted(1), queue::zmpop, (
         "numkeys key [key ...] MIN|MAX [COUNT count]",
-        "Pops members from the first sorted set that has any.",
+        "Pops members from the first non-empty sorted set.",
     )),
     read("zmscore", -3, ONE_KEY, members::zmscore,
         ("key member [member ...]", "Reads the scores of members.")),
@@ -69,7 +69,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         "Reads a range of members.",
     )),
     read("zrangebylex", -4, ONE_KEY, ranges::zrangebylex,
-        ("key min max [LIMIT offset count]", "Reads a range of names.")),
+        ("key min max [LIMIT offset count]", "Reads the members in a lexicographic range.")),
     read("zrangebyscore", -4, ONE_KEY, ranges::zrangebyscore,
         ("key min max [WITHSCORES] [LIMIT offset count]", "Reads the members in a range of scores.")),
     write("zrangestore", -5, TWO_KEYS, ranges::zrangestore, (
@@ -81,7 +81,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
     write("zrem", -3, ONE_KEY, members::zrem,
         ("key member [member ...]", "Removes members.")),
     write("zremrangebylex", 4, ONE_KEY, ranges::zremrangebylex,
-        ("key min max", "Removes the members in a range of names.")),
+        ("key min max", "Removes the members in a lexicographic range.")),
     write("zremrangebyrank", 4, ONE_KEY, ranges::zremrangebyrank,
         ("key start stop", "Removes the members in a range of ranks.")),
     write("zremrangebyscore", 4, ONE_KEY, ranges::zremrangebyscore,
@@ -89,7 +89,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
     read("zrevrange", -4, ONE_KEY, ranges::zrevrange,
         ("key start stop [WITHSCORES]", "Reads a range of members, highest first.")),
     read("zrevrangebylex", -4, ONE_KEY, ranges::zrevrangebylex,
-        ("key max min [LIMIT offset count]", "Reads a range of names, highest first.")),
+        ("key max min [LIMIT offset count]", "Reads the members in a lexicographic range, highest first.")),
     read("zrevrangebyscore", -4, ONE_KEY, ranges::zrevrangebyscore, (
         "key max min [WITHSCORES] [LIMIT offset count]",
         "Reads the members in a range of scores, highest first.",

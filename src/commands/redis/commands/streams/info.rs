@@ -80,7 +80,7 @@ pub(super) fn xinfo(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result 
             let count = parse_full_option(args, &subcommand)?;
             describe_stream_full(keyspace, &stream, count)
         }
-        XinfoAction::Help => unreachable!("it was answered above"),
+        XinfoAction::Help => unreachable!("HELP is handled above"),
     }
 }
 

@@ -220,7 +220,9 @@ mod tests {
 
     fn stored_fields(redis: &LocalExecutor, key: &[u8]) -> Vec<StoredField> {
         let store = redis.machine.live_view().store;
-        let Some((TypedValue::Map(map), _)) = store.get_typed(key) else { panic!("no map") };
+        let Some((TypedValue::Map(map), _)) = store.get_typed(key) else {
+            panic!("the key does not hold a map")
+        };
         map.iter().map(|(name, value)| (name.to_vec(), value.to_vec())).collect()
     }
 

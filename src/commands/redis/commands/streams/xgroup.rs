@@ -55,7 +55,7 @@ const SUBCOMMANDS: &[SubcommandSpec<XgroupAction>] = &[
         name: "setid",
         arity: -5,
         usage: "<key> <group> <id|$> [ENTRIESREAD <count>]",
-        summary: "Let a group deliver the entries after this id.",
+        summary: "Set the last delivered id of a group.",
     },
     SubcommandSpec {
         action: XgroupAction::Help,
@@ -175,6 +175,6 @@ pub(super) fn xgroup(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result
             let pending_count = group.remove_consumer(keyspace, &id_or_consumer)?;
             Ok(Reply::count(pending_count))
         }
-        (XgroupAction::Help, Some(_)) => unreachable!("it was answered above"),
+        (XgroupAction::Help, Some(_)) => unreachable!("HELP is handled above"),
     }
 }

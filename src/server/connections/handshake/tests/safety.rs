@@ -76,9 +76,13 @@ fn hello_overtaken_by_progress_report_can_be_retried() {
         |handshaker: &mut Handshaker, last_index| rejection_for_boot(handshaker, 1, 3, last_index);
     assert_eq!(check(&mut handshaker, 9), Some(HelloRejection::OUTDATED));
     record_match(&mut handshaker, 3, 12, 12);
-    assert_eq!(check(&mut handshaker, 10), None, "it has all that was known at the first refusal");
+    assert_eq!(
+        check(&mut handshaker, 10),
+        None,
+        "the log has everything known at the first rejection"
+    );
     record_match(&mut handshaker, 3, 15, 15);
-    assert_eq!(check(&mut handshaker, 12), None, "an admitted start can't lose anything");
+    assert_eq!(check(&mut handshaker, 12), None, "an admitted process can't lose state");
 }
 
 #[test]
@@ -91,7 +95,7 @@ fn member_still_behind_after_hello_delay_has_regressed() {
     assert_eq!(
         check(&mut handshaker, 9),
         Some(HelloRejection::OUTDATED),
-        "this hello may be older than the refusal"
+        "this hello may predate the rejection"
     );
     handshaker.set_time(Time::ZERO + MAX_HELLO_DELAY);
     assert_eq!(check(&mut handshaker, 9), Some(HelloRejection::REGRESSED));

@@ -235,7 +235,7 @@ fn different_incarnation_is_rejected_unless_ahead_or_in_memory() {
     assert_eq!(
         check_modified_hello(without_cluster),
         Err(HelloRejection::WIPED),
-        "it can't have more of the log"
+        "a node without a cluster can't be ahead"
     );
     let members = members();
     let local = member_state(&members, 20);
@@ -333,7 +333,7 @@ fn earlier_boot_and_clone_are_rejected_but_later_boot_is_admitted() {
         node1.check_hello(&hello, &local).map_err(|error| error.code)
     };
     assert_eq!(check(3, 77), Ok(PeerRelation::SameCluster));
-    assert_eq!(check(3, 77), Ok(PeerRelation::SameCluster), "the same start may call again");
+    assert_eq!(check(3, 77), Ok(PeerRelation::SameCluster), "the same process may reconnect");
     assert_eq!(check(3, 78), Err(HelloRejection::CLONE));
     assert_eq!(check(2, 76), Err(HelloRejection::REGRESSED));
     assert_eq!(check(4, 79), Ok(PeerRelation::SameCluster));
@@ -363,7 +363,7 @@ fn member_that_lost_acknowledged_entries_is_rejected() {
         Ok(PeerRelation::SameCluster),
         "only uncommitted entries were replaced"
     );
-    assert_eq!(check(3, 5, 9), Err(HelloRejection::REGRESSED), "less than what is committed");
+    assert_eq!(check(3, 5, 9), Err(HelloRejection::REGRESSED), "behind the commit index");
 }
 
 #[test]

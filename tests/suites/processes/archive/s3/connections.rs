@@ -23,7 +23,8 @@ fn list_error(archive: &Archive) -> String {
 /// Returns the parameters of a CA certificate for `host`. MinIO's `certgen` and `openssl req -x509`
 /// create such a certificate for a server.
 fn ca_params(host: &str) -> CertificateParams {
-    let mut params = CertificateParams::new([host.to_owned()]).expect("it is a valid name");
+    let mut params =
+        CertificateParams::new([host.to_owned()]).expect("the host name should be valid");
     params.distinguished_name.push(DnType::CommonName, "authority");
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params
@@ -45,10 +46,10 @@ fn connect(
             .expect("ring supports the default versions")
             .with_no_client_auth()
             .with_single_cert(vec![server_cert.der().clone()], key)
-            .expect("the key is that of the certificate");
+            .expect("the key should match the certificate");
     let mock = MockS3::start_with(Some(Arc::new(config)));
-    let bundle = tempfile::NamedTempFile::new().expect("it can be made");
-    fs::write(&bundle, trusted.pem()).expect("it can be written");
+    let bundle = tempfile::NamedTempFile::new().expect("failed to create a temporary file");
+    fs::write(&bundle, trusted.pem()).expect("failed to write the file");
     let errors = list_error(&mock.archive().with_env(variable, &bundle.path().to_string_lossy()));
     if mock.request_count(Operation::List) > 0 { Ok(()) } else { Err(errors) }
 }

@@ -27,8 +27,9 @@ struct SeaweedFs {
 
 impl SeaweedFs {
     fn new(cluster: &Cluster) -> SeaweedFs {
-        fs::create_dir(cluster.directory().join("weed")).expect("it can be made");
-        fs::write(cluster.directory().join("s3.json"), IDENTITIES).expect("it can be written");
+        fs::create_dir(cluster.directory().join("weed")).expect("failed to create the directory");
+        fs::write(cluster.directory().join("s3.json"), IDENTITIES)
+            .expect("failed to write the file");
         let address = || SocketAddr::new(cluster.address(1).0, cluster.allocate_port());
         SeaweedFs { master: address(), volume: address(), filer: address(), s3: address() }
     }
@@ -116,7 +117,7 @@ fn all_periods_restore_after_server_archiver_and_leader_failures() {
     put_mebibytes(&cluster, TWO_PARTS_MEBIBYTES);
     let (proxy, stalled_rx) = start_stalling_proxy(server.s3).unwrap();
     let mut archiver = archive_at(proxy, "right").start_archiver(&cluster, "");
-    stalled_rx.recv_timeout(WAIT_TIMEOUT).expect("the archiver is in the middle of its base");
+    stalled_rx.recv_timeout(WAIT_TIMEOUT).expect("the upload of the full backup should stall");
     archiver.kill();
     archive.run(&cluster, "ls").expect_code(1);
     archiver = archive.start_archiver(&cluster, "");
@@ -143,10 +144,10 @@ fn all_periods_restore_after_server_archiver_and_leader_failures() {
         "fs.configure -locationPrefix=/buckets/backups/ -readOnly -apply",
     );
     let count_rejections =
-        |archiver: &Process| archiver.output().matches("the server answers").count();
+        |archiver: &Process| archiver.output().matches("the server returned").count();
     archiver.kill();
     archiver = archive.start_archiver(&cluster, "");
-    wait_until("the server to refuse", || {
+    wait_until("the server to reject an upload", || {
         client.put_until_acked("while-full", "yes");
         count_rejections(&archiver) > 0
     });

@@ -11,7 +11,7 @@ use super::mock::MockS3;
 use super::mock::Operation::{AbortUpload, CompleteUpload, CreateUpload, Get, List, Put, PutPart};
 use super::{TWO_PARTS_MEBIBYTES, put_mebibytes};
 
-const STORED_MESSAGE: &str = "stored a base";
+const STORED_MESSAGE: &str = "stored a full backup";
 const FAILED_MESSAGE: &str = "can't be";
 const RESTORE_COMMAND: &str = "restore restored.snap --force";
 
@@ -24,7 +24,7 @@ fn cluster_with_data(mebibytes: usize) -> Cluster {
 /// Runs an archiver until it has stored a full backup or reported a failure. Returns its output.
 fn try_full_backup(mock: &MockS3, cluster: &Cluster) -> String {
     let archiver = mock.archive().start_archiver(cluster, "");
-    wait_until("the archiver to try a base", || {
+    wait_until("the archiver to attempt a full backup", || {
         [STORED_MESSAGE, FAILED_MESSAGE].iter().any(|text| archiver.output().contains(text))
     });
     archiver.output()
@@ -63,7 +63,7 @@ fn backup_base_command_fails_if_target_drops_upload() {
         (request.operation == Put && request.path.contains("bases/")).then_some(Discard)
     });
     let ran = mock.archive().run(&cluster, "base");
-    assert_contains(&ran.stderr, &["the target lacks the new base"]);
+    assert_contains(&ran.stderr, &["the target is missing the new full backup"]);
     assert!(!ran.stdout.contains(STORED_MESSAGE), "{}", ran.stdout);
     ran.expect_code(4);
 

@@ -36,8 +36,8 @@ impl Recipients {
         let parsed: Option<Vec<PublicKey>> = args.iter().map(|arg| parse_public_key(arg)).collect();
         // Don't echo the argument, since the user may have passed a private key.
         let keys = parsed.ok_or_else(|| {
-            CliError::usage("--recipient needs a public key of age, which begins with age1")
-                .hint("`age-keygen -o FILE` makes a private key, and prints its public one")
+            CliError::usage("--recipient needs an age public key, which starts with age1")
+                .hint("`age-keygen -o FILE` creates a private key, and prints its public key")
         })?;
         let checksums = args.iter().map(|arg| crc32fast::hash(arg.as_bytes()));
         let recipients = Recipients { keys, id: checksums.reduce(u32::wrapping_add).map(KeySetId) };
@@ -72,9 +72,7 @@ impl Identities {
             let file = IdentityFile::from_buffer(BufReader::new(File::open(path)?))?;
             file.into_identities().map_err(io::Error::other)
         };
-        read()
-            .map(Identities)
-            .map_err(|error| CliError::file_io(path, "read as keys of age", &error))
+        read().map(Identities).map_err(|error| CliError::file_io(path, "read as age keys", &error))
     }
 
     pub(super) fn require_key_for(&self, name: &FileName) -> Result<(), CliError> {

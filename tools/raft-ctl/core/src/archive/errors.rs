@@ -41,13 +41,14 @@ impl From<ArchiveError> for CliError {
             }
             ArchiveError::Storage { .. } => with_code(Code::TargetFailed),
             ArchiveError::NoLeader => with_code(Code::NoLeader),
-            ArchiveError::ClusterMismatch(_) => with_code(Code::WrongCluster)
-                .hint("it is unchanged; a new or restored cluster needs a TARGET of its own"),
+            ArchiveError::ClusterMismatch(_) => with_code(Code::WrongCluster).hint(
+                "the archive is unchanged; a new or restored cluster needs a TARGET of its own",
+            ),
             ArchiveError::EncryptionRequired(_) => with_code(Code::ArchiveEncrypted).hint(
                 "nothing was written; pass --recipient, or --allow-plaintext to stop encrypting",
             ),
             ArchiveError::UnsupportedVersion(_) => {
-                with_code(Code::Usage).hint("use the raft-ctl that has written it")
+                with_code(Code::Usage).hint("use the version of raft-ctl that wrote the archive")
             }
             ArchiveError::Empty(_) => {
                 with_code(Code::NotArchived).hint("check TARGET; `raft-ctl backup follow` fills it")

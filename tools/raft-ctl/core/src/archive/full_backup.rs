@@ -46,7 +46,7 @@ impl FullBackupFile {
             env::var_os("TMPDIR").map_or_else(|| DEFAULT_SPOOL_DIR.into(), PathBuf::from);
         let write_error = |error| {
             CliError::file_io(&spool_dir, "written to", &error)
-                .hint("set TMPDIR to a directory with room for a snapshot")
+                .hint("set TMPDIR to a directory with enough free space for a snapshot")
         };
         let read_error = |error: io::Error| match error.kind() {
             io::ErrorKind::Other => Err(target.read_error(name, error)),

@@ -156,7 +156,7 @@ impl BenchConnection {
     }
 
     fn send(&mut self, request: BenchRequest, plan: &BenchPlan, generator: &mut DataGenerator) {
-        let slot = self.free_slots.pop().expect("there is room for a request");
+        let slot = self.free_slots.pop().expect("a slot is free");
         let inner = self.inner.as_mut().expect("the connection is ready");
         let session_header = match (&self.session, request.seq) {
             (Some(session), Some(seq)) => Some(session.header(seq)),

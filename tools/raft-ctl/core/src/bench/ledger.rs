@@ -132,7 +132,7 @@ impl WriteLedger {
         let mod_index = value.mod_index;
         if mod_index < acked_index {
             let message =
-                format!("{name} is as entry {mod_index} wrote it, not as entry {acked_index} did");
+                format!("{name} has the value of entry {mod_index}, not of entry {acked_index}");
             return Some(Violation::Lost(message));
         }
         let mut has_tag = |tag| generator.key_value(key, tag).1 == value.value;
@@ -201,10 +201,10 @@ mod tests {
     #[test]
     fn key_must_hold_last_acknowledged_or_unknown_outcome_write() {
         assert!(is_accepted(Some((9, 2))));
-        assert!(is_accepted(Some((12, 3))), "what was in doubt has been done");
-        assert!(!is_accepted(None), "it is gone");
+        assert!(is_accepted(Some((12, 3))), "the write with an unknown outcome took effect");
+        assert!(!is_accepted(None), "the key is missing");
         assert!(!is_accepted(Some((4, 1))), "an older value has come back");
         assert!(!is_accepted(Some((9, 1))), "the entry holds another value");
-        assert!(!is_accepted(Some((12, 5))), "what is in doubt went to another key");
+        assert!(!is_accepted(Some((12, 5))), "this unacknowledged write was for another key");
     }
 }

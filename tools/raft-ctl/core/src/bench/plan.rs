@@ -109,7 +109,9 @@ impl BenchPlan {
 
     fn check_workload(&self) -> Result<(), CliError> {
         if self.session && !self.has_writes() {
-            return Err(CliError::usage("--session numbers writes, but this load only reads"));
+            return Err(CliError::usage(
+                "--session applies to writes, but this workload only reads",
+            ));
         }
         if self.session && u64::from(self.depth) > SESSION_WINDOW {
             let message = format!("with --session, --depth may be at most {SESSION_WINDOW}");
@@ -205,9 +207,7 @@ fn check_sizes(args: &BenchArgs) -> Result<(), CliError> {
         return Err(CliError::usage(format!("--value-size may be at most {max_value_size}")));
     }
     if args.check && args.keys > MAX_CHECKED_KEYS {
-        return Err(CliError::usage(format!(
-            "--check remembers what each key holds, of at most {MAX_CHECKED_KEYS} keys"
-        )));
+        return Err(CliError::usage(format!("--check supports at most {MAX_CHECKED_KEYS} keys")));
     }
     Ok(())
 }
@@ -255,7 +255,7 @@ impl DataGenerator {
         SmallRng::seed_from_u64(0).fill(&mut value[..]);
         let zipf = plan.zipf.map(|exponent| {
             Zipf::new(plan.keys as f64, exponent)
-                .expect("there are keys, the exponent is no less than 0")
+                .expect("the key count is positive and the exponent is not negative")
         });
         let number_offset = plan.key_bytes - key_digits(plan.keys);
         DataGenerator {
@@ -343,7 +343,7 @@ pub(super) mod tests {
         let skewed = key_frequencies("put --keys 1000 --zipf 1");
         assert!((11_000..16_000).contains(&skewed[0]), "{skewed:?}");
         assert!((5_500..8_000).contains(&skewed[1]), "{skewed:?}");
-        assert!(skewed[999] > 0, "every key has its turn: {skewed:?}");
+        assert!(skewed[999] > 0, "every key is drawn: {skewed:?}");
     }
 
     #[test]

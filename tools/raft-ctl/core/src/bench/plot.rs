@@ -141,7 +141,7 @@ fn draw_curve(svg: &mut Svg, scale: &PlotScale, series: usize, histogram: &Histo
         let quantile = 1.0 - 10_f64.powf(-scale.max_nines * f64::from(point) / f64::from(POINTS));
         let latency = histogram.value_at_quantile(quantile) as f64 / 1000.0;
         write!(points, "{:.1},{:.1} ", scale.x(quantile), scale.y(latency))
-            .expect("it takes any text");
+            .expect("writing to a String can't fail");
     }
     let points = points.trim_end();
     svg.add_element(format_args!("<polyline class=\"curve c{series}\" points=\"{points}\"/>\n"));
@@ -173,7 +173,7 @@ mod tests {
         assert!((scale.y(100_000.0) - TOP).abs() < 0.1, "the tick above the slowest");
         assert_eq!(scale.x(0.0), LEFT);
         let width = scale.x(0.9) - scale.x(0.0);
-        assert!((scale.x(0.99) - scale.x(0.9) - width).abs() < 0.1, "each nine is as wide");
+        assert!((scale.x(0.99) - scale.x(0.9) - width).abs() < 0.1, "each nine has the same width");
         assert!(scale.x(0.9999) <= RIGHT);
     }
 }

@@ -233,13 +233,14 @@ impl BenchReport {
         if self.unsent > 0 {
             warnings.push(format!(
                 "{} requests were due and couldn't be sent: more than --clients x --depth would \
-                 have been under way",
+                 have been in flight",
                 output::format_count(self.unsent)
             ));
         }
         if let Some(storage) = self.storage.filter(|storage| *storage != "synced") {
-            warnings
-                .push(format!("the log is {storage}: a power cut may lose acknowledged writes"));
+            warnings.push(format!(
+                "the log is {storage}: acknowledged writes may not survive a power loss"
+            ));
         }
         warnings
     }
@@ -258,7 +259,7 @@ impl BenchReport {
         match self.lease_reads {
             Some(true) => None,
             Some(false) => Some("LeaseReads is off, so a quorum confirmed each read"),
-            None => Some("the leader didn't tell whether LeaseReads is on"),
+            None => Some("the leader didn't report whether LeaseReads is on"),
         }
     }
 }

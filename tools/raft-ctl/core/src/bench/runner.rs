@@ -262,18 +262,18 @@ fn check_for_stall(
 
 fn stalled_error(completed: u64, elapsed: Duration, total: &IntervalStats) -> CliError {
     let message = format!(
-        "the cluster stopped answering {} after the start; there is no result",
+        "the cluster stopped responding {} after the start; there is no result",
         output::format_duration(elapsed)
     );
     CliError::new(Code::TimedOut, message)
-        .detail(format!("{} requests were answered until then", output::format_count(completed)))
+        .detail(format!("{} requests had completed by then", output::format_count(completed)))
         .details(format_error_counts(total))
         .hint("`raft-ctl health` shows what is wrong; `raft-ctl bench clean` deletes the keys")
 }
 
 fn generator_error(error: &io::Error) -> CliError {
     CliError::new(Code::LocalIo, format!("the load can't be generated: {error}"))
-        .hint("each connection takes a file: see `ulimit -n`")
+        .hint("each connection needs a file descriptor: see `ulimit -n`")
 }
 
 pub(super) fn all_failed_error(total: &IntervalStats) -> CliError {
@@ -284,7 +284,7 @@ pub(super) fn all_failed_error(total: &IntervalStats) -> CliError {
         Some(Code::TooLarge) => "see --value-size, and MaxValueSize in raft.ini",
         _ => "`raft-ctl health` shows what is wrong",
     };
-    CliError::new(code.unwrap_or(Code::TimedOut), "not a single request was carried out")
+    CliError::new(code.unwrap_or(Code::TimedOut), "no request succeeded")
         .details(format_error_counts(total))
         .hint(hint)
 }

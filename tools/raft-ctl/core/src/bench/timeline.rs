@@ -246,7 +246,7 @@ mod tests {
         assert_eq!(
             total.latencies(&[LatencyKind::Write]).len(),
             4,
-            "with the late one, without the warm-up"
+            "includes the late request but not the warm-up"
         );
     }
 }

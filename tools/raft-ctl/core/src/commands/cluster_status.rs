@@ -160,7 +160,7 @@ impl ClusterStatus {
         }
         if let Some(leader) = followed_leader(&cluster) {
             let node = context.global.node.as_deref().unwrap_or_default();
-            let message = format!("node {node} doesn't lead: node {leader} does");
+            let message = format!("node {node} isn't the leader: node {leader} is");
             return Err(CliError::new(Code::NotLeader, message)
                 .hint("leave out --node to use the leader; nothing was written"));
         }
@@ -340,8 +340,8 @@ impl ClusterStatus {
             format!("{}  {}", node.endpoint, node.down_reason().unwrap_or_default())
         };
         let message = match self.nodes.len() {
-            1 => "the node doesn't answer".to_owned(),
-            count => format!("none of {count} nodes answers"),
+            1 => "the node doesn't respond".to_owned(),
+            count => format!("none of {count} nodes responds"),
         };
         Err(CliError::new(Code::CannotConnect, message)
             .details(self.nodes.iter().map(format_node))

@@ -46,8 +46,10 @@ struct PartialCollection {
 pub fn run(args: &ExportArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
     let redis_encoder = (args.format == ExportFormat::Redis).then(PipeEncoder::default);
     if redis_encoder.is_some() && out.is_terminal() {
-        return Err(CliError::usage("the commands for Redis aren't text for a terminal")
-            .hint("send them to a file, or to `redis-cli --pipe`"));
+        return Err(CliError::usage(
+            "Redis commands are binary and can't be printed to a terminal",
+        )
+        .hint("send them to a file, or to `redis-cli --pipe`"));
     }
     let include_ttl = args.ttl || redis_encoder.is_some();
     let mut scanner = KeyScanner::new(context, scan_from_args(&args.keys)?, ScanDetail::Full);
@@ -74,7 +76,7 @@ pub fn run(args: &ExportArgs, context: &Context, out: &mut Output) -> Result<Exi
         return Err(add_resume_position(&scanner, error));
     }
     printer.retract_partial(out)?;
-    let ttl_note = if include_ttl { "" } else { ", without times to live: --ttl keeps them" };
+    let ttl_note = if include_ttl { "" } else { ", without TTLs: --ttl keeps them" };
     progress
         .finish(&format!("{} keys exported{ttl_note}", output::format_count(scanner.keys_read)));
     scanner.warn_if_inconsistent();

@@ -141,7 +141,7 @@ fn invalid_lines_error(summary: &ImportReport, dry_run: bool) -> CliError {
         format!("{invalid_count} of {lines} lines can't be imported; {outcome}"),
     )
     .details(format_invalid_lines(summary))
-    .hint("correct them and run the command again: it doesn't harm lines that are done")
+    .hint("correct them and run the command again: importing a line twice is harmless")
 }
 
 fn aborted_error(

@@ -58,7 +58,7 @@ pub fn run(args: &WatchArgs, context: &Context, out: &mut Output) -> Result<Exit
         // While the watch is still connecting, there is nothing to finish, so exit immediately.
         signal_hook::flag::register_conditional_shutdown(signal, 0, Arc::clone(&is_connecting))
             .and_then(|_| signal_hook::flag::register(signal, Arc::clone(&stopped)))
-            .map_err(|error| CliError::local_io("signals", error))?;
+            .map_err(|error| CliError::local_io("can't install signal handlers", error))?;
     }
     let setup = context.client_setup();
     let watch = Watch::open_with(setup, key_range(args)?, args.since.map(Index));
@@ -207,7 +207,7 @@ fn run_command(
     }
     child.wait().map_err(|error| {
         let program = output::quote(program.as_bytes());
-        CliError::local_io(format!("the end of {program} can't be seen"), error)
+        CliError::local_io(format!("can't wait for {program} to exit"), error)
     })
 }
 

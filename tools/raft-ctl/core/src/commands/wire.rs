@@ -75,7 +75,7 @@ fn invalid_capture_error(path: &Path, error: &WireError) -> CliError {
                 .hint("`tcpflow -r FILE` extracts the bytes of its connections")
         }
         WireError::Foreign(protocol) => corrupt_error(&format!("the captured side {protocol}"))
-            .hint("a capture must begin with a hello, its answer or a frame"),
+            .hint("a capture must begin with a hello, a hello reply or a frame"),
         WireError::Cut { .. } => corrupt_error(&error.to_string())
             .hint("the capture was stopped early, or the length field of that message is too high"),
         _ => corrupt_error(&error.to_string())

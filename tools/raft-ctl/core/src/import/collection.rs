@@ -21,7 +21,7 @@ use crate::output::{self, OwnedBlob};
 
 #[derive(Deserialize)]
 struct CollectionLineJson {
-    #[serde(deserialize_with = "super::lines::key")]
+    #[serde(deserialize_with = "super::lines::deserialize_key")]
     key: OwnedBlob,
     #[serde(rename = "type")]
     kind: String,

@@ -277,7 +277,7 @@ impl SourceComparator<'_> {
             }
             return Ok(fingerprint);
         }
-        let message = format!("{} can't be read to its end", output::quote_short(key));
+        let message = format!("{} can't be read completely", output::quote_short(key));
         Err(CliError::new(Code::TimedOut, message).hint("--compare repeats the comparison"))
     }
 }

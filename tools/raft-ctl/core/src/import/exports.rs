@@ -20,13 +20,13 @@ use crate::codes::Code;
 use crate::error::CliError;
 use crate::output;
 
-pub(super) const LEASE_TTL_USAGE_MESSAGE: &str = "--lease-ttl is for a file of etcdctl";
+pub(super) const LEASE_TTL_USAGE_MESSAGE: &str = "--lease-ttl applies only to an etcdctl export";
 
 const TRUNCATED_EXPORT_MESSAGE: &str =
     "etcd has more keys than the file: export them without --limit";
 const NO_VALUES_MESSAGE: &str = "no key has a value: export them without --keys-only";
 const NO_LEASE_TTL_MESSAGE: &str =
-    "the file lacks the time of its lease; use --from etcd://HOST:PORT or --lease-ttl";
+    "the file lacks the TTL of its lease; use --from etcd://HOST:PORT or --lease-ttl";
 
 pub(super) struct ExportSource {
     file: RereadableFile,
@@ -95,8 +95,7 @@ impl ExportSource {
         if !is_malformed {
             return self.file.read_error(&error.into());
         }
-        let message =
-            format!("{} is no complete export of etcd or Consul: {error}", self.file.name);
+        let message = format!("{} isn't a complete etcd or Consul export: {error}", self.file.name);
         CliError::new(Code::BadInput, message)
             .hint("export the keys again; the whole file is checked before anything is written")
     }

@@ -8,17 +8,17 @@ use serde_json::Value;
 
 // Hints for JSON lines from other stores: what the line is, and how to convert it.
 
-const CONSUL_KEY_HINT: &str = "a key of Consul, whose value is in base64: convert these lines with \
+const CONSUL_KEY_HINT: &str = "a Consul key, whose value is in base64: convert these lines with \
     `jq -c '{key, value: {b64: .value}}'`, or with `jq -c '{key, value}'` if they are plain text";
 
-const CONSUL_API_HINT: &str = "a key of Consul's HTTP API: convert these lines with \
+const CONSUL_API_HINT: &str = "a key from Consul's HTTP API: convert these lines with \
     `jq -c '{key: .Key, value: {b64: (.Value // \"\")}}'`";
 
-const ETCD_KEY_HINT: &str = "a key of etcd, in base64: convert these lines with \
+const ETCD_KEY_HINT: &str = "an etcd key, in base64: convert these lines with \
     `jq -c '{key: {b64: .key}, value: {b64: (.value // \"\")}}'`, or with `jq -c '{key, value}'` if \
     they are plain text";
 
-const ETCD_RESPONSE_HINT: &str = "an answer of etcd: convert it with \
+const ETCD_RESPONSE_HINT: &str = "an etcd response: convert it with \
     `jq -c '.kvs[] | {key: {b64: .key}, value: {b64: (.value // \"\")}}'`";
 
 /// A kind of binary file, which is recognized by its magic bytes.
@@ -46,9 +46,9 @@ const BINARY_FORMATS: &[BinaryFormat] = &[
     BinaryFormat {
         offset: 16,
         magic: b"\xed\xda\x0c\xed",
-        description: "a database of etcd (bbolt): start etcd with it, and use `--from etcd://HOST:PORT`",
+        description: "an etcd database (bbolt): start etcd with it, and use `--from etcd://HOST:PORT`",
     },
-    with_leading_magic(b"SQLite format 3\0", "a database of SQLite, not JSON lines"),
+    with_leading_magic(b"SQLite format 3\0", "an SQLite database, not JSON lines"),
     with_leading_magic(
         b"\x1f\x8b",
         "compressed with gzip: use `gzip -dc FILE | raft-ctl import -`",

@@ -55,9 +55,9 @@ pub(crate) struct LineReader<R> {
 /// The fields of a line with a string value.
 #[derive(serde::Deserialize)]
 struct StringLineJson {
-    #[serde(deserialize_with = "key")]
+    #[serde(deserialize_with = "deserialize_key")]
     key: OwnedBlob,
-    #[serde(deserialize_with = "value")]
+    #[serde(deserialize_with = "deserialize_value")]
     value: OwnedBlob,
     expires_at_ms: Option<i64>,
     etcd_lease: Option<String>,
@@ -240,7 +240,7 @@ fn encoding_error(text: &[u8]) -> Option<&'static str> {
     } else if has_zero {
         Some("binary data, but import takes one JSON object per line")
     } else if std::str::from_utf8(text).is_err() {
-        Some("not UTF-8: save the file as that, or write bytes as {\"b64\":\"...\"}")
+        Some("not UTF-8: save the file as UTF-8, or write bytes as {\"b64\":\"...\"}")
     } else {
         None
     }
@@ -329,16 +329,16 @@ mod tests {
     #[test]
     fn base64_from_other_stores_is_not_imported_as_text() {
         for (line, reason) in [
-            (r#"{"key":"app/db","flags":0,"value":"cG9zdGdyZXM6Ly94"}"#, "of Consul,"),
+            (r#"{"key":"app/db","flags":0,"value":"cG9zdGdyZXM6Ly94"}"#, "a Consul key,"),
             (r#"{"Key":"a","Flags":0,"Value":null}"#, "Consul's HTTP API"),
             (
                 r#"{"key":"YQ==","create_revision":2,"mod_revision":2,"value":"Yg=="}"#,
-                "key of etcd",
+                "an etcd key",
             ),
-            (r#"{"key":"YQ==","mod_revision":"2"}"#, "key of etcd"),
-            (r#"{"key":"YQ==","modRevision":"2","value":"decoded!"}"#, "key of etcd"),
-            (r#"{"key":"decoded!","create_revision":2,"value":"Yg=="}"#, "key of etcd"),
-            (r#"{"header":{},"kvs":[{"key":"YQ=="}],"count":1}"#, "answer of etcd"),
+            (r#"{"key":"YQ==","mod_revision":"2"}"#, "an etcd key"),
+            (r#"{"key":"YQ==","modRevision":"2","value":"decoded!"}"#, "an etcd key"),
+            (r#"{"key":"decoded!","create_revision":2,"value":"Yg=="}"#, "an etcd key"),
+            (r#"{"header":{},"kvs":[{"key":"YQ=="}],"count":1}"#, "etcd response"),
         ] {
             let actual = read_all(line.as_bytes()).remove(0).unwrap_err().reason;
             assert!(actual.contains(reason), "{line}: {actual}");
@@ -364,7 +364,7 @@ mod tests {
         let bolt = b"\0\0\0\0\0\0\0\0\x04\0\0\0\0\0\0\0\xed\xda\x0c\xed\x02\0\0\0";
         let tar = [&b"keys.jsonl"[..], &[0; 247], b"ustar\0"].concat();
         for (header, name) in [
-            (&bolt[..], "database of etcd"),
+            (&bolt[..], "etcd database"),
             (b"\x1f\x8b\x08\0\0\0", "gzip"),
             (b"RAFTSNAP\x01\0", "a snapshot"),
             (&tar, "tarball"),

@@ -107,9 +107,9 @@ impl Migration<'_> {
         }
         let keys = format_key_count(existing);
         if !self.args.replace {
-            let message = format!("the cluster has {keys} already where the source has its own");
+            let message = format!("the cluster has {keys} already in the source's key range");
             return Err(CliError::new(Code::NotImportable, message)
-                .detail("--follow would keep those that the source has deleted before")
+                .detail("--follow would keep keys that were deleted from the source earlier")
                 .hint("nothing was written; --replace deletes them first"));
         }
         if self.context.global.dry_run {
@@ -302,7 +302,8 @@ fn delete_ranges(client: &mut Client, ranges: &[KeyRange]) -> Result<(), ClientE
     for range in ranges {
         let mut builder = TransactionBuilder::default();
         builder.then_do(&delete_first_keys(range, MAX_RANGE_KEYS as u32));
-        let delete_page = builder.transaction().expect("it is within the limits");
+        let delete_page =
+            builder.transaction().expect("a single action is within the transaction limits");
         loop {
             let remaining = client.scan(&scan_first_key(range))?;
             if remaining.answer.records.is_empty() {

@@ -125,8 +125,10 @@ impl ClusterProbe<'_> {
         // Deleting a range needs the permission to write each of its keys.
         let deletion = delete_first_keys(range, 1);
         let mut builder = TransactionBuilder::default();
-        let transaction =
-            builder.then_do(&deletion).transaction().expect("it is within the limits");
+        let transaction = builder
+            .then_do(&deletion)
+            .transaction()
+            .expect("a single action is within the transaction limits");
         // Try `check_permissions` first: unlike a rejected request, it logs no event on the node.
         // Nodes before version 0.8 don't support it, so only a denial is conclusive. Any other
         // result is confirmed by the real requests below.
@@ -160,8 +162,10 @@ impl ClusterProbe<'_> {
     /// Has the leader check an action, in the branch of a transaction that is never taken.
     fn check_without_effect(&self, action: &Action<'_>) -> Result<(), ClientError> {
         let mut builder = TransactionBuilder::default();
-        let transaction =
-            builder.otherwise_do(action).transaction().expect("it is within the limits");
+        let transaction = builder
+            .otherwise_do(action)
+            .transaction()
+            .expect("a single action is within the transaction limits");
         match self.context.client().transact(&transaction) {
             // The leader has changed meanwhile. A retry is safe, since the transaction has no effect.
             Err(ClientError::Unknown(_)) => self.context.client().transact(&transaction).map(drop),

@@ -89,7 +89,7 @@ impl RemoteServer {
         }
         if scheme.has_tls || args.from_ca.is_some() || args.from_cert.is_some() {
             let name = ServerName::try_from(remote.host.clone())
-                .map_err(|_| CliError::usage("no certificate can name the host of the URL"))?;
+                .map_err(|_| CliError::usage("the URL's host isn't a valid TLS server name"))?;
             remote.tls = Some((Arc::new(tls_config(args)?), name));
         }
         Ok(Some(remote))

@@ -20,7 +20,7 @@ pub(super) fn spool(mut input: impl Read) -> Result<File, CliError> {
 pub(super) fn spool_io_error(error: io::Error) -> CliError {
     let directory = std::env::temp_dir();
     CliError::local_io(format!("the source can't be kept in {}", directory.display()), error)
-        .hint("set TMPDIR to a directory with room for it")
+        .hint("set TMPDIR to a directory with enough free space")
 }
 
 /// A file that is read several times.

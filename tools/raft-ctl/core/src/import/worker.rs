@@ -190,7 +190,7 @@ impl ImportWorker {
             if self.failed_collections.contains(&line.key_start_line) {
                 self.record_rejection(
                     line,
-                    "an earlier line of its collection was refused".to_owned(),
+                    "an earlier line of its collection was rejected".to_owned(),
                 );
                 self.pending.pop_front();
                 continue;
@@ -202,7 +202,7 @@ impl ImportWorker {
             }
             let Some(ticket) = job.submit(&mut self.pipeline) else { break };
             self.keys_in_flight.insert(line.record.key.clone());
-            let job = self.pending.pop_front().expect("it was just submitted");
+            let job = self.pending.pop_front().expect("the submitted job is at the front");
             self.in_flight.insert(ticket, job);
         }
         Ok(())
@@ -273,6 +273,6 @@ fn first_error(response: Bytes) -> Option<String> {
         }
         // The whole transaction was rejected.
         [CallOutcome::Reply(Reply::Error(text))] => Some(text.to_string()),
-        _ => Some("the answer can't be read".to_owned()),
+        _ => Some("the response can't be decoded".to_owned()),
     }
 }

@@ -78,7 +78,7 @@ impl<'a> RecordWriter<'a> {
         }
         if let Some(rejected) = self.pool.stats.rejected().first() {
             let key = output::quote_short(&rejected.key);
-            let reason = format!("the cluster refused {key}: {}", rejected.line.reason);
+            let reason = format!("the cluster rejected {key}: {}", rejected.line.reason);
             return Err(import_stopped_error(Code::BadInput, &reason));
         }
         Ok(())

@@ -42,7 +42,7 @@ pub fn sanitize_json(json: &str) -> Cow<'_, str> {
     replace_unsafe_chars(json, |ch, out| match ch {
         // JSON allows this only as white space between values, where an escape would be wrong.
         '\r' => out.push(' '),
-        _ => write!(out, "\\u{:04x}", u32::from(ch)).expect("a string takes any text"),
+        _ => write!(out, "\\u{:04x}", u32::from(ch)).expect("writing to a String can't fail"),
     })
 }
 

@@ -27,7 +27,7 @@ impl Svg {
     }
 
     pub fn add_element(&mut self, element: Arguments<'_>) {
-        self.0.write_fmt(element).expect("a string takes everything");
+        self.0.write_fmt(element).expect("writing to a String can't fail");
     }
 
     pub fn add_text(&mut self, (x, y): (f64, f64), attributes: &str, text: &str) {

@@ -18,7 +18,7 @@ impl Table {
 
     /// Adds a row; the style applies to all of it.
     pub fn add_row(&mut self, cells: Vec<String>, style: Option<Style>) {
-        assert_eq!(cells.len(), self.columns.len(), "a cell for each column");
+        assert_eq!(cells.len(), self.columns.len(), "a row must have one cell per column");
         self.rows.push((cells, style));
     }
 

@@ -27,16 +27,16 @@ impl NodeCondition {
         match self {
             NodeCondition::IsUnreachable => "can't be reached",
             NodeCondition::WasUnreachable => "couldn't be reached",
-            NodeCondition::DidNotRespond => "didn't answer; no event says why not",
+            NodeCondition::DidNotRespond => "didn't respond; no event says why",
             NodeCondition::Wiped => "came back without data",
-            NodeCondition::Failed => "ended with an error",
-            NodeCondition::Killed => "ended without shutting down",
+            NodeCondition::Failed => "exited with an error",
+            NodeCondition::Killed => "exited without shutting down",
             NodeCondition::Unresponsive => "fell silent",
             NodeCondition::FullDisk => "had a full disk",
             NodeCondition::DisconnectedFromLeader => "had no connection to the leader",
             NodeCondition::BadCertificate => "lost the connection because of a certificate",
             NodeCondition::ShutDown => "shut down",
-            NodeCondition::Stalled => "stood still",
+            NodeCondition::Stalled => "stalled",
             NodeCondition::SlowDisk => "waited for a slow disk",
         }
     }

@@ -13,8 +13,8 @@ use super::write_pause::WritePause;
 /// rejection.
 const MAX_GAP_MILLIS: i64 = 30_000;
 
-const ADVICE: &str = "Clients that were already connected could go on. Close idle connections, or \
-                      raise MaxConnections and the limit of open files (LimitNOFILE).";
+const ADVICE: &str = "Clients that were already connected could continue. Close idle connections, \
+                      or raise MaxConnections and the limit of open files (LimitNOFILE).";
 
 /// Returns the pauses due to the connection limit that didn't end before `start`.
 pub(super) fn find_pauses(timeline: &Timeline<'_>, start: i64) -> Vec<WritePause> {
@@ -60,7 +60,7 @@ fn past_pause(first: &TimedEvent<'_>, last: &TimedEvent<'_>) -> WritePause {
             first.str_detail("reason")
         )
     } else {
-        format!("{} had used up its connections", format_leader(leader))
+        format!("{} had reached its connection limit", format_leader(leader))
     };
     let sentences = vec![
         format!("New clients couldn't write from {time} on: {message}."),
@@ -83,7 +83,7 @@ fn past_pause(first: &TimedEvent<'_>, last: &TimedEvent<'_>) -> WritePause {
 
 fn ongoing_pause(leader: u16, term: Option<u64>, since: i64) -> WritePause {
     let time = format_timestamp(since);
-    let message = format!("{} has used up its connections", format_leader(leader));
+    let message = format!("{} has reached its connection limit", format_leader(leader));
     let headline = format!("New clients can't write, since {time} or earlier: {message}.");
     WritePause {
         time,

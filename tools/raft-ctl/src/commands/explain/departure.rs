@@ -57,11 +57,12 @@ impl DepartureKind {
         let (code, description) = match self {
             DepartureKind::Stopped => (CauseCode::Stopped, "was told to stop"),
             DepartureKind::Failed => {
-                (CauseCode::Failed, "ended with an error; its last events say which")
+                (CauseCode::Failed, "exited with an error; its last events say which")
             }
             DepartureKind::PortClosed => (
                 CauseCode::Killed,
-                "ended without shutting down: it was killed or crashed, as far as the others can tell",
+                "exited without shutting down: it was killed or crashed, as far as the others \
+                 can tell",
             ),
             DepartureKind::Vanished => (
                 CauseCode::Unreachable,
@@ -71,7 +72,7 @@ impl DepartureKind {
             ),
             DepartureKind::Reset | DepartureKind::Closed => (
                 CauseCode::Unreachable,
-                "lost its connections; the events don't show whether it has ended, or something \
+                "lost its connections; the events don't show whether it has exited, or something \
                  else has closed them",
             ),
             DepartureKind::Silent => (

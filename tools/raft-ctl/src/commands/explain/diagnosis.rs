@@ -47,12 +47,12 @@ impl<'a> LeaderChange<'a> {
             _ if !all_equal => describe_conditions(exit_conditions),
             NodeCondition::ShutDown => format!("{majority} were told to stop"),
             NodeCondition::Killed => {
-                format!("{majority} ended without shutting down, as when the power fails")
+                format!("{majority} exited without shutting down, as when the power fails")
             }
             other => format!("{majority} {}", other.phrase()),
         };
         if self.new.is_some() {
-            message += ", and were started again";
+            message += ", and were restarted";
         }
         // One error is quoted, if possible the leader's.
         let first_error = || exited_nodes.iter().find_map(|node| self.fatal_error(*node));

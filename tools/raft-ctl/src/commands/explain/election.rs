@@ -147,7 +147,7 @@ impl LeaderChange<'_> {
             if winner == old_leader {
                 return Some(format!("Node {winner} was elected again."));
             }
-            return Some(format!("Node {winner} stood because it knew no leader."));
+            return Some(format!("Node {winner} campaigned because it knew no leader."));
         };
         let connection = format!("its connection to node {old_leader}");
         let reason = match silence.exit_evidence {
@@ -162,7 +162,7 @@ impl LeaderChange<'_> {
                 format!("it had heard nothing from node {old_leader} for {silence_duration}")
             }
         };
-        Some(format!("Node {winner} stood because {reason}."))
+        Some(format!("Node {winner} campaigned because {reason}."))
     }
 
     /// The candidates that weren't elected.
@@ -177,7 +177,7 @@ impl LeaderChange<'_> {
 
         let mut sentences = Vec::new();
         for (term, node) in losers.iter().take(MAX_LISTED_LOSERS) {
-            sentences.push(format!("Node {node} stood in term {term}, but wasn't elected."));
+            sentences.push(format!("Node {node} campaigned in term {term}, but wasn't elected."));
         }
         if losers.len() > MAX_LISTED_LOSERS {
             let unlisted = (losers.len() - MAX_LISTED_LOSERS) as u64;
@@ -223,7 +223,8 @@ impl LeaderChange<'_> {
             None => {
                 let resumed_at = format_time_of_day(new.ready_at?);
                 Some(format!(
-                    "Writes were possible again at {resumed_at}; no event says since when not."
+                    "Writes were possible again at {resumed_at}; the start of the outage is \
+                     unknown."
                 ))
             }
         }

@@ -152,7 +152,7 @@ impl<'a> Timeline<'a> {
             ));
         }
         let remedy = if rejection.contains(JOIN_PENDING_MARKER) {
-            "It has asked to join anew; `waiting_to_join` in its log says what it waits for"
+            "It has requested to rejoin; `waiting_to_join` in its log says what it waits for"
                 .to_owned()
         } else {
             format!(

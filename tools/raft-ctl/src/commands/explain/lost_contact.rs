@@ -190,7 +190,7 @@ impl LeaderChange<'_> {
             (NodeFault::Killed { restarted_at }, DepartureKind::Silent) if silence.is_connected => {
                 let Some(restarted_at) = restarted_at else { return departure.to_cause(leader) };
                 let message = format!(
-                    "{} fell silent, and was started again at {}: its host had crashed, or its \
+                    "{} fell silent, and was restarted at {}: its host had crashed, or its \
                      process hung and was killed",
                     format_leader(leader),
                     format_time_of_day(*restarted_at)
@@ -211,7 +211,7 @@ impl LeaderChange<'_> {
         let stalled_nodes: Vec<u16> =
             self.timeline.nodes().filter(|node| self.timeline.was_stalled(*node, period)).collect();
         let Some(majority) = self.timeline.describe_majority(&stalled_nodes) else { return cause };
-        let message = format!("{majority} stood still at once; {}", cause.message);
+        let message = format!("{majority} stalled at once; {}", cause.message);
         Cause { node: None, message, ..cause }
     }
 
@@ -264,7 +264,7 @@ impl LeaderChange<'_> {
         } else {
             format!(
                 "the network between {leader_name} and {followers} seems to have lost or delayed \
-                 messages: no event shows that any of them stood still"
+                 messages: no event shows that any of them stalled"
             )
         };
         Cause::for_node(CauseCode::Network, leader, message).with_writes_stopped_at(silence.start)
@@ -293,7 +293,7 @@ impl LeaderChange<'_> {
 fn port_refused_cause(leader: u16, silence: TimeSpan) -> Cause {
     let message = format!(
         "{} kept running, but its port refused connections, as when a firewall rejects them, a \
-         proxy has ended, or another host has the same IP address",
+         proxy has exited, or another host has the same IP address",
         format_leader(leader)
     );
     Cause::for_node(CauseCode::Network, leader, message).with_writes_stopped_at(silence.start)

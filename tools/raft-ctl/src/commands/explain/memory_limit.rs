@@ -70,16 +70,17 @@ impl MemoryShortage {
             Some(length) => {
                 let message = format!("{names} had no memory for more data");
                 let headline = format!(
-                    "Writes that add data were refused for up to {length} from {time} on: {message}."
+                    "Writes that add data were rejected for up to {length} from {time} on: \
+                     {message}."
                 );
-                (message, vec![headline, "Reads and deletions went on.".to_owned()])
+                (message, vec![headline, "Reads and deletions still worked.".to_owned()])
             }
             None => {
                 let verb = if nodes.len() == 1 { "has" } else { "have" };
                 let message = format!("{names} {verb} little or no memory for more data");
                 let headline =
-                    format!("Writes that add data may have been refused since {time}: {message}.");
-                (message, vec![headline, "Reads and deletions go on.".to_owned()])
+                    format!("Writes that add data may have been rejected since {time}: {message}.");
+                (message, vec![headline, "Reads and deletions still work.".to_owned()])
             }
         };
         let cause = match nodes[..] {

@@ -185,8 +185,8 @@ pub(super) fn run(
         }
         if incidents.is_empty() {
             out.print_line(match args.term {
-                Some(term) => format!("No event tells how term {term} began."),
-                None => "No event tells of an election or a pause of writes.".to_owned(),
+                Some(term) => format!("No event shows how term {term} began."),
+                None => "No event shows an election or a write pause.".to_owned(),
             })?;
         }
     }

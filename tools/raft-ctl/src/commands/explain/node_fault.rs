@@ -251,7 +251,7 @@ impl NodeFault<'_> {
     /// Describes the fault in full, as a clause about the node named `node`.
     pub(super) fn describe(&self, node: &str) -> String {
         let restart_suffix = |restarted_at: Option<i64>| match restarted_at {
-            Some(at) => format!(", and was started again at {}", format_time_of_day(at)),
+            Some(at) => format!(", and was restarted at {}", format_time_of_day(at)),
             None => String::new(),
         };
         let format_span = |span: TimeSpan| {
@@ -261,14 +261,14 @@ impl NodeFault<'_> {
             NodeFault::Killed { restarted_at } => {
                 let restart_suffix = restart_suffix(restarted_at);
                 format!(
-                    "{node} ended without shutting down: it was killed or crashed{restart_suffix}"
+                    "{node} exited without shutting down: it was killed or crashed{restart_suffix}"
                 )
             }
             NodeFault::Stopped { restarted_at, .. } => {
                 format!("{node} was told to stop{}", restart_suffix(restarted_at))
             }
             NodeFault::Failed { exit_code, reason, .. } => {
-                format!("{node} ended with code {exit_code}: {}", fd_limit::correct_advice(reason))
+                format!("{node} exited with code {exit_code}: {}", fd_limit::correct_advice(reason))
             }
             NodeFault::Stalled(stall) => format!("{node} {}", stall.describe()),
             NodeFault::FullDisk(full_span) if full_span.is_ongoing() => {
@@ -300,16 +300,17 @@ impl EventLoopStall {
         let length = format_millis(self.span.duration_millis());
         match self.reason {
             StallReason::Suspended => format!(
-                "stood still for {length}: its process was stopped, or its host was suspended or swapping"
+                "stalled for {length}: its process was stopped, or its host was suspended or \
+                 swapping"
             ),
             StallReason::CpuStarved { waited_millis } => format!(
-                "stood still for {length}, because its host was overloaded: it waited {} for a processor",
+                "stalled for {length}, because its host was overloaded: it waited {} for a CPU",
                 format_millis(waited_millis)
             ),
             StallReason::Busy => {
-                format!("answered nobody for {length}, because its own work kept it busy")
+                format!("was unresponsive for {length}, because its own work kept it busy")
             }
-            StallReason::Unknown => format!("stood still for {length}"),
+            StallReason::Unknown => format!("stalled for {length}"),
         }
     }
 }

@@ -115,8 +115,8 @@ impl IncidentGroup {
         let total = format_millis(total_downtime_millis(&self.incidents, all_incidents));
         let mut sentences = members[0].sentences().to_vec();
         sentences.push(format!(
-            "That was the longest of {} such incidents from {first} to {last}, which cost writes \
-             {total} in all; --all lists them.",
+            "That was the longest of {} such incidents from {first} to {last}, which stopped \
+             writes for {total} in all; --all lists them.",
             members.len()
         ));
         vec![sentences]

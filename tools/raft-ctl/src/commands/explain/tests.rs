@@ -28,7 +28,7 @@ impl ClusterEvents {
     /// Besides events, a fixture has a line for each node that didn't respond. Such a node may
     /// still have events, read from its directory.
     fn from_fixture(path: &Path) -> ClusterEvents {
-        let text = fs::read_to_string(path).expect("the list is there");
+        let text = fs::read_to_string(path).expect("the fixture exists");
         let parse_missing = |line: &str| {
             let line: BTreeMap<String, Value> = serde_json::from_str(line).ok()?;
             let node = u16::try_from(line.get("missing")?.as_u64()?).ok()?;
@@ -74,8 +74,8 @@ fn load_fixture(name: &str) -> ClusterEvents {
 }
 
 fn fixture_paths() -> Vec<PathBuf> {
-    let files = fs::read_dir(fixture_dir()).expect("the folder is there");
-    let paths = files.map(|file| file.expect("a file").path());
+    let files = fs::read_dir(fixture_dir()).expect("the fixture directory exists");
+    let paths = files.map(|file| file.expect("the directory entry is readable").path());
     let mut fixtures: Vec<PathBuf> = paths
         .filter(|path| path.extension().is_some_and(|extension| extension == "jsonl"))
         .collect();
@@ -166,7 +166,7 @@ fn error_exit_of_all_nodes_is_not_reported_as_shutdown() {
     ];
     let output =
         ClusterEvents { events, running: [1, 2].into(), ..ClusterEvents::default() }.output_lines();
-    let expected = ": all nodes ended with an error, and were started again; node 1 said: a bug.";
+    let expected = ": all nodes exited with an error, and were restarted; node 1 said: a bug.";
     assert!(output[0].ends_with(expected), "{output:?}");
 }
 
@@ -180,7 +180,7 @@ fn ongoing_memory_shortage_is_reported_after_leader_change() {
     let fixture = ClusterEvents { events, running: [1, 2, 3].into(), ..ClusterEvents::default() };
     let incidents = fixture.incidents(IncidentScope::Latest);
     let Incident::Pause(pause) = &incidents[0] else { panic!("{incidents:?}") };
-    let expected = "Writes that add data may have been refused since 2026-11-23T13:00:10.000Z: \
+    let expected = "Writes that add data may have been rejected since 2026-11-23T13:00:10.000Z: \
                     node 3 has little or no memory for more data.";
     assert_eq!(pause.sentences[0], expected);
     assert_eq!((pause.leader, incidents.len()), (Some(1), 2));
@@ -199,7 +199,7 @@ fn killed_leader_is_detected_despite_event_before_node_started() {
     let mut fixture = load_fixture("killed");
     let expected = fixture.output_lines();
     let is_start = |event: &Event| event.node.number() == 1 && event.name == "node_started";
-    let index = fixture.events.iter().rposition(is_start).expect("it was started again");
+    let index = fixture.events.iter().rposition(is_start).expect("node 1 was restarted");
     let early_event = Event { name: "host_not_found".to_owned(), ..fixture.events[index].clone() };
     fixture.events.insert(index, early_event);
     assert_eq!(fixture.output_lines(), expected);
@@ -210,7 +210,7 @@ fn exit_reason_is_used_despite_later_event_from_another_thread() {
     let mut fixture = load_fixture("failed");
     let expected = fixture.output_lines();
     let is_exit = |event: &Event| event.node.number() == 1 && event.name == "stopped";
-    let index = fixture.events.iter().position(is_exit).expect("it has ended");
+    let index = fixture.events.iter().position(is_exit).expect("node 1 stopped");
     let name = "client_gone".to_owned();
     let role = Some("leader".to_owned());
     let later_event = Event { name, role, term: Some(1), ..fixture.events[index].clone() };

@@ -93,7 +93,7 @@ impl LeaderChange<'_> {
         } else if self.departure(leader, shutdown_window) == DepartureKind::Stopped {
             ResignationReason::ShuttingDown
         } else {
-            ResignationReason::Other("its events are missing, so nobody can say why")
+            ResignationReason::Other("its events are missing, so the reason is unknown")
         }
     }
 
@@ -170,11 +170,11 @@ impl LeaderChange<'_> {
             Some(stop_event) => {
                 let code = stop_event.u64_detail("code").unwrap_or_default();
                 format!(
-                    "ended with code {code}: {}",
+                    "exited with code {code}: {}",
                     fd_limit::correct_advice(stop_event.str_detail("reason"))
                 )
             }
-            None => "couldn't go on; no event says why".to_owned(),
+            None => "couldn't continue; no event says why".to_owned(),
         }
     }
 }

@@ -91,8 +91,9 @@ impl LeaderChange<'_> {
             // A vote for another node needs no sentence, since the first sentence already lists the
             // votes.
             if reason != VOTED_FOR_OTHER {
-                sentences
-                    .push(format!("Node {node} refused its vote to node {candidate}: {reason}."));
+                sentences.push(format!(
+                    "Node {node} rejected the vote request of node {candidate}: {reason}."
+                ));
             }
         }
         sentences

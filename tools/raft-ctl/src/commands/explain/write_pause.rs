@@ -105,7 +105,7 @@ fn build_leader_pause(
     let time = format_timestamp(span.start);
     let effect = match span.final_duration_millis() {
         Some(millis) => format!("Writes stopped for {} from {time} on", format_millis(millis)),
-        None => format!("Writes have been refused since {time}"),
+        None => format!("Writes have been rejected since {time}"),
     };
     let sentences = vec![
         format!("{effect}: {}.", cause.message),

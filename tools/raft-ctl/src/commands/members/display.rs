@@ -74,7 +74,7 @@ pub(super) fn print_change(
         ChangeProgress::Planned => ("would change", String::new()),
         ChangeProgress::NothingToDo => ("nothing to do", String::new()),
         ChangeProgress::Started(_) => {
-            ("begun", format!("  entry {entry}; `raft-ctl members ls` shows how far"))
+            ("begun", format!("  entry {entry}; `raft-ctl members ls` shows the progress"))
         }
         ChangeProgress::Done(_) => ("done", format!("  entry {entry}")),
     };

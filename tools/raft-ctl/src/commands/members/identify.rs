@@ -66,7 +66,7 @@ pub(super) fn identify_node(
             return Err(no_response_error(addresses, &failures, leader));
         }
         let dialed: Vec<String> = addresses.iter().map(ToString::to_string).collect();
-        log::info!("waiting for the new node to answer at {}", dialed.join(" or "));
+        log::info!("waiting for the new node to respond at {}", dialed.join(" or "));
         thread::sleep(LEADER_POLL_INTERVAL);
     }
 }
@@ -108,23 +108,23 @@ fn no_response_error(
     };
     if let Some(rejection) = failures.iter().find(|(_, failure)| !is_unreachable(failure)) {
         let message =
-            format!("the new node runs, but can't be asked: {}", format_failure(rejection));
+            format!("the new node is running, but can't be queried: {}", format_failure(rejection));
         let (_endpoint, failure) = rejection;
         let hint = if is_unauthenticated(failure) {
             "compare [Tls] and its files on both hosts. A token is enough only for a node of this \
              version that waits with --join; otherwise use an admin's certificate (--cert); \
              nothing was changed"
         } else {
-            "its log says more; nothing was changed"
+            "see its log for details; nothing was changed"
         };
         return CliError::new(Code::CannotConnect, message).hint(hint);
     }
     let error = |message| CliError::new(Code::CannotConnect, message);
     let error = match failures {
         [only_failure] => {
-            error(format!("the new node doesn't answer: {}", format_failure(only_failure)))
+            error(format!("the new node doesn't respond: {}", format_failure(only_failure)))
         }
-        _ => error("the new node doesn't answer".to_owned())
+        _ => error("the new node doesn't respond".to_owned())
             .details(failures.iter().map(format_failure)),
     };
     error.hint(start_hint(addresses, leader))
@@ -136,8 +136,8 @@ fn start_hint(addresses: &[Address], leader: &StatusReply) -> String {
         |member: &MemberInfo| addresses.iter().any(|dialed| dialed.to_string() == member.address);
     match leader.configuration.target_members().into_iter().find(was_dialed) {
         Some(MemberInfo { id, address, .. }) => format!(
-            "node {id} was added at {address} before: start it again, with its present directory, \
-             and the change continues; nothing was changed now"
+            "node {id} was added at {address} before: start it again, with its existing \
+             directory, and the change continues; nothing was changed now"
         ),
         None => "start it first, with an empty directory: raft -c raft.ini -n N --join; nothing \
                  was changed"
@@ -175,11 +175,11 @@ fn check_can_join(
     }
     let advertised: Address = status.address.parse().map_err(|reason| {
         let message =
-            format!("node {id} at {dialed} says that it is {:?}: {reason}", status.address);
+            format!("node {id} at {dialed} advertises the address {:?}: {reason}", status.address);
         CliError::new(Code::BadMembers, message).hint("correct its Host and Port")
     })?;
     let note = (advertised != *dialed).then(|| {
-        format!("node {id} answers at {dialed}, but tells the others to reach it at {advertised}")
+        format!("node {id} responds at {dialed}, but advertises {advertised} to its peers")
     });
     Ok(NewNode { member: status.node, address: advertised, note })
 }

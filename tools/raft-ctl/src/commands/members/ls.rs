@@ -62,7 +62,7 @@ struct RemovedMemberJson {
 
 pub(super) fn run(context: &Context, out: &mut Output) -> Result<Exit, CliError> {
     let nodes = ClusterStatus::query_reachable(context)?;
-    let status = nodes.most_up_to_date().expect("one has answered");
+    let status = nodes.most_up_to_date().expect("at least one node has responded");
     let listing = member_list_json(&nodes, status);
     if out.is_json() {
         out.print_json(&listing)?;

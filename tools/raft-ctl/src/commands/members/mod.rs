@@ -30,7 +30,7 @@ pub(super) fn run(
     }
     let mut target = TargetMembership::fetch(context)?;
     let (options, edit_result) = match command {
-        MembersCommand::Ls => unreachable!("it changes nothing"),
+        MembersCommand::Ls => unreachable!("`members ls` is handled above"),
         MembersCommand::Add(args) => (&args.options, target.add(&args.nodes, args.learner_only)),
         MembersCommand::Promote(args) => {
             (&args.options, target.set_role(&args.nodes, MemberRole::Voter))

@@ -107,7 +107,7 @@ impl<'a> TargetMembership<'a> {
         if new_node.member.id != id {
             let actual_id = new_node.member.id;
             let address = new_node.address;
-            let message = format!("node {actual_id} answers at {address}, not node {id}");
+            let message = format!("node {actual_id} responds at {address}, not node {id}");
             return Err(CliError::new(Code::WrongCluster, message).hint(format!(
                 "start the new node as node {id}, or use `members add` and `members rm`; nothing \
                  was changed"
@@ -116,7 +116,7 @@ impl<'a> TargetMembership<'a> {
         if old_members.iter().any(|member| member.identity() == Some(new_node.member)) {
             // An earlier run of the same command may already have replaced the old node.
             let address = &new_node.address;
-            self.notes.push(format!("node {id} at {address} is the present member, with its data"));
+            self.notes.push(format!("node {id} at {address} is the current member, with its data"));
             return Ok(());
         }
         let is_voter = old_members.iter().any(|member| member.standing == MemberRole::Voter);

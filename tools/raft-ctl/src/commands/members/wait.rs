@@ -42,9 +42,9 @@ pub(super) fn wait_for_completion(
         {
             let configuration = &leader.configuration;
             if !is_same_membership(&configuration.target_members(), &target.members) {
-                let message = "another change of members has replaced this one";
+                let message = "another membership change has replaced this one";
                 return Err(CliError::new(Code::MembersChanged, message)
-                    .hint("`raft-ctl members ls` shows the present members"));
+                    .hint("`raft-ctl members ls` shows the current members"));
             }
             let index = leader.configuration_index;
             if is_same_membership(configuration.members(), &target.members)
@@ -69,7 +69,7 @@ fn warn_about_disconnected_joiners(leader: &StatusReply) {
     let disconnected = leader.peers.iter().filter(|peer| !peer.connected);
     let disconnected = disconnected.filter_map(|peer| leader.configuration.member(peer.member));
     for member in disconnected.filter(|member| member.standing == MemberRole::Joining) {
-        log::warn!("this waits, because {}", unfinished_change_advice(member.id));
+        log::warn!("still waiting, because {}", unfinished_change_advice(member.id));
     }
 }
 
@@ -111,12 +111,12 @@ pub(super) fn describe_progress(leader: &StatusReply) -> String {
     let describe_joiner = |member: &MemberInfo| match replication_progress(member, leader) {
         Some((_, behind)) => {
             format!(
-                "node {} catches up: {} behind",
+                "node {} is catching up: {} behind",
                 member.id,
                 pluralize(behind, "entry", "entries")
             )
         }
-        None => format!("node {} catches up: waiting to hear from it", member.id),
+        None => format!("node {} is catching up: no response yet", member.id),
     };
     let members = leader.configuration.members().iter();
     let joiners: Vec<_> = members
@@ -128,7 +128,7 @@ pub(super) fn describe_progress(leader: &StatusReply) -> String {
 
 fn timeout_error(leader: Option<&StatusReply>, context: &Context) -> CliError {
     let timeout = output::format_exact_duration(context.timeout_or(DEFAULT_TIMEOUT));
-    let message = format!("the change has begun, but isn't complete after {timeout}");
+    let message = format!("the change has started, but isn't complete after {timeout}");
     let details = leader.map(describe_progress);
     CliError::new(Code::Unknown, message).details(details).hint(
         "the cluster will finish it. Run the same command again to wait, or `raft-ctl members ls` \

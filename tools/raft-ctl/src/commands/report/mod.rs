@@ -127,7 +127,9 @@ impl BugReport {
         for (id, result) in results {
             match result {
                 Ok(samples) => self.node_metrics.entry(id.number()).or_default().extend(samples),
-                Err(error) => self.missing.push(format!("the page /metrics of node {id}: {error}")),
+                Err(error) => {
+                    self.missing.push(format!("the /metrics endpoint of node {id}: {error}"))
+                }
             }
         }
     }

@@ -31,7 +31,7 @@ pub(super) fn scrape_samples(
     let is_sample = |line: &&str| METRIC_PREFIXES.iter().any(|prefix| line.starts_with(prefix));
     let samples: Vec<String> = response.lines().filter(is_sample).map(str::to_owned).collect();
     if samples.is_empty() {
-        return Err(io::Error::other("the answer has no metrics"));
+        return Err(io::Error::other("the response has no metrics"));
     }
     Ok(samples)
 }

@@ -45,7 +45,7 @@ struct Shell {
 
 pub(super) fn run(args: &ShellArgs, global: &GlobalArgs) -> Result<Exit, CliError> {
     if global.client_id.is_some() {
-        return Err(CliError::usage("--seq numbers a single request, not those of a shell")
+        return Err(CliError::usage("--seq applies to a single request, not to a whole shell")
             .hint("give --client-id and --seq with the commands in the shell"));
     }
     reexec_with_options_in_env(args)?;
@@ -134,7 +134,7 @@ impl Shell {
                 Err(RecvTimeoutError::Timeout) if self.interrupted.load(Ordering::Relaxed) => {
                     self.has_abandoned_request = true;
                     // Start a new line, since the terminal has echoed ^C on this one.
-                    let text = "\ninterrupted; if it was a change, it may have been carried out";
+                    let text = "\ninterrupted; if it was a write, it may have been applied";
                     output::print_note(text);
                     return Ok(EXIT_INTERRUPTED);
                 }

@@ -118,7 +118,7 @@ impl<R: BufRead> CommandReader<R> {
                 self.lines_read += u64::from(!line.is_empty());
             }
             let words = words.finish().ok_or_else(|| {
-                CliError::usage(format!("a quotation mark in line {first_line} has no end"))
+                CliError::usage(format!("a quote in line {first_line} isn't closed"))
                     .hint("this command wasn't run")
             })?;
             if !words.is_empty() {

@@ -89,7 +89,7 @@ fn print_next_steps(pki: &ClusterPki, out: &mut Output) -> Result<(), CliError> 
         out.print_wrapped(&text, 0)?;
     }
     out.print_wrapped(
-        "Keep ca.key in a safe place, on none of the nodes: whoever has it can make certificates \
+        "Keep ca.key in a safe place, not on a node: anyone who has it can issue certificates \
          for this cluster.",
         0,
     )?;
@@ -98,8 +98,8 @@ fn print_next_steps(pki: &ClusterPki, out: &mut Output) -> Result<(), CliError> 
             out.print_line(styled(BOLD, "\nThen add to raft.ini, and start the nodes:"))?;
             out.print_line("  [Tls]\n  Mode = require")?;
             out.print_wrapped(
-                "A cluster that runs already changes to that in steps, without an interruption: \
-                 Mode = allow on all nodes, then prefer, then require.",
+                "A running cluster can switch in steps, without downtime: Mode = allow on all \
+                 nodes, then prefer, then require.",
                 0,
             )
         }

@@ -49,7 +49,7 @@ fn parse_subject(text: &str, pki: &ClusterPki) -> Result<Subject, CliError> {
         _ => None,
     };
     let subject = subject.ok_or_else(|| {
-        CliError::usage(format!("{text:?} is no node, user or gate")).hint(
+        CliError::usage(format!("{text:?} isn't a node, user or gate")).hint(
             "write node-4 for node 4, user-alice for the user alice, or gate-redis.example.com for \
              a gate at that host; nothing was written",
         )

@@ -121,7 +121,7 @@ impl ClusterPki {
             let names = self.directory.list_stems().unwrap_or_default();
             let message = format!("{} doesn't exist", self.directory.pem_path(name).display());
             CliError::usage(message).hint(if names.is_empty() {
-                "`raft-ctl tls init` makes certificates".to_owned()
+                "`raft-ctl tls init` creates certificates".to_owned()
             } else {
                 format!("there are {}; nothing was written", names.join(", "))
             })

@@ -26,7 +26,7 @@ pub(super) fn run(
     let directory = &pki.directory;
     if names.iter().any(|name| name == CA_STEM) {
         if names.len() > 1 {
-            return Err(CliError::usage("ca is renewed alone")
+            return Err(CliError::usage("ca must be renewed separately")
                 .hint("all hosts need the new ca.pem before the other certificates are renewed"));
         }
         return renew_authority(validity.unwrap_or(DEFAULT_CA_VALIDITY), pki, out);
@@ -43,7 +43,7 @@ pub(super) fn run(
             (Some(member), _) => pki.member_subject(member.subject().clone())?,
             (None, Some(host)) => Subject::Gate(host.to_owned()),
             (None, None) => {
-                let message = format!("{name}.pem is for no node, user or gate of a cluster");
+                let message = format!("{name}.pem isn't for a node, user or gate of a cluster");
                 return Err(CliError::usage(message)
                     .hint("renew it with the program that made it; nothing was written"));
             }
@@ -73,7 +73,7 @@ pub(super) fn run(
     if !display::print_certificates(&issued, directory, out)? || directory.dry_run {
         return Ok(());
     }
-    out.print_wrapped("Copy them to their hosts. Running nodes notice new files by themselves.", 0)
+    out.print_wrapped("Copy them to their hosts. Running nodes reload the files automatically.", 0)
 }
 
 /// Creates a new CA, which signs from now on. The previous CAs stay in ca.pem, so that nodes accept
@@ -93,7 +93,7 @@ fn renew_authority(validity: Duration, pki: &ClusterPki, out: &mut Output) -> Re
     if !display::print_certificates(&issued, directory, out)? || directory.dry_run {
         return Ok(());
     }
-    out.print_line("ca.pem now has the new and the earlier CA. Next:")?;
+    out.print_line("ca.pem now has the new and the previous CA. Next:")?;
     out.print_line("  1. copy ca.pem to every host")?;
     out.print_line("  2. `raft-ctl tls renew`, and copy the new certificates")?;
     out.print_line("  3. `raft-ctl tls revoke ca`, and copy ca.pem again")

@@ -13,18 +13,18 @@ pub(super) fn run(names: &[String], pki: &ClusterPki, out: &mut Output) -> Resul
     let directory = &pki.directory;
     if names.iter().any(|name| name == CA_STEM) {
         if names.len() > 1 {
-            return Err(CliError::usage("ca is revoked alone; nothing was written"));
+            return Err(CliError::usage("ca must be revoked separately; nothing was written"));
         }
         return revoke_previous_authorities(pki, out);
     }
     let authority = directory.load_authority()?;
     if directory.read_certificates(CA_STEM)?.is_some_and(|bundle| bundle.len() > 1) {
         // Only the previous CA could revoke the certificates that it signed, and its key is gone.
-        return Err(CliError::usage("the change to another CA isn't finished")
-            .hint(
-                "run `raft-ctl tls renew --new-key`, copy the new files to their hosts, then run \
-                 `raft-ctl tls revoke ca`, which ends all earlier certificates; nothing was written",
-            ));
+        return Err(CliError::usage("the CA rotation isn't finished").hint(
+            "run `raft-ctl tls renew --new-key`, copy the new files to their hosts, then run \
+             `raft-ctl tls revoke ca`, which invalidates all earlier certificates; nothing was \
+             written",
+        ));
     }
     let mut certificates = Vec::new();
     for name in names {
@@ -53,7 +53,7 @@ fn revoke_previous_authorities(pki: &ClusterPki, out: &mut Output) -> Result<(),
     let authority = directory.load_authority()?.certificate;
     if directory.read_certificates(CA_STEM)?.is_some_and(|bundle| bundle.len() == 1) {
         return Err(CliError::usage("ca.pem has only one CA")
-            .hint("`raft-ctl tls renew ca` makes the next one; nothing was written"));
+            .hint("`raft-ctl tls renew ca` creates the next one; nothing was written"));
     }
     let mut outdated = Vec::new();
     for name in directory.list_stems()? {
@@ -76,7 +76,7 @@ fn revoke_previous_authorities(pki: &ClusterPki, out: &mut Output) -> Result<(),
             let revoked = directory.read_revocations()?.unwrap_or_default().revoked_count();
             WrittenFilesJson::Revocations { names, revoked }.print_json(directory, out)
         }
-        false if directory.dry_run => out.print_line("ca.pem would keep only the present CA"),
-        false => out.print_line("ca.pem has only the present CA. Copy it to every host."),
+        false if directory.dry_run => out.print_line("ca.pem would keep only the current CA"),
+        false => out.print_line("ca.pem has only the current CA. Copy it to every host."),
     }
 }

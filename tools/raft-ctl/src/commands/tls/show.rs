@@ -22,7 +22,7 @@ pub(super) fn run(pki: &ClusterPki, out: &mut Output) -> Result<Exit, CliError> 
     if rows.is_empty() {
         let message = format!("there are no certificates in {}", directory.path.display());
         return Err(CliError::new(Code::Configuration, message)
-            .hint("`raft-ctl -c raft.ini tls init` makes them"));
+            .hint("`raft-ctl -c raft.ini tls init` creates them"));
     }
     let all_valid = rows.iter().all(|rows| rows.problems.is_empty());
     if out.is_json() {

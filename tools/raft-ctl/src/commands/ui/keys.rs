@@ -108,7 +108,7 @@ pub(super) fn list_prefixes(
         }
         if (request.is_abandoned)() {
             // This error only aborts the scan, and is never displayed.
-            return Err(CliError::usage("the browser has left"));
+            return Err(CliError::usage("the browser has disconnected"));
         }
         Ok(())
     })?;

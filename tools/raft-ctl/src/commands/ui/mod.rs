@@ -46,7 +46,7 @@ pub(super) fn run(args: &UiArgs, context: Context, out: &mut Output) -> Result<E
     let links = tickets.iter().map(|ticket| format!("http://{address}/#{ticket}"));
     for (index, link) in links.enumerate() {
         if index == 0 {
-            let hint = "Open this link in a browser. It works once. Ctrl-C ends the page.";
+            let hint = "Open this link in a browser. It works once. Ctrl-C stops the server.";
             print_link(&link, hint, out)?;
         } else {
             // A script may have closed the output after the first link. The server must keep

@@ -42,9 +42,9 @@ const MAX_CONCURRENT_READS: usize = 8;
 
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-const OTHER_USER_MESSAGE: &str = "/proc/net/tcp doesn't show that this connection is of the user \
-                                  who runs `raft-ctl ui`; run the browser, or log in with ssh, as \
-                                  that user";
+const OTHER_USER_MESSAGE: &str = "/proc/net/tcp doesn't show that this connection belongs to the \
+                                  user who runs `raft-ctl ui`; run the browser, or log in with \
+                                  ssh, as that user";
 
 const MIME_JSON: &str = "application/json";
 const MIME_JAVASCRIPT: &str = "text/javascript; charset=utf-8";
@@ -158,7 +158,7 @@ impl UiServer {
             return error_response(
                 StatusCode::METHOD_NOT_ALLOWED,
                 Code::Usage,
-                "the page only reads",
+                "the web UI is read-only",
             );
         }
         let path = request.uri.path();
@@ -204,7 +204,7 @@ impl UiServer {
         let mut receiver = self.live.clone();
         let report = match receiver.wait_for(|live| live.has_update(last_seen)).await {
             Ok(live) => Ok(live.update_since(last_seen)),
-            Err(error) => Err(CliError::local_io("the nodes aren't watched", error)),
+            Err(error) => Err(CliError::local_io("the cluster monitor has stopped", error)),
         };
         json_response(report)
     }

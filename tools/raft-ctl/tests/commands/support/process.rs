@@ -30,14 +30,14 @@ impl ProcessOutput {
     /// Asserts that standard output contains `expected`.
     #[track_caller]
     pub(crate) fn expect_stdout(self, expected: &str) -> ProcessOutput {
-        assert!(self.stdout.contains(expected), "{expected:?} isn't printed: {self:?}");
+        assert!(self.stdout.contains(expected), "stdout doesn't contain {expected:?}: {self:?}");
         self
     }
 
     /// Asserts that standard error contains `expected`.
     #[track_caller]
     pub(crate) fn expect_stderr(self, expected: &str) -> ProcessOutput {
-        assert!(self.stderr.contains(expected), "{expected:?} isn't said: {self:?}");
+        assert!(self.stderr.contains(expected), "stderr doesn't contain {expected:?}: {self:?}");
         self
     }
 }

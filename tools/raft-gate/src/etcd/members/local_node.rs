@@ -104,7 +104,7 @@ async fn check_node(client: &AsyncClient, leader: &StatusReply) -> Result<(), St
     let ReplyBody::Status(status) =
         client.execute(ClientRequest::status()).await.map_err(down_reason)?
     else {
-        return Err("hasn't told its status".to_owned());
+        return Err("hasn't reported its status".to_owned());
     };
     // If the leader's disk is full too, the NOSPACE alarm reports it.
     match (disk_problem(&status), disk_problem(leader)) {

@@ -165,7 +165,7 @@ mod tests {
         let mut is_done = false;
         while !is_done {
             is_done = reader.as_mut().now_or_never().is_some();
-            assert!((1..=3).contains(&receiver.len()), "{} pieces wait", receiver.len());
+            assert!((1..=3).contains(&receiver.len()), "{} chunks are queued", receiver.len());
             while let Ok(chunk) = receiver.try_recv() {
                 received.extend_from_slice(&chunk.unwrap().bytes);
             }

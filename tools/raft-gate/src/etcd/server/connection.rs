@@ -180,7 +180,7 @@ pub(super) async fn serve(
             }
         }
         () = conn.time_limit_exceeded() => {
-            let reason = "it doesn't finish a request, or doesn't read an answer";
+            let reason = "it doesn't finish a request, or doesn't read a response";
             warn!(client:%, reason; "client_expelled");
         }
         () = conn.close_signal.notified() => {}

@@ -76,7 +76,9 @@ pub(super) fn status_trailers(error: Option<&EtcdError>) -> HeaderMap {
     let code = error.map_or(ok, |error| (error.code as i32).into());
     trailers.insert(const { HeaderName::from_static("grpc-status") }, code);
     if let Some(error) = error {
-        let text = percent_encode(&error.message).try_into().expect("it is visible ASCII");
+        let text = percent_encode(&error.message)
+            .try_into()
+            .expect("percent-encoded text is printable ASCII");
         trailers.insert("grpc-message", text);
     }
     trailers
@@ -88,7 +90,7 @@ fn percent_encode(text: &str) -> String {
     for byte in text.bytes() {
         match byte {
             b' '..=b'~' if byte != b'%' => encoded.push(byte.into()),
-            _ => write!(encoded, "%{byte:02X}").expect("a string takes everything"),
+            _ => write!(encoded, "%{byte:02X}").expect("writing to a String can't fail"),
         }
     }
     encoded

@@ -109,7 +109,8 @@ impl Responder {
                 return Err(TIMED_OUT);
             }
             let mebibytes = MAX_BUFFERED_RANGE_BYTES >> 20;
-            let text = format!("an answer in JSON has at most {mebibytes} MiB: use limit, or gRPC");
+            let text =
+                format!("a JSON response can have at most {mebibytes} MiB: use limit, or gRPC");
             return Err(EtcdError::new(Code::ResourceExhausted, text));
         }
         let _memory = self.conn.shared.reserve_memory(range.payload_len()).ok_or(TIMED_OUT)?;

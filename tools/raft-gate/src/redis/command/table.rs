@@ -50,14 +50,14 @@ const COMMAND_GROUPS: &[(&str, &[CommandSpec])] = &[
 ];
 
 const TRANSACTIONS: &[CommandSpec] = &[
-    keyless("multi", 1, "", "Begins a transaction."),
-    keyless("exec", 1, "", "Carries out a transaction."),
-    keyless("discard", 1, "", "Gives up a transaction."),
+    keyless("multi", 1, "", "Starts a transaction."),
+    keyless("exec", 1, "", "Executes a transaction."),
+    keyless("discard", 1, "", "Discards a transaction."),
     CommandSpec::gate_command(
         "watch",
         -2,
         ALL_ARE_KEYS,
-        ("key [key ...]", "Lets the next transaction fail if one of these keys changes."),
+        ("key [key ...]", "Aborts the next transaction if one of these keys changes."),
     ),
 ];
 
@@ -75,7 +75,7 @@ const SCRIPTING: &[CommandSpec] = &[
         KeySpec::Counted(2),
         (EVAL_USAGE, "Runs a script that only reads."),
     ),
-    keyless("script", -2, "subcommand", "Keeps scripts, and removes them."),
+    keyless("script", -2, "subcommand", "Manages the script cache."),
 ];
 
 const PUBSUB: &[CommandSpec] = &[
@@ -104,31 +104,26 @@ const PUBSUB: &[CommandSpec] = &[
 
 const CONNECTION: &[CommandSpec] = &[
     keyless("auth", -2, "[username] password", "Logs in."),
-    keyless("client", -2, "subcommand", "Tells and sets what is known of clients."),
+    keyless("client", -2, "subcommand", "Inspects and configures client connections."),
     keyless(
         "hello",
         -1,
         "[protover [AUTH username password] [SETNAME clientname]]",
-        "Chooses the version of the protocol.",
+        "Selects the protocol version.",
     ),
     keyless("quit", -1, "", "Closes the connection."),
     keyless("reset", 1, "", "Resets the connection."),
 ];
 
 const SERVER: &[CommandSpec] = &[
-    keyless("acl", -2, "subcommand", "Tells who the user is."),
-    keyless("command", -1, "[subcommand]", "Tells the commands."),
-    keyless("config", -2, "subcommand", "Tells and changes settings."),
-    keyless("info", -1, "[section ...]", "Tells about the gate and the keys."),
-    keyless("role", 1, "", "Tells whether clients can write through the gate."),
-    keyless("sentinel", -2, "subcommand", "Names a gate as the master."),
-    keyless("latency", -2, "subcommand", "Answers as if the latency monitor were off."),
-    keyless(
-        "slowlog",
-        -2,
-        "subcommand",
-        "Tells the commands that the leader took long to execute.",
-    ),
+    keyless("acl", -2, "subcommand", "Returns the current user."),
+    keyless("command", -1, "[subcommand]", "Describes the commands."),
+    keyless("config", -2, "subcommand", "Gets and sets configuration parameters."),
+    keyless("info", -1, "[section ...]", "Returns information about the gate and the keys."),
+    keyless("role", 1, "", "Reports whether clients can write through the gate."),
+    keyless("sentinel", -2, "subcommand", "Reports which gate is the master."),
+    keyless("latency", -2, "subcommand", "Replies as if the latency monitor were off."),
+    keyless("slowlog", -2, "subcommand", "Lists the commands that were slow on the leader."),
 ];
 
 const DURABILITY: &[CommandSpec] = &[
@@ -136,23 +131,23 @@ const DURABILITY: &[CommandSpec] = &[
         "wait",
         3,
         "numreplicas timeout",
-        "Tells how many followers certainly have the earlier writes.",
+        "Returns how many followers are known to have the earlier writes.",
     ),
     keyless(
         "waitaof",
         4,
         "numlocal numreplicas timeout",
-        "Tells which nodes have certainly synced the earlier writes.",
+        "Reports which nodes are known to have synced the earlier writes.",
     ),
 ];
 
 const RAFT: &[CommandSpec] = &[
-    keyless("raft.metrics", 1, "", "Tells the metrics of the gate, in the format of Prometheus."),
+    keyless("raft.metrics", 1, "", "Returns the gate's metrics in the Prometheus format."),
     mark_as_write(keyless(
         "raft.once",
         -4,
         "session number command [arg ...]",
-        "Carries out a command once, however often sent.",
+        "Executes a command once, however often it is sent.",
     )),
 ];
 

@@ -235,13 +235,13 @@ impl Batch {
         self.items.into_iter().map(move |BatchItem { client, source }| match source {
             ReplySource::Local(reply) => (client, BatchCommand::LocalReply(reply)),
             ReplySource::Call(continuation, scripts) => {
-                let call = calls.next().expect("each slot has its call");
+                let call = calls.next().expect("each call item has a matching call");
                 (client, BatchCommand::Job(CallJob { call, scripts, continuation }))
             }
             ReplySource::Steps { database, args, .. } => {
                 (client, BatchCommand::Job(CallJob::new(database, args, Continuation::Reply)))
             }
-            ReplySource::Sequenced(_) => unreachable!("a numbered transaction stays whole"),
+            ReplySource::Sequenced(_) => unreachable!("a RAFT.ONCE transaction is never split"),
         })
     }
 

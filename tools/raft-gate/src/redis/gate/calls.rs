@@ -282,7 +282,8 @@ impl Gate {
             // Earlier steps have taken effect, so the error must not claim that nothing was done.
             error => {
                 let (code, _) = error.split_error().unwrap_or_default();
-                let message = format!("a part of the keys was deleted, and then came {code}");
+                let message =
+                    format!("some of the keys were deleted before the flush failed with {code}");
                 self.finish_command(id, &ErrorCode::Unknown.reply(message));
             }
         }

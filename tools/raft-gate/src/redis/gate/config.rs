@@ -214,7 +214,8 @@ impl Gate {
         if !matches!(reply, Reply::Bulk(_)) {
             return map_unsupported_error(reply);
         }
-        (self.parameters, _) = self.parameters.with_updates(args).expect("they were checked");
+        (self.parameters, _) =
+            self.parameters.with_updates(args).expect("the arguments were already validated");
         Reply::OK
     }
 

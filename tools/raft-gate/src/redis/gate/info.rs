@@ -143,28 +143,28 @@ impl Gate {
         let mut metrics = vec![
             ("connected_clients", "Open connections.", self.clients.len() as u64),
             self.health.metric(),
-            ("uptime_seconds", "Time since the start.", uptime),
+            ("uptime_seconds", "Time since the gate started.", uptime),
             ("connections_total", "Connections that were accepted.", counters.connections),
             (
                 "refused_connections_total",
-                "Connections that were refused because there were too many.",
+                "Connections rejected because of the connection limit.",
                 counters.rejected_connections,
             ),
             (
                 "refused_logins_total",
-                "Logins that were refused because the token was wrong.",
+                "Logins rejected because the token was wrong.",
                 counters.rejected_logins,
             ),
-            ("commands_total", "Commands of clients.", counters.commands),
-            ("errors_total", "Commands that were answered with an error.", counters.errors),
+            ("commands_total", "Commands received from clients.", counters.commands),
+            ("errors_total", "Commands that returned an error.", counters.errors),
             (
                 "changes_total",
-                "Entries of the log, each with many changes.",
+                "Write batches sent to the cluster, one log entry each.",
                 counters.write_batches,
             ),
-            ("reads_total", "Questions to the cluster, each for many keys.", counters.read_batches),
-            ("input_bytes_total", "Bytes that clients have sent.", counters.input_bytes),
-            ("output_bytes_total", "Bytes that clients were sent.", counters.output_bytes),
+            ("reads_total", "Read batches sent to the cluster.", counters.read_batches),
+            ("input_bytes_total", "Bytes received from clients.", counters.input_bytes),
+            ("output_bytes_total", "Bytes sent to clients.", counters.output_bytes),
         ];
         metrics.extend(self.settings.etcd_metrics.iter().flat_map(|etcd| etcd.collect()));
         format_prometheus(&[metrics, audit::metrics(), certificate_metrics()].concat())

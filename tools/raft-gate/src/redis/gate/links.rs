@@ -171,7 +171,7 @@ impl Gate {
     /// Disconnects the subscribers of a topic, and replies with `error` to the clients that are
     /// still subscribing.
     fn reject_topic(&mut self, user: UserId, topic: &Topic, error: &Reply) {
-        self.disconnect_subscribers(user, topic, "the leader refuses one of its subscriptions");
+        self.disconnect_subscribers(user, topic, "the leader rejected one of its subscriptions");
         let subscribers = self.users[user].registry.topics(topic.kind).get(&topic.name);
         let joining =
             subscribers.map(|subscribers| subscribers.joining.clone()).unwrap_or_default();
@@ -207,7 +207,7 @@ fn rejection_reply(rejection: LinkRejection) -> Reply {
     match rejection {
         LinkRejection::PermissionDenied => Reply::Error(NOT_PERMITTED.into()),
         LinkRejection::Full => {
-            Reply::error("the leader has no room for more subscriptions or waiting clients")
+            Reply::error("the leader has no capacity for more subscriptions or blocked clients")
         }
     }
 }

@@ -129,7 +129,7 @@ impl Gate {
             "script" => self.handle_script_command(args)?,
             "info" => self.info_reply(args.remaining(), None, now),
             "raft.metrics" => Reply::verbatim(self.render_metrics(now)),
-            _ => return Err(ArgError::Other("this command isn't there yet")),
+            _ => return Err(ArgError::Other("this command isn't implemented yet")),
         };
         self.log_untimed_command(slot, name.as_bytes(), raw_args);
         Ok(reply)

@@ -90,11 +90,11 @@ impl Gate {
 fn parse_session_seq(args: &mut Args<'_>) -> Result<(Bytes, u64), ArgError> {
     let session = args.next()?;
     if !(1..=usize::from(MAX_SESSION_NAME_BYTES)).contains(&session.len()) {
-        return Err(ArgError::Other("a session's name has 1 to 64 bytes"));
+        return Err(ArgError::Other("a session name must be 1 to 64 bytes long"));
     }
     match u64::try_from(args.next_integer()?) {
         Ok(seq @ 1..) => Ok((session, seq)),
-        _ => Err(ArgError::Other("numbers begin with 1")),
+        _ => Err(ArgError::Other("sequence numbers start at 1")),
     }
 }
 

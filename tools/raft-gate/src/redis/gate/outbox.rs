@@ -231,6 +231,6 @@ impl Gate {
         let mut batch = Batch::new(batch_id, client.user, kind, now.time + timeout);
         batch.linger_deadline = now.time + LINGER_TIME;
         queue.push_back(batch);
-        queue.back_mut().expect("it was just added")
+        queue.back_mut().expect("the batch was just pushed")
     }
 }

@@ -83,7 +83,7 @@ impl Gate {
         admin_reply: Reply,
         now: ClockReading,
     ) -> Reply {
-        let spec = find(&args[0]).expect("it was found before");
+        let spec = find(&args[0]).expect("the command was already looked up");
         let client = &mut self.clients[slot];
         client.is_admin = admin_reply == USER_IS_ADMIN;
         let is_denied = spec.name != "client" && !client.is_admin;
@@ -102,7 +102,7 @@ impl Gate {
         let reply = match outcome {
             Ok(Disposition::Reply(reply)) => reply,
             Ok(Disposition::Started | Disposition::Deferred) => {
-                unreachable!("the gate answers these at once")
+                unreachable!("admin-checked commands complete immediately")
             }
             Err(arg_error) => arg_error.into(),
         };

@@ -200,7 +200,7 @@ impl Client {
         if self.unread_bytes() >= max_output {
             self.kill("it doesn't read its messages");
         } else if is_over_budget {
-            self.kill("all clients together take too much memory for its message");
+            self.kill("the memory budget for all clients has no space for its message");
         }
     }
 

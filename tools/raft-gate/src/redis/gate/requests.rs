@@ -303,9 +303,9 @@ fn login_required_error(name: &str) -> Reply {
 }
 
 /// The error for the requests of a client that has sent too much without reading.
-const PIPELINE_TOO_LONG: &str = "the pipeline is too long; this command and all later ones of \
-                                 this connection were not carried out. Read the replies before \
-                                 you send more";
+const PIPELINE_TOO_LONG: &str = "the pipeline is too long; this command and all later ones on \
+                                 this connection were not executed. Read the replies before you \
+                                 send more";
 
 fn is_watch(args: &[Bytes]) -> bool {
     args.len() > 1 && args[0].eq_ignore_ascii_case(b"watch")
@@ -313,7 +313,7 @@ fn is_watch(args: &[Bytes]) -> bool {
 
 fn too_large_error() -> Reply {
     let text = "a request can have at most";
-    Reply::error(format_args!("{text} {MAX_REQUEST_BYTES} bytes and {MAX_ARGS} words"))
+    Reply::error(format_args!("{text} {MAX_REQUEST_BYTES} bytes and {MAX_ARGS} arguments"))
 }
 
 /// Whether a command takes effect immediately, even after `MULTI`.

@@ -59,7 +59,7 @@ impl UserTable {
         let mut users =
             UserTable { entries: Slab::new(), by_token: HashMap::new(), next_serial: 0 };
         let id = users.add("default".to_owned(), auth, None);
-        assert_eq!(id, UserId::GATE, "it is the first one");
+        assert_eq!(id, UserId::GATE, "the gate's own user must be added first");
         users
     }
 
@@ -137,7 +137,7 @@ impl Index<UserId> for UserTable {
     /// A client keeps its user alive, so looking up a client's user never panics.
     fn index(&self, id: UserId) -> &User {
         let user = &self.entries[id.slot];
-        assert_eq!(user.id, id, "the place was used again");
+        assert_eq!(user.id, id, "stale user id: the slot was reused");
         user
     }
 }
@@ -145,7 +145,7 @@ impl Index<UserId> for UserTable {
 impl IndexMut<UserId> for UserTable {
     fn index_mut(&mut self, id: UserId) -> &mut User {
         let user = &mut self.entries[id.slot];
-        assert_eq!(user.id, id, "the place was used again");
+        assert_eq!(user.id, id, "stale user id: the slot was reused");
         user
     }
 }

@@ -115,7 +115,7 @@ fn argument_count_is_limited() {
         [format!("*{count}\r\n").as_bytes(), &args, b"PING\r\n"].concat()
     };
     let [Request::Command(max_args), last] = &parse_all(&request(MAX_ARGS))[..] else {
-        panic!("two requests")
+        panic!("expected two requests")
     };
     assert_eq!((max_args.len(), last), (MAX_ARGS, &command(&["PING"])));
     assert_eq!(parse_all(&request(MAX_ARGS + 1)), [Request::TooLarge, command(&["PING"])]);
@@ -135,7 +135,7 @@ fn parsing_cost_is_independent_of_fragmentation() {
         for chunk in bytes.chunks(5) {
             requests.extend(feed(&mut reader, chunk));
         }
-        let [Request::Command(args)] = &requests[..] else { panic!("one request") };
+        let [Request::Command(args)] = &requests[..] else { panic!("expected one request") };
         assert_eq!(args.len(), count);
         assert_eq!(reader.memory_bytes(), 0);
     }
@@ -148,7 +148,11 @@ fn large_buffer_is_freed_when_few_bytes_remain() {
     let mut reader = RequestReader::default();
     assert_eq!(feed(&mut reader, &request).len(), 1);
     assert_eq!(reader.buffered(), 1);
-    assert!(reader.capacity() < 100, "{} bytes for one", reader.capacity());
+    assert!(
+        reader.capacity() < 100,
+        "capacity of {} bytes for one buffered byte",
+        reader.capacity()
+    );
 }
 
 /// Byte streams that consist mostly of valid requests, with malformed input in between.

@@ -241,7 +241,7 @@ impl<T: Transport> Upstream<T> {
             // The length needs no second check: the batch passed it when it was longer.
             let may_exceed_entry = true;
             let request = build_write_request(batch, &mut self.session.sequencer, may_exceed_entry);
-            self.dispatcher.replace_request(request.expect("it was longer before"));
+            self.dispatcher.replace_request(request.expect("the batch was valid before it shrank"));
         }
     }
 
@@ -252,7 +252,7 @@ impl<T: Transport> Upstream<T> {
         work: WorkItem,
         io: &IoContext<'_, T>,
     ) -> Option<CompletedWork> {
-        assert!(self.is_idle(), "it carries one piece of work at a time");
+        assert!(self.is_idle(), "a connection carries one work item at a time");
         self.work = Some(work);
         self.last_used = io.now;
         self.ensure_feature_level(io)
@@ -378,7 +378,7 @@ impl<T: Transport> Upstream<T> {
     /// connection's session must be open.
     fn submit_work(&mut self, io: &IoContext<'_, T>) -> Option<CompletedWork> {
         let may_exceed_entry = io.cluster.has_level(LARGE_REDIS_BATCH_LEVEL);
-        let request = match self.work.as_ref().expect("it has work") {
+        let request = match self.work.as_ref().expect("the connection has work in progress") {
             WorkItem::Batch(batch) if self.traffic == TrafficClass::Reads => {
                 let encoded = encode_calls(batch, may_exceed_entry);
                 encoded
@@ -455,7 +455,7 @@ impl<T: Transport> Upstream<T> {
     ) -> Result<ClientRequest, ClientError> {
         let Some(batch @ Batch { session_seq: Some((session_name, seq)), .. }) = self.batch()
         else {
-            panic!("{:?} has no number", self.work)
+            panic!("{:?} is not a RAFT.ONCE batch", self.work)
         };
         // No state means that the cluster doesn't know the session. Sequence number 1 then opens
         // it, and any other fails.

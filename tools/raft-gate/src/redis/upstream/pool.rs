@@ -191,7 +191,11 @@ impl<T: Transport> UpstreamPool<T> {
                 TrafficClass::Reads => None,
             };
             let Some(work) = work else { continue };
-            assert_eq!(work.user(), user, "the work of one user is never done as another one");
+            assert_eq!(
+                work.user(),
+                user,
+                "work must never be sent with another user's credentials"
+            );
             let upstream = &mut self.upstreams[index];
             upstream.set_auth(&gate.users[user].auth);
             if traffic == TrafficClass::Writes

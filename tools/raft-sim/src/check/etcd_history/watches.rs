@@ -42,12 +42,15 @@ impl WatchDelivery {
             return Ok(());
         }
         if compact_revision != 0 {
-            return Err(format!("{subject} ends, though the history begins at {compact_revision}"));
+            return Err(format!(
+                "{subject} was cancelled as compacted, although the history starts at \
+                 {compact_revision}"
+            ));
         }
 
         let last_revision = self.last_revision();
         let kind = if self.response.events.is_empty() { "progress" } else { "events" };
-        let description = format!("{subject} is told {kind} through {last_revision}");
+        let description = format!("{subject} received {kind} through {last_revision}");
         let Some(entries) = changes.get(*from as usize..(last_revision + 1) as usize) else {
             return Err(format!("{description}, which is before its position or after the header"));
         };

@@ -33,7 +33,7 @@ impl CounterHistory {
     ) -> Result<(), String> {
         let is_new = self.increment_results.insert(count);
         if !is_new {
-            return Err("another increment has returned that, too".to_owned());
+            return Err("another increment returned the same value".to_owned());
         }
         self.record_read(count, previous_count + 1)
     }

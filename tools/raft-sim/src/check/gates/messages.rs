@@ -73,18 +73,20 @@ impl PubSubHistory {
             match (status, positions.contains_key(message)) {
                 (WriteStatus::Acknowledged, false) => {
                     return Err(format!(
-                        "message {message} was acknowledged, and isn't in the log"
+                        "message {message} was acknowledged, but isn't in the log"
                     ));
                 }
                 (WriteStatus::Rejected, true) => {
-                    return Err(format!("message {message} was refused, and is in the log"));
+                    return Err(format!("message {message} was rejected, but is in the log"));
                 }
                 _ => {}
             }
         }
         for subscription in &self.subscriptions {
             let Some(first) = subscription.received.first() else { continue };
-            let start = positions.get(first).ok_or(format!("nobody has published {first}"))?;
+            let start = positions
+                .get(first)
+                .ok_or(format!("message {first} was received but never published"))?;
             subscription.check(published, *start)?;
         }
         Ok(())
@@ -98,7 +100,8 @@ impl Subscription {
         let (skipped, expected_run) = published.split_at(start);
         if let Some(missed) = skipped.iter().find(|message| **message >= self.first_required) {
             return Err(format!(
-                "a subscriber has missed message {missed}, after its confirmation"
+                "a subscriber missed message {missed}, which was sent after its subscription \
+                 was confirmed"
             ));
         }
         for (position, message) in self.received.iter().enumerate() {

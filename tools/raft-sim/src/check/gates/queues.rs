@@ -42,7 +42,9 @@ impl QueueHistory {
         let is_unexpected =
             |job: &&u64| matches!(self.pushes.get(job), None | Some(WriteStatus::Rejected));
         if let Some(job) = enqueued.iter().find(is_unexpected) {
-            return Err(format!("job {job} was pushed, although that was refused or never sent"));
+            return Err(format!(
+                "job {job} was in the queue, although its push was rejected or never sent"
+            ));
         }
         let acknowledged =
             self.pushes.iter().filter(|(_, status)| **status == WriteStatus::Acknowledged);

@@ -28,7 +28,7 @@ fn assert_violation<T: std::fmt::Debug>(expected: &str, result: Result<T, String
 fn counter_respects_real_time_and_counts_each_increment_once() {
     let first = (INCREMENT, OperationResult::Count(1));
     assert_violation("at least 1", run(&[first, (READ, OperationResult::Count(0))]));
-    assert_violation("returned that, too", run(&[first, first]));
+    assert_violation("returned the same value", run(&[first, first]));
     assert_violation(
         "only 0 increments",
         run(&[(INCREMENT, OperationResult::NoEffect), (READ, OperationResult::Count(1))]),
@@ -77,7 +77,7 @@ fn job_is_popped_once_or_stays_queued() {
     assert_violation("are lost", check(&[pushed, (POP, OperationResult::NoEffect)], &[]));
     assert_violation("popped before", check(&[pushed, popped, popped], &[]));
     assert_violation("pushed twice", check(&[pushed, popped], &[1]));
-    assert_violation("was refused", check(&[(PUSH, OperationResult::NoEffect)], &[1]));
+    assert_violation("was rejected", check(&[(PUSH, OperationResult::NoEffect)], &[1]));
 }
 
 #[test]

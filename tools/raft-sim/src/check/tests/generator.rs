@@ -160,7 +160,7 @@ impl HistoryGenerator {
     fn apply_write(&mut self, call_id: usize) -> CallCompletion {
         let RecordedRequest::Write { key, op, .. } = self.history.operations[call_id].request
         else {
-            panic!("it is a change")
+            panic!("the call is not a write")
         };
         let mut records = self.states.last().unwrap().clone();
         let index = self.states.len() as u64;

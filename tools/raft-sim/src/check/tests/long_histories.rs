@@ -150,7 +150,7 @@ fn check_random_history(seed: u64, count: u64, key_count: u64, bug: InjectedBug)
         let response = write_response(key_id, version, incremented);
         history.record_write(call, returned_us, LogId::new(Term(1), Index(index)), &response);
     }
-    assert!(bug == InjectedBug::None, "{bug:?} had no occasion");
+    assert!(bug == InjectedBug::None, "{bug:?} was never triggered");
     let final_state = records.iter().map(|(key, record)| (key.as_bytes(), to_item(record)));
     history.record_final_state(count * 100 + 1000, Index(count), final_state);
     history.check()

@@ -133,7 +133,7 @@ fn device_can_lose_synced_writes() {
     let disk = disk_with_file(1);
     disk.lose_range(&path("a"), disk.completion_time(), 3584..8192).unwrap();
     assert_eq!(corrupt_sector_masks(&disk), [0x80, 0xff]);
-    assert_eq!(disk.contents(&path("a"), false), [1; 8192], "the cache still has it");
+    assert_eq!(disk.contents(&path("a"), false), [1; 8192], "the cache still has the data");
     disk.lose_power(disk.completion_time());
     let bytes = disk.contents(&path("a"), false);
     assert_eq!((&bytes[..3584], &bytes[3584..]), (&[1; 3584][..], &[0; 4608][..]));
@@ -242,7 +242,11 @@ fn read_device_file_ignores_operations_that_complete_later() {
     file.sync().unwrap();
     let first_byte_at = |now| disk.read_device_file(&path("a"), now).unwrap()[0];
     assert_eq!([before_write, after_write, disk.completion_time()].map(first_byte_at), [1, 1, 2]);
-    assert_eq!(first_byte(&disk, AccessMode::ReadDirect), 2, "looking changes nothing");
+    assert_eq!(
+        first_byte(&disk, AccessMode::ReadDirect),
+        2,
+        "inspecting the device must not change it"
+    );
 }
 
 #[test]

@@ -92,7 +92,7 @@ fn power_loss_leaves_synced_or_later_data() {
                 // An interrupted write leaves a mix of two versions in the cache.
                 assert!(
                     bytes.iter().all(|byte| allowed.contains(byte)),
-                    "seed {seed}, sector {sector}: {:?}, lawful {allowed:?}",
+                    "seed {seed}, sector {sector}: {:?}, allowed {allowed:?}",
                     bytes[0]
                 );
             }
@@ -139,7 +139,7 @@ fn process_crash_loses_only_incomplete_writes() {
             "seed {seed}: {:?} {allowed:?}",
             contents[0]
         );
-        assert!(file.sync().is_err(), "the handle's process has ended");
+        assert!(file.sync().is_err(), "the handle's process has exited");
     }
 }
 

@@ -53,7 +53,8 @@ fn acknowledged_entries_survive_any_crash() {
             let recovered_index = storage.initial_state.last;
             assert!(
                 recovered_index >= acknowledged,
-                "seed {seed}: {recovered_index} of {acknowledged}"
+                "seed {seed}: recovered up to {recovered_index}, but {acknowledged} was \
+                 acknowledged"
             );
             acknowledged = recovered_index;
             now = disk.completion_time();

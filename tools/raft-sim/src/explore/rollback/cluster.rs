@@ -52,7 +52,7 @@ pub(super) struct ModelCluster {
 
 impl ModelNode {
     fn protection_and_raft(&mut self) -> (&mut RollbackProtection, &mut Raft) {
-        self.protection.as_mut().zip(self.host.raft.as_mut()).expect("it runs")
+        self.protection.as_mut().zip(self.host.raft.as_mut()).expect("the node is running")
     }
 
     fn peer_state(&mut self) -> PeerState {

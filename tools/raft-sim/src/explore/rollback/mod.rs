@@ -144,7 +144,11 @@ impl SearchState {
         state.apply_and_settle(&[Step::Propose(WITNESS), Step::Crash(VICTIM)]);
         let victim = state.cluster.node_mut(VICTIM);
         (victim.host.disk, victim.provenance) = (image.host.disk.clone(), image.provenance.clone());
-        let write = state.committed_entries(WITNESS).last().expect("it has entries").clone();
+        let write = state
+            .committed_entries(WITNESS)
+            .last()
+            .expect("the witness has committed entries")
+            .clone();
         assert!(!write.payload.is_empty(), "the write is committed");
         if terms == 0 {
             // After a restart, the witness no longer knows the victim's match index, only the
@@ -292,7 +296,7 @@ impl SearchState {
                 raft.is_serving()
                     && !self.log(leader).starts_with(self.committed_entries(node_index))
             });
-            assert!(!is_spliced, "node {node_id} has committed other entries than its leader");
+            assert!(!is_spliced, "node {node_id} and its leader have committed different entries");
         }
     }
 

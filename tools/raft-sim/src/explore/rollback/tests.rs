@@ -36,7 +36,11 @@ fn node_in_doubt_catches_up_but_does_not_count_towards_commit() {
     assert_eq!(state.log(VICTIM), state.log(WITNESS));
     assert_eq!(state.committed_entries(WITNESS).last(), Some(&write));
     state.apply_and_settle(&[Step::Heartbeat(WITNESS); 5]);
-    assert_eq!(state.cluster.raft(WITNESS).unwrap().leadership_term(), None, "it has no quorum");
+    assert_eq!(
+        state.cluster.raft(WITNESS).unwrap().leadership_term(),
+        None,
+        "the witness has no quorum"
+    );
 }
 
 #[test]

@@ -122,7 +122,7 @@ impl ObjectStore for SimProcess {
 
     fn delete(&self, path: &str) -> io::Result<()> {
         self.access_bucket(BucketOp::Delete, |bucket| Ok(bucket.files.remove(path)))?;
-        self.sim().log_event(|| format!("deletes {path}"));
+        self.sim().log_event(|| format!("delete {path}"));
         Ok(())
     }
 }
@@ -156,7 +156,7 @@ impl Upload for PendingUpload<'_> {
             },
         );
         let mut sim = process.sim();
-        sim.log_event(|| format!("stores {path}: {result:?}"));
+        sim.log_event(|| format!("upload {path}: {result:?}"));
         if is_merged && result.is_ok() {
             sim.mark("merges archived files");
         }

@@ -64,7 +64,7 @@ impl RestoreChecker {
         let may_be_stale = outcome.may_lack_entries || process.sim().rollback_count > 0;
         if validity.from.since(time) > TIME_TOLERANCE || is_too_old && !may_be_stale {
             return Err(format!(
-                "a restore to {time:?} gives the state of {validity:?}: {outcome:?}"
+                "a restore to {time:?} yields a state from {validity:?}: {outcome:?}"
             ));
         }
         self.restored_points.push((time, outcome.timeline));
@@ -81,7 +81,9 @@ impl RestoreChecker {
         let Some(&(time, timeline)) = sim.rng.pick(&self.restored_points) else { return Ok(()) };
         drop(sim);
         let result = restore(process, Some(time), Some(timeline))?;
-        result.map(drop).map_err(|error| format!("a kept moment is gone: {error:?}"))
+        result.map(drop).map_err(|error| {
+            format!("a time within the retention period is no longer restorable: {error:?}")
+        })
     }
 }
 
@@ -101,14 +103,17 @@ fn check_latest(process: &SimProcess) -> Result<(), String> {
     }
     let RestoredState { validity, outcome } = match outcome {
         Err(ArchiveError::Storage { .. }) => return Ok(()),
-        result => {
-            result.map_err(|error| format!("health is green, but a restore fails: {error:?}"))?
-        }
+        result => result.map_err(|error| {
+            format!("the archive is reported as healthy, but a restore fails: {error:?}")
+        })?,
     };
     sim.mark("restores an archive that is green");
     let age = validity.until.map_or(Duration::ZERO, |until| wall_time(started_at).since(until));
     if age > sim.cluster.max_age {
-        return Err(format!("health is green, but the restored state is {age:?} old: {outcome:?}"));
+        return Err(format!(
+            "the archive is reported as healthy, but the restored state is {age:?} old: \
+             {outcome:?}"
+        ));
     }
     Ok(())
 }
@@ -117,7 +122,7 @@ fn check_latest(process: &SimProcess) -> Result<(), String> {
 pub(super) fn run_concurrent_restores(process: SimProcess) {
     while process.wait(RESTORE_INTERVAL).is_ok() {
         if let Err(message) = check_latest(&process) {
-            process.sim().report_violation(format!("beside the archiver, {message}"));
+            process.sim().report_violation(format!("concurrent restore: {message}"));
         }
     }
 }

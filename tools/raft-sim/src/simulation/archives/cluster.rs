@@ -212,7 +212,7 @@ impl ClusterModel {
     }
 
     fn log_time(&self, now: Time) -> LogTime {
-        let (since, log_time) = self.leader_since.expect("it is up");
+        let (since, log_time) = self.leader_since.expect("the cluster is running");
         log_time + now.since(since)
     }
 
@@ -221,6 +221,6 @@ impl ClusterModel {
     }
 
     fn last_entry(&self) -> &ModelEntry {
-        self.log.last().expect("it has the origin")
+        self.log.last().expect("the log always has entry 0")
     }
 }

@@ -80,7 +80,7 @@ pub(super) fn run_and_kill_archiver(
 fn inject_bucket_fault(process: &SimProcess) -> Result<(), ArchiveError> {
     process.wait_random_secs(5, 100)?;
     let fault = process.sim().rng.pick(&BUCKET_FAULTS).copied();
-    process.sim().log_event(|| format!("the bucket has {fault:?}"));
+    process.sim().log_event(|| format!("bucket fault: {fault:?}"));
     process.sim().bucket.fault = fault;
     let result = process.wait_random_secs(3, 120);
     process.sim().bucket.fault = None;

@@ -123,7 +123,7 @@ fn check_recovery(main: &SimProcess, checker: &mut RestoreChecker) {
         }
         if last_unhealthy_at.since(healed_at) > MAX_RECOVERY_TIME {
             sim.report_violation(format!(
-                "the archive doesn't mend itself: {:?}",
+                "the archive doesn't recover: {:?}",
                 sim.cluster.archive_monitor
             ));
         }

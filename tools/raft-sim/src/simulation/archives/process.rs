@@ -77,7 +77,7 @@ impl SimProcess {
     }
 
     pub(super) fn sim(&self) -> MutexGuard<'_, ArchiveSimulation> {
-        self.sim.lock().expect("nobody panics while holding it")
+        self.sim.lock().expect("the mutex isn't poisoned")
     }
 
     pub(super) fn target(&self) -> ArchiveTarget {
@@ -151,9 +151,9 @@ impl ArchiverIo for SimProcess {
             ArchiverEvent::Gap { .. } => sim.mark("has a gap in its archive"),
             ArchiverEvent::Expired { .. } => sim.mark("deletes expired archived files"),
             ArchiverEvent::Repaired { .. } => sim.mark("archives lost entries again"),
-            ArchiverEvent::RolledBack { .. } if sim.rollback_count == 0 => {
-                sim.report_violation(format!("a false alarm: {event:?}"))
-            }
+            ArchiverEvent::RolledBack { .. } if sim.rollback_count == 0 => sim.report_violation(
+                format!("the archiver reports a rollback that never happened: {event:?}"),
+            ),
             ArchiverEvent::RolledBack { .. } => sim.mark("begins another timeline"),
             ArchiverEvent::Started { .. }
             | ArchiverEvent::FullBackupStored { .. }

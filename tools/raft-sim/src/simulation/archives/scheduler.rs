@@ -60,14 +60,14 @@ impl Scheduler {
     fn wake_next(&self) {
         let mut state = self.state();
         let ((wake_at, _), wake_tx) =
-            state.sleeping.pop_first().expect("the first task outlives the others");
+            state.sleeping.pop_first().expect("the main task outlives all other tasks");
         state.now = wake_at;
         drop(state);
-        wake_tx.send(()).expect("that task waits");
+        wake_tx.send(()).expect("a sleeping task holds its receiver");
     }
 
     fn state(&self) -> MutexGuard<'_, SchedulerState> {
-        self.0.lock().expect("nobody panics while holding it")
+        self.0.lock().expect("the mutex isn't poisoned")
     }
 }
 

@@ -73,10 +73,11 @@ impl SimClient {
         };
         if index < min_index {
             self.violation = Some(format!(
-                "a request is answered as of entry {index}, after one as of {min_index}"
+                "stale response: it reflects entry {index}, but an earlier response reflected \
+                 entry {min_index}"
             ));
         }
-        let workload = self.workload.as_ref().expect("it has made the request");
+        let workload = self.workload.as_ref().expect("the request came from the workload");
         workload
             .borrow_mut()
             .responses

@@ -113,14 +113,15 @@ impl ElectionWorkload {
             }
             ElectionStep::Close => ClientRequest::command(&Command::CloseSession(id)),
         };
-        request.expect("it is short")
+        request.expect("the request is small")
     }
 
     fn inspect_request(&self) -> ClientRequest {
         let sessions = self.lease.iter().map(|lease| &lease.name[..]).collect();
         let inspection =
             Inspection { ranges: vec![RangeQuery::new(LEADER_KEY, LEADER_KEY_END)], sessions };
-        ClientRequest::inspection(&inspection, Consistency::Linearizable).expect("it is short")
+        ClientRequest::inspection(&inspection, Consistency::Linearizable)
+            .expect("the request is small")
     }
 
     /// Handles the result of a request. Returns how long the client should stall before its next
@@ -151,7 +152,7 @@ impl ElectionWorkload {
         page: &[u8],
         checker: &mut LeaderKeyHistory,
     ) -> Duration {
-        let page = InspectedPage::decode(page).expect("nodes answer inspections");
+        let page = InspectedPage::decode(page).expect("the inspection response is well-formed");
         let (mut key, mut session) = (None, None);
         for part in &page.parts {
             match part {
@@ -233,7 +234,7 @@ fn acquire_txn(name: &[u8], lease: &Lease) -> TransactionBuilder {
     if_absent.require(&lease_open).require(&Condition::absent(LEADER_KEY)).then_do(&put);
     let mut builder = TransactionBuilder::default();
     builder.require(&lease_open).require(&has_own_name).then_do(&put);
-    builder.otherwise_do(&Action::Nested(if_absent.transaction().expect("it is short")));
+    builder.otherwise_do(&Action::Nested(if_absent.transaction().expect("the request is small")));
     builder
 }
 
@@ -271,7 +272,7 @@ fn delete_txn(mod_index: Index, is_range: bool) -> TransactionBuilder {
 }
 
 fn txn_request(builder: &TransactionBuilder) -> Result<ClientRequest, ClientError> {
-    let transaction = builder.transaction().expect("it is short");
+    let transaction = builder.transaction().expect("the request is small");
     ClientRequest::command(&Command::Transact { session: None, transaction })
 }
 

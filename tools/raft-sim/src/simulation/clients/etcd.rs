@@ -266,7 +266,8 @@ impl EtcdWorker {
                 Operation::PutFor { key, value, lifetime }
             }
         };
-        ClientRequest::command(&Command::Change { session: None, operation }).expect("it is short")
+        ClientRequest::command(&Command::Change { session: None, operation })
+            .expect("the request is small")
     }
 
     /// Generates a request that either revokes the worker's lease, or grants a new lease and lets
@@ -285,7 +286,7 @@ impl EtcdWorker {
         } else {
             Command::OpenSession { id, timeout }
         };
-        ClientRequest::command(&command).expect("it is short")
+        ClientRequest::command(&command).expect("the request is small")
     }
 
     /// Generates a poll. Most polls resume where the previous one stopped, and some go back to an
@@ -370,7 +371,7 @@ impl EtcdWorker {
 impl SimClient {
     fn etcd_worker(&mut self) -> &mut EtcdWorker {
         let WorkerProtocol::Etcd(etcd) = &mut self.worker().protocol else {
-            unreachable!("it is a worker of etcd")
+            unreachable!("the client is an etcd worker")
         };
         etcd
     }
@@ -410,7 +411,7 @@ impl SimClient {
                     etcd.next_page.take().unwrap_or_else(|| etcd.random_range_request(latest));
                 let request = Request::from_operation(range_op(range));
                 (
-                    ClientRequest::etcd_read(&request, consistency).expect("it is short"),
+                    ClientRequest::etcd_read(&request, consistency).expect("the request is small"),
                     EtcdOp::Read(request),
                 )
             }
@@ -419,7 +420,7 @@ impl SimClient {
                 let client_request = self
                     .sequencer
                     .build_request(|session| ClientRequest::etcd_write(session, &request));
-                let client_request = client_request.expect("it is short");
+                let client_request = client_request.expect("the request is small");
                 let id = self.next_write_id(session);
                 revisions.sent.insert(id.clone(), request);
                 let write = SequencedWrite { request: client_request.clone(), id, is_retry: false };
@@ -440,8 +441,7 @@ impl SimClient {
         body: ReplyBody,
         revisions: &mut EtcdHistory,
     ) -> Result<Index, String> {
-        let decode =
-            |response| EtcdResponse::parse(response).ok_or("an answer of etcd's API is malformed");
+        let decode = |response| EtcdResponse::parse(response).ok_or("malformed etcd response");
         let (index, observation) = match (op, body) {
             (WorkerOp::Write(write), ReplyBody::Done { at, answer: response }) => {
                 if write.is_retry {
@@ -466,15 +466,19 @@ impl SimClient {
                 let changes = PollResponse::decode(response).map_err(|error| error.to_string())?;
                 self.etcd_worker().handle_changes(&changes);
                 let applied =
-                    changes.header.as_ref().ok_or("a poll's answer has no header")?.revision;
+                    changes.header.as_ref().ok_or("a poll response has no header")?.revision;
                 (Index(applied.cast_unsigned()), EtcdObservation::Polled(poll, changes))
             }
             (WorkerOp::Etcd(EtcdOp::GateRequest(request_id)), body) => {
-                let gate = self.etcd_worker().gate.as_mut().expect("its gate has asked");
+                let gate = self
+                    .etcd_worker()
+                    .gate
+                    .as_mut()
+                    .expect("the request came from this worker's gate");
                 return gate.handle_response(request_id, body, revisions);
             }
             (WorkerOp::Etcd(EtcdOp::Native), ReplyBody::Done { at, .. }) => return Ok(at.index),
-            (op, body) => return Err(format!("{op:?} is answered with {body:?}")),
+            (op, body) => return Err(format!("unexpected response to {op:?}: {body:?}")),
         };
         revisions.record(index, observation);
         Ok(index)

@@ -61,7 +61,7 @@ impl SimClient {
                 let lifetime = ExpiryPolicy::TimeToLive(ttl);
                 let operation = Operation::PutFor { key, value: b"", lifetime };
                 let command = Command::Change { session: None, operation };
-                return ClientRequest::command(&command).expect("it is short");
+                return ClientRequest::command(&command).expect("the request is small");
             }
             KeyState::Written(_) => Query::Lifetime { key },
             KeyState::Expires(..) if rng.permille(300) => {
@@ -87,7 +87,7 @@ impl SimClient {
         if expires_at <= *log_time {
             let key = self.expiry.key.escape_ascii();
             self.violation = Some(format!(
-                "a read at log time {log_time:?} shows the key \"{key}\", which expires at \
+                "a read at log time {log_time:?} returned the key \"{key}\", which expired at \
                  {expires_at:?}"
             ));
         }
@@ -138,6 +138,6 @@ mod tests {
         };
         assert!(!is_violation(5, 99));
         assert!(is_violation(5, 100));
-        assert!(!is_violation(6, 100), "a later entry has put it again");
+        assert!(!is_violation(6, 100), "a later entry rewrote the key");
     }
 }

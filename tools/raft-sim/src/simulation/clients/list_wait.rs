@@ -145,7 +145,9 @@ impl SimClient {
                         self.finish_wait_early(now, batches);
                     }
                     unexpected => {
-                        self.violation = Some(format!("a waiting worker is told {unexpected:?}"));
+                        self.violation = Some(format!(
+                            "a waiting worker received unexpected notifications: {unexpected:?}"
+                        ));
                         self.finish_wait_early(now, batches);
                     }
                 }

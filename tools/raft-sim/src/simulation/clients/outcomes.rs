@@ -61,8 +61,7 @@ impl SimClient {
     pub(super) fn handle_outcome_result(&mut self, result: &Result<ReplyBody, ClientError>) {
         match result {
             Ok(ReplyBody::Answer { answer, .. }) if has_nested_response(answer) => {
-                let message =
-                    "a client of an earlier version is told an outcome that it can't read";
+                let message = "an old client received an outcome that it can't decode";
                 self.violation = Some(message.to_owned());
             }
             Err(ClientError::Refused(rejection))

@@ -21,8 +21,8 @@ impl SimClient {
         let payment_id = self.payment_rng.below(112);
         let payment = build_payment(payment_id, lifetime);
         self.next_seq += u64::from(self.session.is_some());
-        let transaction = payment.transaction().expect("it is short");
-        (self.sequencer.transact(&transaction).expect("it is short"), payment_id)
+        let transaction = payment.transaction().expect("the request is small");
+        (self.sequencer.transact(&transaction).expect("the request is small"), payment_id)
     }
 
     /// Records the result of a payment. `interval_us` holds the start and end times of the request.

@@ -68,7 +68,7 @@ impl RequestKind {
 impl SimClient {
     fn redis_worker_and_rng(&mut self) -> (&mut RedisWorker, &mut Random) {
         let Worker { protocol: WorkerProtocol::Redis(redis), rng, .. } = self.worker() else {
-            unreachable!("it is a worker of Redis")
+            unreachable!("the client is a Redis worker")
         };
         (redis, rng)
     }
@@ -106,8 +106,10 @@ impl SimClient {
         for _ in 0..call_count {
             calls.push(commands::random_write(rng, names, &batches.mailboxes));
         }
-        let request =
-            self.sequencer.execute(&commands::build_batch(&calls).encode()).expect("it is short");
+        let request = self
+            .sequencer
+            .execute(&commands::build_batch(&calls).encode())
+            .expect("the request is small");
         let id = self.next_write_id(session_name);
         batches.sent.insert(id.clone(), calls);
         (request.clone(), WorkerOp::Write(SequencedWrite { request, id, is_retry: false }))
@@ -121,14 +123,15 @@ fn random_read_batch(
 ) -> (ClientRequest, WorkerOp) {
     let calls: Vec<Call> = (0..call_count).map(|_| commands::random_read(rng)).collect();
     let request = ClientRequest::execute_read(&commands::build_batch(&calls).encode(), consistency);
-    (request.expect("it is short"), WorkerOp::Read(calls))
+    (request.expect("the request is small"), WorkerOp::Read(calls))
 }
 
 /// Builds a native store command that increments the same key as the batches do. The executor must
 /// account for such a write although it doesn't execute it.
 fn native_increment() -> ClientRequest {
     let operation = Operation::Increment { key: SHARED_COUNTER_KEY.as_bytes(), by: 1 };
-    ClientRequest::command(&Command::Change { session: None, operation }).expect("it is short")
+    ClientRequest::command(&Command::Change { session: None, operation })
+        .expect("the request is small")
 }
 
 /// Response handling.
@@ -144,7 +147,7 @@ impl SimClient {
     ) -> Result<Index, String> {
         let decode = |response| {
             CallOutcome::decode_all(response)
-                .map_err(|error| format!("an answer is malformed: {error}"))
+                .map_err(|error| format!("malformed response: {error}"))
         };
         let (index, observation) = match (op, &body) {
             (WorkerOp::Write(write), ReplyBody::Done { at, answer: response }) => {
@@ -166,10 +169,10 @@ impl SimClient {
                     Ok(Response::Incremented { value, .. }) => {
                         (at.index, RedisObservation::Incremented(value))
                     }
-                    other => return Err(format!("an increment is answered with {other:?}")),
+                    other => return Err(format!("unexpected response to an increment: {other:?}")),
                 }
             }
-            _ => unreachable!("the client's rules take only an answer of the right kind"),
+            _ => unreachable!("the client library only accepts a reply that matches the request"),
         };
         batches.record(index, observation);
         Ok(index)

@@ -107,7 +107,7 @@ impl Worker {
 
 impl SimClient {
     pub(super) fn worker(&mut self) -> &mut Worker {
-        self.worker.as_mut().expect("it is a worker")
+        self.worker.as_mut().expect("the client is a worker")
     }
 
     pub(super) fn next_worker_request(
@@ -203,7 +203,7 @@ impl SimClient {
             if is_feature_level_error(error) {
                 recorder::mark("world", "a batch comes before its level");
             } else {
-                self.violation = Some(format!("a worker's request is refused: {text}"));
+                self.violation = Some(format!("a worker's valid request was rejected: {text}"));
             }
         }
     }
@@ -213,7 +213,8 @@ impl SimClient {
 fn check_freshness(index: Index, min_index: Index) -> Result<(), String> {
     if index < min_index {
         return Err(format!(
-            "a request is answered as of entry {index}, after one as of {min_index}"
+            "stale response: it reflects entry {index}, but an earlier response reflected entry \
+             {min_index}"
         ));
     }
     Ok(())

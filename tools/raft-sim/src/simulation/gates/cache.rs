@@ -92,14 +92,17 @@ impl CachingClient {
         let mut bytes = Vec::new();
         if !self.is_tracking {
             resp::encode("HELLO 3", &mut bytes);
-            resp::encode(self.rng.pick(&TRACKING_COMMANDS).expect("there are some"), &mut bytes);
+            resp::encode(
+                self.rng.pick(&TRACKING_COMMANDS).expect("the array isn't empty"),
+                &mut bytes,
+            );
             self.pending.extend([PendingCommand::Hello, PendingCommand::Tracking]);
             return gate.receive(self.connection_id, &bytes);
         }
         self.min_counts =
             CACHED_COUNTERS.map(|(counter, _)| context.history.highest_observed(counter));
         for _ in 0..self.rng.between(1, MAX_PIPELINE_DEPTH) {
-            let (counter, _) = *self.rng.pick(&CACHED_COUNTERS).expect("there are counters");
+            let (counter, _) = *self.rng.pick(&CACHED_COUNTERS).expect("the array isn't empty");
             let is_write = self.rng.permille(INCREMENT_PERMILLE);
             let operation = if is_write {
                 GateOperation::Increment(counter)
@@ -124,7 +127,8 @@ impl CachingClient {
         let text = String::from_utf8_lossy(bytes);
         let mut rest = &*text;
         while !rest.is_empty() {
-            let (value, tail) = resp::decode(rest).map_err(|_| format!("it sends {rest:?}"))?;
+            let (value, tail) =
+                resp::decode(rest).map_err(|_| format!("malformed reply: {rest:?}"))?;
             rest = tail;
             match value {
                 RespValue::Push(parts) => self.invalidate(&parts)?,
@@ -153,7 +157,7 @@ impl CachingClient {
                     }
                 }
             }
-            _ => return Err(format!("it sends {message:?} to a client with a cache")),
+            _ => return Err(format!("unexpected push message for a caching client: {message:?}")),
         }
         Ok(())
     }
@@ -170,12 +174,12 @@ impl CachingClient {
                 self.is_tracking = reply.eq_str("OK");
                 return Ok(());
             }
-            None => return Err(format!("it sends {reply:?}, which answers nothing")),
+            None => return Err(format!("unsolicited reply: {reply:?}")),
         };
         let operation = invocation.operation;
         let replies = [reply];
         let outcome = workload::parse_outcome(operation, &replies)
-            .ok_or_else(|| format!("it answers {operation:?} with {replies:?}"))?;
+            .ok_or_else(|| format!("unexpected replies to {operation:?}: {replies:?}"))?;
         match (operation, outcome) {
             (GateOperation::Read(counter), OperationResult::Count(count)) => {
                 // Keep an older cached value, as if it belonged to another field of the same key.
@@ -193,8 +197,8 @@ impl CachingClient {
             let min_count = self.min_counts[counter as usize];
             if cached < min_count {
                 return Err(format!(
-                    "it leaves {key} at {cached} in a cache, after a write that was sent when \
-                     it was {min_count}"
+                    "missing invalidation: {key} is still cached as {cached} after a write that \
+                     was sent when its value was {min_count}"
                 ));
             }
             recorder::mark("world", "a cached value is right");

@@ -170,7 +170,7 @@ impl RedisClient {
             ));
         }
         let message = history.missing_message(connection.subscription?)?;
-        Some(format!("a gate's subscriber hasn't got message {message}"))
+        Some(format!("a gate's subscriber hasn't received message {message}"))
     }
 
     /// Disconnects or sends, if the corresponding deadline has been reached.
@@ -326,7 +326,7 @@ impl RedisClient {
         // Only a `BLPOP` reply contains a queue name.
         let is_in_reply = |queue: &&str| String::from_utf8_lossy(bytes).contains(queue);
         if self.canceled_pops.contains(&connection_id) && QUEUE_KEYS.iter().any(is_in_reply) {
-            return Err("it pops a job for a client that has left".to_owned());
+            return Err("a job was popped for a disconnected client".to_owned());
         }
         Ok(())
     }
@@ -338,7 +338,7 @@ impl RedisClient {
         context: &ClientContext<'_>,
     ) -> Result<(), CheckError> {
         if !self.is_subscribed() {
-            return Err("it closes the connection of a client that doesn't subscribe".to_owned());
+            return Err("the gate disconnected a client that isn't subscribed".to_owned());
         }
         recorder::mark("world", "a subscriber is disconnected");
         self.take_connection(context.now);
@@ -359,7 +359,7 @@ impl RedisClient {
         bytes: &[u8],
         context: &mut ClientContext<'_>,
     ) -> Result<(), CheckError> {
-        let connection = self.connection.as_mut().expect("the bytes are for its connection");
+        let connection = self.connection.as_mut().expect("only a connected client receives bytes");
         let input = take(&mut connection.read_buffer) + &String::from_utf8_lossy(bytes);
         let mut rest = input.as_str();
         loop {
@@ -374,7 +374,7 @@ impl RedisClient {
                     }
                 }
                 Err(RespError::Incomplete) => break,
-                Err(RespError::Malformed) => return Err(format!("it sends {rest:?}")),
+                Err(RespError::Malformed) => return Err(format!("malformed reply: {rest:?}")),
             }
         }
         connection.read_buffer = rest.to_owned();
@@ -423,8 +423,8 @@ impl RedisClient {
         for (operation, outcome) in &pipeline.completed {
             if operation.may_have_had_effect(*outcome) {
                 return Err(format!(
-                    "it answers LOADING in a pipeline with {operation:?}, which ends as \
-                     {outcome:?} and would be repeated"
+                    "a LOADING reply would make the client retry {operation:?} in the same \
+                     pipeline, although its outcome was {outcome:?}"
                 ));
             }
             // A watched increment isn't retried, because its `EXEC` has cleared the watch.
@@ -445,14 +445,15 @@ impl GateConnection {
         context: &mut ClientContext<'_>,
     ) -> Result<Option<OperationResult>, CheckError> {
         if let Some(message) = workload::parse_message(&value) {
-            let subscription = self.subscription.ok_or("it sends a message to no subscriber")?;
+            let subscription =
+                self.subscription.ok_or("a client that isn't subscribed received a message")?;
             recorder::mark("world", "a subscriber gets a message");
             context.history.record_message(subscription, message);
             return Ok(None);
         }
         let pipeline = &mut self.pipeline;
         let Some(in_flight) = pipeline.pending.front() else {
-            return Err(format!("it sends {value:?}, which answers nothing"));
+            return Err(format!("unsolicited reply: {value:?}"));
         };
         let invocation = in_flight.invocation;
         pipeline.has_loading_error |= value.error_code() == Some("LOADING");
@@ -465,7 +466,7 @@ impl GateConnection {
         let operation = invocation.operation;
         let replies = take(&mut pipeline.replies);
         let outcome = workload::parse_outcome(operation, &replies)
-            .ok_or_else(|| format!("it answers {operation:?} with {replies:?}"))?;
+            .ok_or_else(|| format!("unexpected replies to {operation:?}: {replies:?}"))?;
         context.history.finish(invocation, outcome, context.now, &mut self.last_seen)?;
         pipeline.completed.push((operation, outcome));
         match (operation, outcome) {

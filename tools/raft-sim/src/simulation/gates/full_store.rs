@@ -62,7 +62,7 @@ impl Simulation {
                 return Ok(());
             }
         }
-        Err("refused writes delay locks and deletions".to_owned())
+        Err("rejected writes delay locks and deletions".to_owned())
     }
 
     fn limit_memory(&mut self) {
@@ -90,7 +90,7 @@ impl Simulation {
         }
         for ((command, expected), reply) in pipelines.concat().iter().zip(replies.lines()) {
             if !reply.starts_with(expected) {
-                return Err(format!("it answers {command} with {reply}"));
+                return Err(format!("unexpected reply to {command}: {reply}"));
             }
         }
         let gate = &self.gates.instances[gate_index];

@@ -26,7 +26,7 @@ pub(super) fn random_operation(
     may_block: bool,
     history: &mut GateHistory,
 ) -> GateOperation {
-    let counter = *rng.pick(&CounterKind::ALL).expect("there are counters");
+    let counter = *rng.pick(&CounterKind::ALL).expect("the array isn't empty");
     let queue = rng.below(QUEUE_KEYS.len() as u64) as usize;
     match rng.below(100) {
         0..30 => GateOperation::Increment(counter),

@@ -323,7 +323,10 @@ mod tests {
             run_until(&mut network, 10 * second);
             network.set_link_cut(1, 0, false);
             run_until(&mut network, 15 * second);
-            assert!(network.is_connected(connection_id).is_ok(), "nobody tells it");
+            assert!(
+                network.is_connected(connection_id).is_ok(),
+                "the dialer hasn't been notified yet"
+            );
             if should_heal {
                 network.heal();
                 run_until(&mut network, 16 * second);

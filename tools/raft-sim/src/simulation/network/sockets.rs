@@ -51,7 +51,7 @@ impl Network {
         let connection_id = self.hosts[host_id].backlog.pop_front()?;
         let dialer =
             self.connections[connection_id].as_ref().map(|connection| connection.sockets[0].owner);
-        Some((connection_id, dialer.expect("what waits is there")))
+        Some((connection_id, dialer.expect("a connection in the backlog exists")))
     }
 
     pub(crate) fn is_connected(&self, connection_id: usize) -> io::Result<bool> {

@@ -61,7 +61,7 @@ impl MockS3 {
 
     pub(super) fn start_with(tls: Option<Arc<ServerConfig>>) -> MockS3 {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port is free");
-        let address = listener.local_addr().expect("it is bound");
+        let address = listener.local_addr().expect("failed to get the local address");
         let scheme = if tls.is_some() { "https" } else { "http" };
         let state = Arc::default();
         let mock = MockS3 { address, scheme, state: Arc::clone(&state) };

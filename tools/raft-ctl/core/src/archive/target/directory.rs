@@ -125,7 +125,7 @@ fn check_archive_exists(root: &Path) -> io::Result<()> {
 }
 
 fn parent_dir(path: &Path) -> &Path {
-    path.parent().expect("it isn't the root of the file system")
+    path.parent().expect("the path is not the file system root")
 }
 
 /// Durably creates a directory and its ancestors. The path must be absolute.

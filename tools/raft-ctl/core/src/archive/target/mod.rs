@@ -22,8 +22,8 @@ pub(crate) fn open_target(location: &str) -> Result<ArchiveTarget, CliError> {
         None if is_path(location) => Arc::new(DirectoryStore::new(location.into())),
         None => {
             return Err(CliError::usage("TARGET must be a directory, or s3://BUCKET/PREFIX").hint(
-                "the address of a server belongs into AWS_ENDPOINT_URL; write ./ before a \
-                 directory whose name looks like a URL",
+                "set the server address in AWS_ENDPOINT_URL; write ./ before a directory whose \
+                 name looks like a URL",
             ));
         }
     };

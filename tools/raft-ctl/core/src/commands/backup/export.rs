@@ -63,7 +63,8 @@ pub(super) fn run(args: &BackupExportArgs, out: &mut Output) -> Result<Exit, Cli
     let archive = Archive::open(&args.archive)?;
     let (replayer, RestoreOutcome { timestamp, .. }) =
         replay_archive(&archive, args.end.until, None)?;
-    let state = replayer.machine.store().expect("it has replayed the store");
+    let state =
+        replayer.machine.store().expect("a replay without a program uses the built-in store");
     let exporter = KeyExporter { state, timestamp, now: wall_time(), new_expiry: args.expired };
     let mut counts = ExportCounts::default();
     exporter.export_keys(scan, &mut counts, out)?;

@@ -85,7 +85,7 @@ fn select_timeline<'a>(
         .into_iter()
         .flatten()
         .find(|point| matches!(point, RestorePoint::Time(_)));
-    let newest = timelines.last().expect("an archive has one");
+    let newest = timelines.last().expect("an archive has at least one timeline");
     let selected = Timeline::select(timelines, time).unwrap_or(newest);
     warn_if_multiple_timelines(timelines, selected.number());
     args.end.until.into_iter().try_for_each(|point| selected.check_unambiguous(point))?;
@@ -130,7 +130,7 @@ fn start_replay(
     let backup =
         FullBackupFile::download(target, name, identities, &mut |_| {})?.map_err(|error| {
             CliError::new(Code::Corrupt, error.to_string())
-                .hint("another --from begins the replay with another base")
+                .hint("use a different --from to start the replay from another full backup")
         })?;
     state::load_store(&backup.path()).map(EntryReplayer::new)
 }

@@ -56,8 +56,10 @@ pub(super) fn warn_about_gaps(catalog: &Catalog) {
         let last = window.last_file.last.index;
         if catalog.gaps.iter().any(|gap| (gap.after..gap.last.index).contains(&last)) {
             let next = windows.get(i + 1);
-            let end =
-                next.map_or_else(|| "the next base".to_owned(), |next| next.start_time.to_string());
+            let end = next.map_or_else(
+                || "the next full backup".to_owned(),
+                |next| next.start_time.to_string(),
+            );
             log::warn!("the archive has a gap from {} to {end}", window.end_time);
         }
     }

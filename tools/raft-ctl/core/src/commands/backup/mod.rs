@@ -55,7 +55,7 @@ impl Archive {
         });
         if timelines.is_empty() {
             return Err(CliError::new(Code::NotArchived, "the archive has no such timeline")
-                .hint("`raft-ctl backup ls` shows what it has"));
+                .hint("`raft-ctl backup ls` lists its timelines"));
         }
         Ok(Archive { timelines, identities: identities.unwrap_or_default() })
     }

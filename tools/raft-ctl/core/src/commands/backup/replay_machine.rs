@@ -32,7 +32,7 @@ impl raft_archive::Replayable for ReplayMachine<'_> {
     fn load(&mut self, target: &ArchiveTarget, name: &FileName) -> CheckedResult<()> {
         let mut progress = Progress::message_spinner();
         let mut on_progress = |bytes| {
-            progress.set_message(format!("reading a base: {}", output::format_bytes(bytes)))
+            progress.set_message(format!("reading a full backup: {}", output::format_bytes(bytes)))
         };
         let fetched = FullBackupFile::download(target, name, self.identities, &mut on_progress)?;
         if let Ok(backup) = &fetched {
@@ -72,7 +72,7 @@ impl<'a> ReplayMachine<'a> {
     /// support this.
     pub(super) fn idle_until(&mut self, time: LogTime) {
         if let Err(error) = self.send(ReplayRequest::AdvanceTime(time)) {
-            log::warn!("lifetimes will resume from the last entry, since {error}");
+            log::warn!("TTLs will resume from the last entry, since {error}");
         }
     }
 
@@ -97,7 +97,7 @@ impl<'a> ReplayMachine<'a> {
     fn execute(&mut self, request: ReplayRequest) -> Result<u128, CliError> {
         self.send(request).map_err(|error| {
             CliError::usage(format!("the replay has failed: {error}")).hint(
-                "use the version that the nodes run; if they have another state machine, name \
+                "use the version that the nodes run; if they run a custom state machine, name \
                  their program with --program",
             )
         })

@@ -80,7 +80,8 @@ fn save_snapshot(
     let _progress = Progress::spinner("writing the snapshot");
     let hash = machine.save_snapshot(file.path())?;
     if let Err(error) = file.read_back()? {
-        let message = format!("the disk returns other bytes than were written: {error}");
+        let message =
+            format!("the data read back from disk differs from what was written: {error}");
         return Err(CliError::new(Code::Corrupt, message).hint("the file was removed"));
     }
     file.publish()?;

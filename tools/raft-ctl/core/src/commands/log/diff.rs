@@ -87,7 +87,7 @@ pub(super) fn run(
     match (different_clusters, difference) {
         (Some([left, right]), _) if left == right => {
             out.print_wrapped(
-                &format!("{label}: both have the id {left}, but each was formed on its own"),
+                &format!("{label}: both have the id {left}, but they were bootstrapped separately"),
                 2,
             )?;
         }

@@ -78,11 +78,13 @@ pub(super) fn storage_error(error: &StorageError) -> CliError {
     let cli_error = CliError::new(code, error.to_string());
     match error {
         StorageError::NoDirectory { .. } => cli_error.hint(
-            "give the directory of one node. Its name is the node's number, below DataDirectory, \
-             as in datasets/raft/3",
+            "give the directory of one node. It is named after the node id, below \
+             DataDirectory, as in datasets/raft/3",
         ),
         StorageError::Disk { source, .. } => cli_error.hint(io_error_hint(source.kind())),
-        StorageError::UnsupportedFormat { .. } => cli_error.hint("use the raft-ctl of the version that wrote it"),
+        StorageError::UnsupportedFormat { .. } => {
+            cli_error.hint("use the raft-ctl of the version that wrote it")
+        }
         StorageError::Corrupt(corruption) => {
             cli_error.hint(format!("`{}` shows all damage", corruption.verify_command()))
         }
@@ -100,6 +102,6 @@ const fn io_error_hint(kind: ErrorKind) -> &'static str {
             "run raft-ctl as the user that the files belong to, as in `sudo -u raft raft-ctl ...`; \
              nothing was changed"
         }
-        _ => "the kernel's log (`dmesg`) says whether the disk fails",
+        _ => "check the kernel log (`dmesg`) for disk errors",
     }
 }

@@ -43,7 +43,7 @@ impl LogSource {
             return Ok(LogSource { path, directory: Some(directory), view, meta_issues });
         }
         if path.extension().is_some_and(|extension| extension == "snap") {
-            return Err(CliError::usage(format!("{} is no segment of a log", path.display()))
+            return Err(CliError::usage(format!("{} isn't a log segment", path.display()))
                 .hint("`raft-ctl snapshot show` and `snapshot verify` read snapshots"));
         }
         let view = LogView::open_segment(RealDisk, &path)?;
@@ -178,7 +178,7 @@ pub(super) fn print_json_result(
         Err(error) => error,
     };
     let mut fields: Map<String, Value> =
-        serde_json::from_str(&error.to_json()).expect("it is an object");
+        serde_json::from_str(&error.to_json()).expect("an error serializes to a JSON object");
     if let Ok(Value::Object(result_fields)) = serde_json::to_value(object) {
         fields.extend(result_fields);
     }

@@ -33,7 +33,7 @@ pub(super) fn run(
     let mut source = LogSource::open(args.source.dir.as_deref(), global)?;
     if args.follow && source.directory.is_none() {
         return Err(CliError::usage(
-            "--follow needs a data directory, since the log goes on in other files",
+            "--follow needs a data directory, since the log continues in other files",
         ));
     }
     let mut filter = EntryFilter::new(&args.listing.filter, None, None);

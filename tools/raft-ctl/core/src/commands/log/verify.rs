@@ -189,7 +189,7 @@ fn describe_corruption(corruption: &Corruption, source: &LogSource) -> String {
     };
     let advice = match corruption.is_repairable_from_peers() {
         _ if source.directory.is_none() => {
-            "verify the whole directory, which tells that from a crash's torn end"
+            "verify the whole directory to distinguish this from a torn tail after a crash"
         }
         true if source.is_live() => {
             "restart the node while the others are up, and it repairs itself"

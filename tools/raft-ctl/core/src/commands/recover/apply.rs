@@ -112,8 +112,8 @@ fn check_plan_hash(plan: RecoveryPlan, args: &RecoverApplyArgs) -> Result<Recove
     let hint = match args.from {
         Some(_) => "give the file and the hash of the same plan; nothing was changed",
         None => {
-            "a directory has changed since, or other directories are given than for the plan. \
-             `raft-ctl recover plan` shows the present plan; nothing was changed"
+            "a directory has changed since, or the plan was made for different directories. \
+             `raft-ctl recover plan` shows the current plan; nothing was changed"
         }
     };
     Err(CliError::new(Code::PlanChanged, message).hint(hint))

@@ -84,7 +84,8 @@ fn run_plan(args: &RecoverPlanArgs, dry_run: bool, out: &mut Output) -> Result<E
 
 /// Serializes a survey or a plan as it is stored in a file.
 fn to_json_bytes(value: &impl Serialize) -> Vec<u8> {
-    (serde_json::to_string(value).expect("texts and numbers have a JSON form") + "\n").into_bytes()
+    (serde_json::to_string(value).expect("strings and numbers always serialize") + "\n")
+        .into_bytes()
 }
 
 /// Writes a new file durably, and removes it if that fails.

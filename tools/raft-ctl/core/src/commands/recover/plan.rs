@@ -90,10 +90,11 @@ pub(super) fn build_plan(survivors: &[Survivor], keep: &[u16]) -> Result<Recover
     };
     let mut sorted: Vec<&Survivor> = survivors.iter().collect();
     sorted.sort_by_key(|survivor| survivor.node);
-    let base = *sorted.iter().max_by_key(log_rank).expect("there is one at least");
+    let base = *sorted.iter().max_by_key(log_rank).expect("there is at least one survivor");
     if !retained.contains(&base) {
         return Err(no_plan_error(format!(
-            "node {} holds the most, entries up to {}: entries that the others lack would be lost",
+            "node {} has the most up-to-date log, with entries up to {}: entries that the \
+             others lack would be lost",
             base.node, base.last
         ))
         .hint("keep it too, or leave its directory out if you accept that loss"));
@@ -167,7 +168,7 @@ fn check_same_cluster(survivors: &[Survivor]) -> Result<(), CliError> {
         }
         if survivor.cluster != first.cluster {
             return Err(no_plan_error(format!(
-                "node {} is of cluster {}, and node {node} of cluster {}",
+                "node {} belongs to cluster {}, and node {node} to cluster {}",
                 first.node, first.cluster, survivor.cluster
             ))
             .hint("give directories of one cluster only"));
@@ -340,7 +341,7 @@ impl RecoveryPlan {
 
     /// Returns the epoch change for the data directory of `retained`.
     pub(super) fn new_epoch_for(&self, retained: &RetainedNode, seed: u64) -> EpochPlan {
-        let invariant = "it was checked when it was read";
+        let invariant = "the plan was validated when it was parsed";
         EpochPlan {
             member: survivor::parse_member(retained.node, &retained.incarnation).expect(invariant),
             cluster: survivor::parse_cluster_id(&self.cluster).expect(invariant),
@@ -357,12 +358,12 @@ impl RecoveryPlan {
     fn first_entry(&self) -> Batch {
         let configuration = survivor::parse_configuration(&self.seats);
         let mut payload = Vec::new();
-        configuration.expect("it was checked when it was read").encode(&mut payload);
+        configuration.expect("the plan was validated when it was parsed").encode(&mut payload);
         let id = LogId::new(Term(self.term), Index(self.last.index + 1));
         let time = LogTime(self.last_time_nanoseconds);
         let mut builder = BatchBuilder::default();
         builder.push(EntryHeader { kind: EntryKind::CONFIGURATION, id, time }, &payload);
-        builder.take().expect("there is an entry in it")
+        builder.take().expect("an entry was just pushed")
     }
 }
 

@@ -243,12 +243,13 @@ impl Survivor {
 
     /// The node and its incarnation.
     pub(super) fn member(&self) -> Member {
-        parse_member(self.node, &self.incarnation).expect("it was checked when it was read")
+        parse_member(self.node, &self.incarnation)
+            .expect("the survey was validated when it was loaded")
     }
 
     /// The latest configuration that this node knows.
     pub(super) fn configuration(&self) -> Configuration {
-        parse_configuration(&self.seats).expect("it was checked when it was read")
+        parse_configuration(&self.seats).expect("the survey was validated when it was loaded")
     }
 
     fn lineage(&self) -> Option<Lineage> {
@@ -307,7 +308,7 @@ pub(super) fn recovery_error(error: &StorageError) -> CliError {
         StorageError::InUse { .. } => CliError::new(Code::InUse, error.to_string())
             .hint("stop the node: nothing may change while a new epoch is planned and begun"),
         StorageError::Changed { .. } => CliError::new(Code::PlanChanged, error.to_string())
-            .hint("`raft-ctl recover plan` shows the present plan"),
+            .hint("`raft-ctl recover plan` shows the current plan"),
         StorageError::Corrupt(_) => storage_error(error).hint(
             "recovery needs undamaged directories. If an older snapshot is intact, start and stop \
              this node once; otherwise leave its directory out, if there are others",

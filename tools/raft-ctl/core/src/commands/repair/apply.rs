@@ -45,7 +45,7 @@ pub(super) fn run(
     if plan.hash != hash {
         let message = format!("the plan has the hash {}, not {hash}", plan.hash);
         return Err(CliError::new(Code::PlanChanged, message).hint(
-            "the directory has changed since: `raft-ctl repair plan` shows the present damage; \
+            "the directory has changed since: `raft-ctl repair plan` shows the current damage; \
              nothing was changed",
         ));
     }

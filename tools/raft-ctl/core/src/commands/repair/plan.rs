@@ -214,12 +214,12 @@ fn print_text(
         )?;
     }
     let step = match plan.need {
-        None => format!("nothing of it can be repaired: {REJOIN_ADVICE}"),
+        None => format!("none of it can be repaired: {REJOIN_ADVICE}"),
         Some(RepairNeed::Nothing) => {
             "no entry is lost: the segment can be rebuilt from its own entries".to_owned()
         }
         Some(RepairNeed::Entries(MissingEntries { until, .. })) => {
-            format!("lost: entries up to {until}, which a node that holds that one can supply")
+            format!("lost: entries up to {until}, which any node that holds that entry can supply")
         }
         Some(RepairNeed::Everything) => {
             "lost: an unknown number of entries, so the whole log is replaced with the leader's"

@@ -88,7 +88,7 @@ impl SnapshotDownload<'_> {
                 Ok(chunk) => return Ok(chunk),
                 Err(client_error) => diagnose::to_cli_error(&client_error, self.context),
             };
-            let source = self.sources.pop_front().expect("it was read from");
+            let source = self.sources.pop_front().expect("the current source is in the queue");
             let is_transient = error.code() != Code::SnapshotGone && error.code().retry_safe();
             if is_transient {
                 self.sources.push_back(source);

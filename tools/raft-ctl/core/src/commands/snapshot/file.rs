@@ -52,7 +52,7 @@ impl SaveTarget {
         }
         match fs::symlink_metadata(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => return Err(CliError::file_io(path, "looked at", &error)),
+            Err(error) => return Err(CliError::file_io(path, "inspected", &error)),
             Ok(metadata) if !metadata.is_file() => {
                 return Err(CliError::usage(format!("{} isn't a regular file", path.display())));
             }
@@ -84,7 +84,7 @@ impl TempSnapshotFile {
         // Readable by owner and group only, like the files of a node.
         let mut options = File::options();
         let file = options.write(true).create_new(true).mode(0o640).open(&path);
-        let file = file.map_err(|error| CliError::file_io(&path, "made", &error))?;
+        let file = file.map_err(|error| CliError::file_io(&path, "created", &error))?;
         Ok(TempSnapshotFile { target, path, file, is_published: false })
     }
 
@@ -133,13 +133,13 @@ impl TempSnapshotFile {
             if force { fs::rename(&self.path, path) } else { rename_no_replace(&self.path, path) };
         result.map_err(|error| match error.kind() {
             io::ErrorKind::AlreadyExists => file_exists_error(path),
-            _ => CliError::file_io(path, "given its name", &error),
+            _ => CliError::file_io(path, "moved into place", &error),
         })?;
         self.is_published = true;
         let sync_result = File::open(directory).and_then(|directory| directory.sync_all());
         sync_result.map_err(|error| {
             CliError::file_io(directory, "synced", &error).hint(format!(
-                "{} is complete, but may be missing after a power cut: run `sync`",
+                "{} is complete, but may be missing after a power loss: run `sync`",
                 path.display()
             ))
         })
@@ -176,7 +176,7 @@ fn rename_no_replace(from: &Path, to: &Path) -> io::Result<()> {
 /// Returns the error for received data that isn't the requested snapshot.
 fn mismatch_error(id: SnapshotId, sender: &str, reason: &str) -> CliError {
     let message =
-        format!("{sender} sent something else than snapshot {}: {reason}", describe_snapshot(id));
+        format!("{sender} sent something other than snapshot {}: {reason}", describe_snapshot(id));
     CliError::new(Code::Corrupt, message).hint(
         "the file was removed; save from another node with --node N, and run `raft-ctl snapshot \
          verify` on the first node's own file",

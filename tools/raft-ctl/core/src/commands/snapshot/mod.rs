@@ -31,7 +31,7 @@ pub fn run(
         SnapshotCommand::Ls => ls::run(context, out),
         SnapshotCommand::Save(args) => save::run(args, context, out),
         SnapshotCommand::Show(_) | SnapshotCommand::Verify(_) => {
-            unreachable!("they need no nodes")
+            unreachable!("offline subcommands are dispatched separately")
         }
     }
 }

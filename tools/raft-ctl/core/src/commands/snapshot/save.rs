@@ -124,8 +124,8 @@ fn no_snapshot_error(inventory: &SnapshotInventory, index: Option<Index>) -> Cli
         |index| format!("a snapshot of entry {}", output::format_count(index.0)),
     );
     let message = match reachable_count {
-        1 => format!("the one node that answers doesn't keep {description}"),
-        _ => format!("none of the {reachable_count} nodes that answer keeps {description}"),
+        1 => format!("the only reachable node doesn't have {description}"),
+        _ => format!("none of the {reachable_count} reachable nodes has {description}"),
     };
     let node_errors = inventory
         .by_node()

@@ -54,10 +54,10 @@ pub(in crate::commands) fn for_each_record(
     let mut next_query =
         Some(TypedScan { scan, detail, resume: ResumePosition::default() }.encode());
     while let Some(query) = next_query {
-        let scan = TypedScan::decode(&query).expect("it was just encoded");
+        let scan = TypedScan::decode(&query).expect("the query was just encoded");
         let mut page = BytesMut::new();
         next_query = scan.put_page(state, PAGE_BYTES, &mut page);
-        let page = TypedPage::decode(&page.freeze()).expect("it was just encoded");
+        let page = TypedPage::decode(&page.freeze()).expect("the page was just encoded");
         page.records.iter().try_for_each(&mut visit)?;
     }
     Ok(())

@@ -30,7 +30,7 @@ const CONNECTION_WINDOW_BYTES: u32 = 2 * STREAM_WINDOW_BYTES;
 
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
-const NO_RESPONSE_MESSAGE: &str = "it doesn't answer";
+const NO_RESPONSE_MESSAGE: &str = "it doesn't respond";
 
 type H2Connection = SendRequest<Bytes>;
 
@@ -64,12 +64,13 @@ impl EtcdClient {
                 "check the address, and whether etcd needs etcds://, --from-ca or --from-cert"
             }
             RpcError::Permanent(reason) if reason.contains("compacted") => {
-                "turn off etcd's compaction during the move, and run the import again with --replace"
+                "turn off etcd's compaction during the migration, and run the import again with \
+                 --replace"
             }
             RpcError::Permanent(_) => {
-                "USER@ in the URL and RAFT_FROM_PASSWORD log in; --prefix reads fewer keys"
+                "log in with USER@ in the URL and RAFT_FROM_PASSWORD; --prefix reads fewer keys"
             }
-            RpcError::TooLarge => "is it etcd?",
+            RpcError::TooLarge => "check that the server is etcd",
         };
         let reason = match error {
             RpcError::Transient(reason) | RpcError::Permanent(reason) => reason,

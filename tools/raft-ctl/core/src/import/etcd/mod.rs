@@ -61,7 +61,7 @@ impl EtcdSource {
         context: &Context,
     ) -> Result<EtcdSource, CliError> {
         if !remote.path.is_empty() {
-            let error = CliError::usage("the URL of etcd has no path");
+            let error = CliError::usage("an etcd URL must not have a path");
             return Err(error.hint("--prefix selects keys"));
         }
         let mut client = EtcdClient::new(remote, context.timeout())?;

@@ -261,7 +261,7 @@ impl<'de> Visitor<'de> for ExportVisitor<'_, '_> {
             }
         }
         if !is_from_etcd {
-            return Err(de::Error::custom("an object is no answer of etcd"));
+            return Err(de::Error::custom("an object is not an etcd response"));
         }
         Ok(RootKind::Object)
     }

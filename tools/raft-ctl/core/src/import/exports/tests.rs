@@ -9,8 +9,8 @@ use crate::encoding::BYTE_ORDER_MARK;
 
 /// Reads an export and returns its items, except for progress updates.
 fn read_items(bytes: &[u8]) -> Result<Vec<SourceItem>, CliError> {
-    let mut file = tempfile::tempfile().expect("a file can be made");
-    file.write_all(bytes).expect("it can be written");
+    let mut file = tempfile::tempfile().expect("failed to create a temporary file");
+    file.write_all(bytes).expect("failed to write the temporary file");
     let file = RereadableFile { file, name: "keys.json".to_owned() };
     let mut items = Vec::new();
     let mut export = ExportSource { file, prefix: Vec::new(), leased_key_expiry: None };

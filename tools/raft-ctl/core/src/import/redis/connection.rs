@@ -78,7 +78,7 @@ impl RedisServer {
     pub(super) fn explain_error(&self, error: &io::Error) -> CliError {
         let cause = match error.kind() {
             // This is how a blocking socket reports its timeout.
-            ErrorKind::WouldBlock => "it doesn't answer".to_owned(),
+            ErrorKind::WouldBlock => "it doesn't respond".to_owned(),
             _ => error.to_string(),
         };
         let cli_error = CliError::new(Code::SourceFailed, format!("{}: {cause}", self.remote));

@@ -40,8 +40,9 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const RECONNECT_TIMEOUT: Duration = IDLE_TIMEOUT;
 const RECONNECT_DELAY: Duration = Duration::from_millis(250);
 
-const BACKLOG_GAP_MESSAGE: &str = "the link was lost, and Redis no longer has the changes since: \
-                                   it was restarted, or its repl-backlog-size is too small";
+const BACKLOG_GAP_MESSAGE: &str = "the connection was lost, and Redis no longer has the changes \
+                                   made since: it was restarted, or its repl-backlog-size is too \
+                                   small";
 
 /// The read end of the replication stream, starting at the snapshot. Reads block until data is
 /// available. If the receiver thread has failed, reads fail once all received data is consumed.
@@ -181,10 +182,10 @@ impl SharedState {
                 Err(error) if error.kind() == TEMP_FILE_ERROR_KIND => return Err(error),
                 Err(error) => error,
             };
-            log::warn!("the link to {} is lost ({error}); trying again", server.remote);
+            log::warn!("lost the connection to {} ({error}); trying again", server.remote);
             drop(connection);
             connection = self.reconnect(server)?;
-            log::info!("the link to {} goes on without a gap", server.remote);
+            log::info!("replication from {} resumed without a gap", server.remote);
         }
     }
 
@@ -266,7 +267,8 @@ impl StreamBuffer {
         if !has_capacity {
             self.segments.push_back(Segment { start: end, file: tempfile::tempfile()? });
         }
-        let Segment { start, file } = self.segments.back().expect("one has room, or was added");
+        let Segment { start, file } =
+            self.segments.back().expect("a segment was added if there was none");
         file.write_all_at(bytes, end - start)?;
         self.received.offset += bytes.len() as u64;
         Ok(())

@@ -115,15 +115,15 @@ impl RedisSource {
             }
             Err(error) if !is_error_reply(&error) => return Err(to_cli_error(error)),
             Err(rejection) if mode == ImportMode::Follow => {
-                let hint =
-                    "--follow needs the commands PSYNC and REPLCONF; without it, SCAN and DUMP do";
+                let hint = "--follow needs the commands PSYNC and REPLCONF; without it, SCAN and \
+                            DUMP are enough";
                 return Err(to_cli_error(rejection).hint(hint));
             }
             // Managed servers often forbid replication.
             Err(rejection) => {
                 warnings.push(format!(
-                    "Redis gives no snapshot ({rejection}), so its keys were read one by one: what \
-                     clients wrote meanwhile may be missing"
+                    "Redis rejected the snapshot request ({rejection}), so its keys were read \
+                     one by one: concurrent writes may be missing"
                 ));
                 let database_numbers =
                     databases_to_scan(databases, &mut connection, &info, &mut warnings)

@@ -58,8 +58,8 @@ fn eviction_warning(info: &ServerInfo) -> Option<String> {
     }
     let policy = output::quote_truncated(policy.as_bytes(), MAX_POLICY_WIDTH);
     Some(format!(
-        "Redis evicts keys when its memory is full (maxmemory-policy {policy}); the cluster evicts \
-         none, and refuses writes at MaxMemory"
+        "Redis evicts keys when its memory is full (maxmemory-policy {policy}); the cluster \
+         evicts none, and rejects writes at MaxMemory"
     ))
 }
 
@@ -80,7 +80,7 @@ fn unsupported_commands_warning(connection: &mut RedisConnection) -> io::Result<
         return Ok(None);
     }
     let names = output::quote_truncated(unsupported.join(" ").as_bytes(), MAX_COMMAND_LIST_WIDTH);
-    Ok(Some(format!("clients have used what the cluster lacks: {names}")))
+    Ok(Some(format!("clients have used commands that the cluster lacks: {names}")))
 }
 
 fn is_unsupported(command: &str) -> bool {

@@ -54,7 +54,7 @@ pub(super) fn is_error_reply(error: &io::Error) -> bool {
 /// The error for a line that the protocol doesn't allow here.
 pub(super) fn unexpected_reply(line: &str) -> io::Error {
     let line = output::quote_short(line.as_bytes());
-    io::Error::new(ErrorKind::InvalidData, format!("the answer {line} isn't one of Redis"))
+    io::Error::new(ErrorKind::InvalidData, format!("{line} isn't a valid Redis reply"))
 }
 
 pub(super) fn connection_closed() -> io::Error {
@@ -78,7 +78,7 @@ pub(super) trait ReadResp: BufRead + Sized {
             }
             if let Some(message) = text.strip_prefix(ERROR) {
                 let message = output::quote_truncated(message.as_bytes(), MAX_ERROR_WIDTH);
-                return Err(io::Error::new(ERROR_REPLY_KIND, format!("it says {message}")));
+                return Err(io::Error::new(ERROR_REPLY_KIND, format!("it replied {message}")));
             }
             // Redis sends empty lines to keep the connection alive while it makes a snapshot.
             if !text.is_empty() {

@@ -54,7 +54,7 @@ pub(super) fn rewrite_command(name: &[u8], command: Argv) -> Result<Argv, CliErr
             Some([&["HSET".into(), key.clone()], pairs].concat())
         }
         (b"eval" | b"evalsha", _) => {
-            let reason = "Redis passes on scripts in place of their effects";
+            let reason = "Redis replicates scripts instead of their effects";
             return Err(apply_error(&command[..1], reason));
         }
         _ if table::find_command(name).is_some() => return Ok(command),

@@ -77,7 +77,7 @@ impl BatchRunner<'_> {
                 self.send_queued().map_err(|error| diagnose::to_cli_error(&error, self.context))?;
             let outcomes = CallOutcome::decode_all(&response).unwrap_or_default();
             if outcomes.is_empty() || outcomes.len() > self.queued.calls.len() {
-                return Err(CliError::new(Code::Differs, "the leader's answer can't be read"));
+                return Err(CliError::new(Code::Differs, "the leader's response can't be decoded"));
             }
             let executed = self.queued.calls.drain(..outcomes.len());
             for (call, outcome) in executed.zip(outcomes) {
@@ -131,7 +131,7 @@ fn check_reply(call: &Call, reply: &Reply) -> Result<(), CliError> {
     };
     for (command, reply) in call.commands.iter().zip(replies) {
         if let Reply::Error(error) = reply {
-            return Err(apply_error(command, &format!("the cluster answers {error}")));
+            return Err(apply_error(command, &format!("the cluster replied {error}")));
         }
     }
     Ok(())

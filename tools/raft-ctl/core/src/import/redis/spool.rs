@@ -30,7 +30,7 @@ pub(super) fn temp_file_error(error: io::Error) -> io::Error {
 impl SpoolFile {
     pub(super) fn new() -> io::Result<SpoolFile> {
         let mut progress = Progress::message_spinner();
-        progress.set_message("waiting for a snapshot of Redis".to_owned());
+        progress.set_message("waiting for a Redis snapshot".to_owned());
         let file = tempfile::tempfile().map_err(temp_file_error)?;
         Ok(SpoolFile { file: BufWriter::new(file), written_bytes: 0, progress })
     }

@@ -67,7 +67,7 @@ impl CommandTranslator {
             b"function" => log::warn!("the functions of Redis have changed; the cluster has none"),
             b"select" => match integer_at(&command, 1) {
                 Some(number) => self.selected_database = number,
-                None => return Err(apply_error(&command, "it is wrong")),
+                None => return Err(apply_error(&command, "its database number is invalid")),
             },
             b"multi" => self.is_in_multi = true,
             b"exec" => {

@@ -84,21 +84,21 @@ fn network_is_not_blamed_without_proof_that_leader_was_active() {
 fn closed_connections_do_not_prove_process_exit() {
     let mut fixture = load_fixture("killed_and_down");
     fixture.events.retain(|event| !event.json_line.contains("Connection refused"));
-    fixture.assert_mentions("the events don't show whether it has ended").assert_omits("killed");
+    fixture.assert_mentions("the events don't show whether it has exited").assert_omits("killed");
 }
 
 #[test]
 fn hung_node_is_not_reported_as_killed() {
     let mut fixture = load_fixture("paused");
     let is_stall_report = |event: &&Event| event.node.number() == 1 && event.name == "was_away";
-    let resumed_at = fixture.events.iter().find(is_stall_report).expect("it was paused").time;
+    let resumed_at = fixture.events.iter().find(is_stall_report).expect("node 1 stalled").time;
     fixture.events.retain(|event| event.time < resumed_at - Duration::from_millis(100));
     fixture.running = [2, 3].into();
     fixture.unresponsive = [1].into();
     fixture.assert_mentions("node 1, the leader, fell silent").assert_omits("killed");
     fixture.running = [].into();
     fixture.unresponsive = [1, 2, 3].into();
-    fixture.assert_omits("ended without shutting down");
+    fixture.assert_omits("exited without shutting down");
 }
 
 #[test]
@@ -109,7 +109,8 @@ fn full_disk_does_not_explain_silence() {
         "\"disk_full\"",
     );
     let output = fixture.output_lines();
-    let election = output.iter().find(|line| line.starts_with("term 2 ")).expect("there was one");
+    let election =
+        output.iter().find(|line| line.starts_with("term 2 ")).expect("the election is reported");
     assert!(!election.contains("disk"), "{election}");
 }
 
@@ -125,7 +126,7 @@ fn step_down_for_stalled_disk_is_not_reported_as_silence() {
 #[test]
 fn leader_that_announced_exit_to_peers_is_not_reported_as_killed() {
     let mut fixture = load_fixture("failed").without_events(1, "stopped");
-    fixture.assert_mentions("node 1, the leader, ended with an error").assert_omits("killed");
+    fixture.assert_mentions("node 1, the leader, exited with an error").assert_omits("killed");
     fixture.events.retain(|event| event.name != "connection_dropped");
     fixture.assert_mentions("killed");
 }
@@ -134,7 +135,7 @@ fn leader_that_announced_exit_to_peers_is_not_reported_as_killed() {
 fn different_exit_kinds_are_distinguished() {
     let fixture =
         load_fixture("restart").without_events(2, "stopping").without_events(2, "stopped");
-    fixture.assert_mentions("nodes 1 and 3 shut down and node 2 ended without shutting down");
+    fixture.assert_mentions("nodes 1 and 3 shut down and node 2 exited without shutting down");
 }
 
 #[test]
@@ -142,14 +143,15 @@ fn silent_follower_is_reported_alongside_unreachable_one() {
     let mut fixture = load_fixture("both_directions");
     fixture.events.retain(|event| event.node.number() != 3);
     fixture.running.remove(&3);
-    fixture
-        .assert_mentions("node 3 can't be reached and node 2 didn't answer; no event says why not");
+    fixture.assert_mentions("node 3 can't be reached and node 2 didn't respond; no event says why");
 }
 
 #[test]
 fn stalled_follower_does_not_determine_outage_start() {
     let fixture = load_fixture("paused_follower").without_events(2, "leader_silent");
-    fixture.assert_mentions("no event says since when not").assert_omits("Writes stopped for");
+    fixture
+        .assert_mentions("the start of the outage is unknown")
+        .assert_omits("Writes stopped for");
 }
 
 #[test]
@@ -161,7 +163,7 @@ fn single_follower_timeout_does_not_determine_outage_start() {
         event(3, 50, (2, "follower"), lost),
     ];
     cluster_with_leader([events, node_2_elected(50)].concat())
-        .assert_mentions("no event says since when not");
+        .assert_mentions("the start of the outage is unknown");
 }
 
 #[test]
@@ -178,7 +180,7 @@ fn recovered_silence_is_ignored_for_later_election() {
 #[test]
 fn outage_start_is_unknown_if_old_leader_never_committed() {
     let fixture = load_fixture("both_directions").without_events(1, "leader_ready");
-    fixture.assert_mentions("no event says since when not");
+    fixture.assert_mentions("the start of the outage is unknown");
 }
 
 #[test]
@@ -233,7 +235,7 @@ fn replaced_connection_is_not_a_link_failure() {
 fn mixed_run_and_cpu_wait_time_is_not_reported_as_suspension() {
     let stall = "\"was_away\",\"seconds\":1,\"ran_seconds\":0.45,\"waited_seconds\":0.45";
     let fixture = cluster_with_leader(vec![event(1, 10, (1, "leader"), stall)]);
-    fixture.assert_mentions("stood still for 1.0 s.");
+    fixture.assert_mentions("stalled for 1.0 s.");
 }
 
 #[test]
@@ -245,9 +247,8 @@ fn certificate_error_does_not_hide_other_follower_fault() {
         event(1, 20, (1, "leader"), lost),
         event(2, 21, (1, "follower"), "\"was_away\",\"seconds\":2"),
     ];
-    cluster_with_leader([events, node_2_elected(22)].concat()).assert_mentions(
-        "node 2 stood still and node 3 lost the connection because of a certificate",
-    );
+    cluster_with_leader([events, node_2_elected(22)].concat())
+        .assert_mentions("node 2 stalled and node 3 lost the connection because of a certificate");
 }
 
 /// The events in which node 2 times out after a second on node 1, whose heartbeat interval is
@@ -295,9 +296,7 @@ fn slow_scripts_are_not_reported_as_commit_stall() {
         )
         .assert_omits("majority");
     let stall = vec![event(1, 12, (1, "leader"), "\"was_away\",\"seconds\":3")];
-    cluster_with_leader([events, stall].concat())
-        .assert_mentions("stood still")
-        .assert_omits("script");
+    cluster_with_leader([events, stall].concat()).assert_mentions("stalled").assert_omits("script");
 }
 
 #[test]
@@ -324,8 +323,12 @@ fn stale_events_of_unreachable_node_do_not_change_cause() {
         let expected = causes(&fixture);
         fixture.events.retain(|event| event.node.number() != 1);
         let mut leader_event = event(1, 0, (1, "leader"), WON_ELECTION);
-        leader_event.time =
-            fixture.events.iter().find(|event| event.name == "leader").expect("it led").time;
+        leader_event.time = fixture
+            .events
+            .iter()
+            .find(|event| event.name == "leader")
+            .expect("node 1 was the leader")
+            .time;
         fixture.events.push(leader_event);
         fixture.running.remove(&1);
         fixture.missing = vec![missing_with_closed_port(1)];
@@ -376,10 +379,10 @@ fn shutdown_in_earlier_term_is_not_reported_as_crash() {
 #[test]
 fn earlier_shutdown_does_not_hide_later_crash() {
     let mut fixture = restart_after_missed_term(&[STOPPED, STARTED]);
-    fixture.assert_mentions("node 3 ended without shutting down");
+    fixture.assert_mentions("node 3 exited without shutting down");
     // The same if no event of node 3 reaches the term that it has missed.
     fixture.events.retain(|event| event.node.number() != 3 || event.term != Some(3));
-    fixture.assert_mentions("node 3 ended without shutting down");
+    fixture.assert_mentions("node 3 exited without shutting down");
 }
 
 #[test]

@@ -27,7 +27,7 @@ fn leader_loss_ranks_above_summarized_short_pauses() {
     let [election, pauses] = &output[..] else { panic!("{output:?}") };
     assert!(election[0].starts_with("term 2 began"), "{output:?}");
     let summary = "That was the longest of 44 such incidents from 2026-11-23T13:00:09.600Z to \
-               2026-11-23T13:07:19.600Z, which cost writes 17.6 s in all; --all lists them.";
+               2026-11-23T13:07:19.600Z, which stopped writes for 17.6 s in all; --all lists them.";
     assert_eq!(pauses.last().unwrap(), summary);
 }
 
@@ -37,7 +37,7 @@ fn ongoing_and_long_pauses_rank_above_short_ones() {
     let disk_full = event(1, 200, (1, "leader"), "\"disk_full\"");
     let output = explain_ranked([short_pauses(5, 1, 10), vec![long_stall, disk_full]].concat());
     let expected =
-        ["Writes have been refused", "Writes stopped for 20.0 s", "Writes stopped for 400 ms"];
+        ["Writes have been rejected", "Writes stopped for 20.0 s", "Writes stopped for 400 ms"];
     assert_eq!(output.len(), expected.len(), "{output:?}");
     for (paragraph, prefix) in output.iter().zip(expected) {
         assert!(paragraph[0].starts_with(prefix), "{output:?}");

@@ -260,7 +260,8 @@ impl ModelClient {
     /// Checks that a watch was canceled for a valid reason, and returns the reason.
     fn check_canceled(&mut self, response: &WatchResponse, cluster: &ModelCluster) -> &'static str {
         let id = response.watch_id;
-        let OpenWatch { request, next_revision } = self.watches.remove(&id).expect("it ends once");
+        let OpenWatch { request, next_revision } =
+            self.watches.remove(&id).expect("a watch is canceled only once");
         let compact_revision = response.compact_revision.cast_unsigned();
         if compact_revision != 0 {
             let history_start = cluster.history_start(&request.key, &request.range_end);
@@ -271,14 +272,14 @@ impl ModelClient {
             (0, "") if self.canceled_ids.contains(&id) => "canceled",
             (0, reason) if reason == DENIED.message && cluster.permissions_revision > 0 => "denied",
             (1.., "") => "compacted",
-            _ => panic!("no reason: {response:?}"),
+            _ => panic!("the watch was canceled without a valid reason: {response:?}"),
         }
     }
 
     /// Checks the response to the oldest pending create request.
     fn check_created(&mut self, response: &WatchResponse, revision: u64) -> &'static str {
         let CheckedRequest { request, checked_at } =
-            self.sent_requests.pop_front().expect("it was requested");
+            self.sent_requests.pop_front().expect("the watch was requested");
         // An empty `range_end` means a single key, and "\0" means all keys from `key` on.
         let has_end_key = request.range_end[..] > b"\0"[..];
         let is_empty = has_end_key && request.range_end <= request.key;
@@ -286,7 +287,7 @@ impl ModelClient {
         assert_eq!(response.canceled, is_empty || is_duplicate, "{request:?}");
         if response.canceled {
             assert_eq!(response.watch_id, NO_WATCH_ID);
-            return "refused";
+            return "rejected";
         }
         assert_eq!(revision, checked_at);
         let has_chosen_id = request.watch_id != 0;
@@ -302,7 +303,10 @@ impl ModelClient {
     fn check_events(&mut self, id: i64, revision: u64, events: &[Event], cluster: &ModelCluster) {
         let OpenWatch { request, next_revision } =
             self.watches.get_mut(&id).expect("the watch is open");
-        assert!(*next_revision <= revision + 1, "it goes back from {next_revision} to {revision}");
+        assert!(
+            *next_revision <= revision + 1,
+            "the watch regressed from {next_revision} to {revision}"
+        );
         assert!(revision <= cluster.revision());
         let is_expected = |event: &&Event| {
             let is_put = event.r#type() == EventType::Put;

@@ -85,7 +85,7 @@ impl Fixture {
     fn read(&mut self) -> Vec<WatchResponse> {
         self.read_stream(self.stream)
             .into_iter()
-            .map(|response| response.expect("the stream goes on"))
+            .map(|response| response.expect("the stream has not failed"))
             .collect()
     }
 }
@@ -136,7 +136,9 @@ fn assigned_ids_skip_explicit_ids_and_rejections_use_etcd_messages() {
 fn shared_poll_covers_only_first_bytes_of_watched_keys() {
     let prefix = WatchCreateRequest { range_end: "c".into(), ..watch_request("b") };
     let mut fixture = Fixture::new(9, &[watch_request("/x"), watch_request("ab"), prefix]);
-    let JobRequest::Poll(poll) = fixture.next_job().request else { panic!("it is a check") };
+    let JobRequest::Poll(poll) = fixture.next_job().request else {
+        panic!("expected a poll, got an access check")
+    };
     let spans = Vec::from_iter(poll.spans.iter().map(|span| (&span.key[..], &span.range_end[..])));
     // "0" is the byte after "/". The adjacent first bytes "a" and "b" share a span.
     assert_eq!(spans, [("/".as_bytes(), "0".as_bytes()), ("a".as_bytes(), "c".as_bytes())]);
@@ -167,7 +169,7 @@ fn unread_stream_is_bounded_and_its_watches_share_catch_up_polls() {
         }
     }
     assert_eq!(ids, Vec::from_iter(0..1000));
-    assert!(fixture.feed.next_job(Waker::noop()).is_none(), "all are in step");
+    assert!(fixture.feed.next_job(Waker::noop()).is_none(), "all watches should be synced");
 }
 
 #[test]

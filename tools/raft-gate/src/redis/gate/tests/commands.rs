@@ -45,7 +45,7 @@ fn invalid_key_is_treated_as_absent() {
             ("SET k v; DEL @ k; EXPIRE @ 1; SET @ v XX; GET @", "+OK :1 :0 $-1 $-1"),
             ("SET k v; RAFT.ONCE s 1 DEL k @; RAFT.ONCE s 1 DEL k @", "+OK :1 :1"),
             ("WATCH @; MULTI; EXISTS @; EXEC", "+OK +OK +QUEUED *1 :0"),
-            ("INCR @", "-ERR a key has 1 to 4096 bytes, with those that its database adds"),
+            ("INCR @", "-ERR a key has 1 to 4096 bytes, including its database prefix"),
         ] {
             check_replies(&mut harness, client, &[(&commands.replace('@', &name), expected)]);
         }

@@ -36,7 +36,7 @@ impl RedisServer {
         let stream = loop {
             match connect_and_ping(port) {
                 Ok(stream) => break stream,
-                Err(error) if Instant::now() > deadline => panic!("Redis doesn't listen: {error}"),
+                Err(error) if Instant::now() > deadline => panic!("Redis isn't listening: {error}"),
                 Err(_) => std::thread::sleep(Duration::from_millis(10)),
             }
         };

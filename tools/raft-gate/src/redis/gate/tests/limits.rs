@@ -86,7 +86,11 @@ fn largest_client_is_evicted_when_over_budget() {
     // A large response triggers an eviction before it is copied.
     assert_eq!(harness.gate.client_to_evict(40_000), Some(clients[3].slot));
     harness.gate.settings.max_client_memory = 200_000;
-    assert_eq!(harness.gate.client_to_evict(1 << 30), None, "no client is to blame for that");
+    assert_eq!(
+        harness.gate.client_to_evict(1 << 30),
+        None,
+        "a huge response must not evict clients"
+    );
     for index in [0, 2, 3] {
         harness.gate.disconnect(clients[index].slot);
     }
@@ -299,7 +303,7 @@ fn batch_is_capped_at_1024_commands_and_256_kib() {
     for (length, count, expected) in [(1, 1500, 1024), (100 << 10, 5, 2), (VALUE_LEN, 2, 1)] {
         let (mut harness, client) = Harness::with_client();
         harness.feed(client, &repeat_request(&["RPUSH", "l", &"v".repeat(length)], count));
-        let Some(WorkItem::Batch(batch)) = harness.next_work() else { panic!("there are calls") };
+        let Some(WorkItem::Batch(batch)) = harness.next_work() else { panic!("expected a batch") };
         assert_eq!(batch.command_count(), expected);
     }
 }
@@ -346,7 +350,7 @@ fn flush_runs_in_steps_and_reports_partial_failure() {
     harness.feed(client, &encode_request(&["FLUSHALL"]));
     assert!(harness.step());
     harness.advance_time(harness.gate.timeout());
-    assert!(harness.read_replies(client).starts_with("-UNKNOWN a part of the keys was deleted"));
+    assert!(harness.read_replies(client).starts_with("-UNKNOWN some of the keys were deleted"));
     // The only step has deleted 4,096 of the 9,000 keys.
     check_replies(&mut harness, client, &[("DBSIZE", ":4904"), ("FLUSHDB; DBSIZE", "+OK :0")]);
 }

@@ -75,7 +75,7 @@ fn check_serializable(config: TestConfig, seeds: Range<u64>) {
             };
             let mut lines =
                 case.transcripts.iter().flat_map(|transcript| transcript.replies.lines());
-            assert!(!lines.any(is_failure), "something was refused without a reason");
+            assert!(!lines.any(is_failure), "a request failed without a fault or timeout");
         }
         case.transcripts.push(network.read_all_keys());
         let mut search = OrderSearch {
@@ -86,7 +86,7 @@ fn check_serializable(config: TestConfig, seeds: Range<u64>) {
         let clients = vec![ModelClient::default(); case.transcripts.len()];
         assert!(
             search.has_valid_order(&ReferenceModel::new(), &clients),
-            "no order gives these replies"
+            "no serial order explains these replies"
         );
     }
 }
@@ -323,7 +323,7 @@ impl Network {
                 return;
             }
         }
-        panic!("the requests are never done");
+        panic!("the requests never completed");
     }
 
     /// Makes a random client send a random prefix of its remaining bytes.

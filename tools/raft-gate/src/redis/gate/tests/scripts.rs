@@ -53,7 +53,7 @@ fn batched_script_calls_share_log_entry_and_script_text() {
     for client in clients {
         harness.feed(client, &encode_pipeline("EVAL return(redis.call('incr','n')) 0"));
     }
-    let Some(WorkItem::Batch(batch)) = harness.next_work() else { panic!("there are calls") };
+    let Some(WorkItem::Batch(batch)) = harness.next_work() else { panic!("expected a batch") };
     assert_eq!((batch.calls.calls.len(), batch.calls.scripts.len()), (50, 1));
     // Resent calls need the script text too.
     harness.max_calls = 20;

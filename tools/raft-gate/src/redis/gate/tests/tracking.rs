@@ -209,7 +209,7 @@ fn caches_are_flushed_only_while_changes_are_unknown() {
 fn read_replayed_from_session_flushes_cache() {
     let (mut harness, client, _) = Harness::with_tracking("ON");
     harness.feed(client, &encode_pipeline("RPUSH l a; GET k"));
-    let Some(WorkItem::Batch(mut batch)) = harness.next_work() else { panic!("there is a batch") };
+    let Some(WorkItem::Batch(mut batch)) = harness.next_work() else { panic!("expected a batch") };
     // The responses that a session caches contain no reports.
     batch.calls.report = None;
     harness.complete(WorkItem::Batch(batch));

@@ -303,7 +303,7 @@ fn denied_command_does_not_affect_its_batch() {
         assert!(first < second && second <= read && read < third, "{replies}");
     }
     let total = harness.call(clients[0], &["GET", "bot/n"]);
-    assert_eq!(total, "$3\r\n150\r\n", "each of them took effect once");
+    assert_eq!(total, "$3\r\n150\r\n", "each permitted increment must take effect once");
 }
 
 #[test]
@@ -443,7 +443,7 @@ fn denied_client_is_temporarily_excluded_from_direct_batches() {
     let first_batch_len = |harness: &mut Harness| {
         harness.feed(first, &encode_request(&["SET", "bot/1", "1"]));
         harness.feed(second, &encode_request(&["SET", "bot/2", "1"]));
-        let Some(WorkItem::Batch(batch)) = harness.next_work() else { panic!("there are changes") };
+        let Some(WorkItem::Batch(batch)) = harness.next_work() else { panic!("expected a batch") };
         let count = batch.items.len();
         harness.complete(WorkItem::Batch(batch));
         while harness.step() {}

@@ -97,7 +97,7 @@ impl WatchClient {
             4..9 => latest.0.saturating_sub(rng.log_uniform(1, 200)).max(1),
             _ => latest.0 + rng.log_uniform(1, 20),
         };
-        let (key, range_end) = *rng.pick(&KEY_RANGES).expect("there are ranges");
+        let (key, range_end) = *rng.pick(&KEY_RANGES).expect("the array isn't empty");
         let filters = [Filter::Noput, Filter::Nodelete].into_iter().map(i32::from);
         let filters = filters.filter(|_| rng.permille(100)).collect();
         self.unsent.push_back(Watch {
@@ -169,16 +169,16 @@ impl WatchClient {
     fn handle_response(&mut self, response: WatchResponse, revisions: &mut EtcdHistory) {
         let id = response.watch_id;
         if response.created {
-            assert!(!response.canceled, "a watch is refused: {response:?}");
-            let mut watch = self.unconfirmed.pop_front().expect("the client has asked for it");
+            assert!(!response.canceled, "a watch was rejected: {response:?}");
+            let mut watch = self.unconfirmed.pop_front().expect("the client has requested a watch");
             // A watch "from now" gets its position here, so that it can resume without a gap.
             if watch.start_revision == 0 {
                 watch.start_revision = header_revision(&response) + 1;
             }
-            assert!(self.active.insert(id, watch).is_none(), "the id {id} is in use");
+            assert!(self.active.insert(id, watch).is_none(), "duplicate watch id {id}");
         } else if response.canceled {
-            assert!(response.cancel_reason.is_empty(), "a watch fails: {response:?}");
-            let mut watch = self.active.remove(&id).expect("only an open watch ends");
+            assert!(response.cancel_reason.is_empty(), "a watch failed: {response:?}");
+            let mut watch = self.active.remove(&id).expect("only an active watch can be canceled");
             // Without a `compact_revision`, this only confirms the client's own cancellation.
             if response.compact_revision != 0 {
                 recorder::mark("world", "a watch of etcd is compacted");
@@ -196,7 +196,7 @@ impl WatchClient {
             } else {
                 recorder::mark("world", "a watch of etcd gets events")
             }
-            let watch = self.active.get_mut(&id).expect("only an open watch gets messages");
+            let watch = self.active.get_mut(&id).expect("only an active watch receives messages");
             record_delivery(watch, response, revisions);
         }
     }

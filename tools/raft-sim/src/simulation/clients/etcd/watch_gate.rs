@@ -161,7 +161,7 @@ impl WatchGate {
         revisions: &mut EtcdHistory,
     ) -> Result<Index, String> {
         let ReplyBody::Answer { read_index, answer: payload, .. } = body else {
-            return Err(format!("a question of a gate is answered with {body:?}"));
+            return Err(format!("unexpected response to a gate's query: {body:?}"));
         };
         // Ignore a response to an earlier request: its task has already been treated as timed out.
         let Some(task) = self.in_flight.take_if(|_| request_id == self.last_request_id) else {
@@ -176,7 +176,7 @@ impl WatchGate {
             } else {
                 let header = EtcdResponse::parse(payload)
                     .and_then(|payload| payload.into_result().ok()?.header);
-                TaskResponse::Header(header.ok_or("an access check of a gate fails")?)
+                TaskResponse::Header(header.ok_or("a gate's access check failed")?)
             };
         let is_lost = self.rng.permille(LOSS_PERMILLE);
         self.completed.push((task, if is_lost { Err(TIMED_OUT) } else { Ok(response) }));
@@ -276,7 +276,9 @@ impl WatchGate {
 
 impl fmt::Debug for WatchGate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("WatchGate").field("calls", &self.last_request_id).finish_non_exhaustive()
+        f.debug_struct("WatchGate")
+            .field("last_request_id", &self.last_request_id)
+            .finish_non_exhaustive()
     }
 }
 
@@ -293,7 +295,7 @@ impl GateTask {
             GateTask::Progress(_) => None,
         };
         ClientRequest::etcd_read(&access_check_request(span), Consistency::Linearizable)
-            .expect("it is short")
+            .expect("the request is small")
     }
 }
 
@@ -309,7 +311,7 @@ fn to_job_result(query: &JobRequest, response: Result<TaskResponse, EtcdError>) 
         (JobRequest::CheckAccess(spans), Err(error)) => {
             JobResult::CheckAccess(vec![Err(error); spans.len()])
         }
-        (_, Ok(_)) => unreachable!("a reply is decoded by its question"),
+        (_, Ok(_)) => unreachable!("a response is decoded according to its query"),
     }
 }
 
@@ -355,6 +357,6 @@ mod tests {
                 return;
             }
         }
-        panic!("no world has reached {missing:?}");
+        panic!("no run reached {missing:?}");
     }
 }

@@ -145,7 +145,7 @@ pub(in crate::simulation) fn record_final_state(
         let time = state.log_time();
         let response =
             redis::read(state, time, &build_batch(calls), &ExecutionEnv::default(), None).map_err(
-                |read_error| format!("the last state doesn't answer {calls:?}: {read_error:?}"),
+                |read_error| format!("failed to run {calls:?} on the final state: {read_error:?}"),
             )?;
         let outcomes =
             CallOutcome::decode_all(&response.into()).map_err(|error| error.to_string())?;

@@ -176,5 +176,5 @@ fn read_text(request: &S3Request<'_>, response: &mut Response) -> Result<String,
             length => bytes.extend_from_slice(&buffer[..length]),
         }
     }
-    Err(S3Error::no_response("timeout: the server's answer doesn't end"))
+    Err(S3Error::no_response("timeout while reading the server's response"))
 }

@@ -89,7 +89,7 @@ impl DownloadProgress {
         }
         let overlap = range_start(&response).and_then(|start| self.position.checked_sub(start));
         let overlap =
-            overlap.ok_or_else(|| S3Error::permanent("the server sends a wrong range"))?;
+            overlap.ok_or_else(|| S3Error::permanent("the server sent the wrong range"))?;
         let mut body = response.into_body().into_reader();
         let skipped = io::copy(&mut body.by_ref().take(overlap), &mut io::sink())?;
         if skipped < overlap {
@@ -100,7 +100,7 @@ impl DownloadProgress {
 }
 
 fn truncated_error() -> S3Error {
-    S3Error::no_response("the download has ended early")
+    S3Error::no_response("the download ended early")
 }
 
 fn header(response: &Response, name: HeaderName) -> Option<&str> {

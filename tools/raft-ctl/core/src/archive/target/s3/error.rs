@@ -63,7 +63,7 @@ impl S3Error {
     }
 
     pub(super) fn invalid_response() -> S3Error {
-        S3Error::no_response("the server's answer isn't one of S3")
+        S3Error::no_response("the server's response isn't a valid S3 response")
     }
 
     /// Converts an error response. Keeps only its code and message, since other fields may echo the
@@ -85,7 +85,7 @@ impl S3Error {
         };
         let printable = description.chars().filter(|ch| matches!(ch, ' '..='~'));
         let truncated: String = printable.take(MAX_DESCRIPTION_CHARS).collect();
-        S3Error { class, message: format!("the server answers {} {truncated}", status.as_u16()) }
+        S3Error { class, message: format!("the server returned {} {truncated}", status.as_u16()) }
     }
 
     pub(super) fn kind(&self) -> ErrorKind {
@@ -175,7 +175,7 @@ mod tests {
     #[test]
     fn error_message_omits_credentials_and_control_characters() {
         let error = response_error(404, "NoSuchKey", "go\u{9b}\nne", true);
-        assert_eq!(error.message, "the server answers 404 NoSuchKey: gone");
+        assert_eq!(error.message, "the server returned 404 NoSuchKey: gone");
     }
 
     #[test]

@@ -73,7 +73,7 @@ pub(super) fn normalize_prefix(text: &str) -> Result<String, CliError> {
     let segments = text.split('/').filter(|segment| !segment.is_empty());
     // These segments would be resolved in a URL, but not in a listing.
     if segments.clone().any(|segment| matches!(segment, "." | "..")) {
-        return Err(CliError::usage("the prefix in a bucket can't have the parts . and .."));
+        return Err(CliError::usage("the prefix in a bucket can't contain the segments . and .."));
     }
     Ok(segments.flat_map(|segment| [segment, "/"]).collect())
 }

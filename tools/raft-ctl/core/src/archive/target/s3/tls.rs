@@ -34,7 +34,7 @@ impl<Plain: Transport> Connector<Plain> for TlsConnector {
         }
         let host = details.uri.host().unwrap_or_default().trim_matches(['[', ']']);
         let name = ServerName::try_from(host.to_owned())
-            .map_err(|_| Error::Tls("no certificate can name the server's host"))?;
+            .map_err(|_| Error::Tls("the host isn't a valid TLS server name"))?;
         let mut connection = ClientConnection::new(self.0.clone(), name)
             .map_err(|error| Error::Other(error.into()))?;
         let mut socket = TransportAdapter::new(transport, details.current_time.clone());

@@ -46,7 +46,7 @@ impl ClusterIo {
     }
 
     fn lock_context(&self) -> MutexGuard<'_, Context> {
-        self.context.lock().expect("nobody panics while holding it")
+        self.context.lock().expect("the context mutex isn't poisoned")
     }
 
     fn context(&self) -> Context {
@@ -80,7 +80,7 @@ impl ArchiverIo for ClusterIo {
         let context = &self.context();
         let sources = SnapshotInventory::query(context)?.sources(id);
         if sources.is_empty() {
-            return Err(ArchiveError::Transient("no node that answers has the new snapshot"));
+            return Err(ArchiveError::Transient("no reachable node has the new snapshot"));
         }
         download::download_snapshot(id, sources, write, context).map(drop)
     }
@@ -99,8 +99,8 @@ impl ArchiverIo for ClusterIo {
             self.config_warning.call_once(|| {
                 log::warn!(
                     "set MaxArchiveAge in [Cluster] of the nodes' raft.ini: without it, a node \
-                     that restarts while this backup is down neither misses it nor keeps entries \
-                     for it"
+                     that restarts while this backup is down neither reports the outage nor \
+                     retains entries for it"
                 );
             });
         }

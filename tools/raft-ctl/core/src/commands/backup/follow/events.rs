@@ -104,15 +104,15 @@ impl EventPrinter<'_> {
                 };
                 let [retention, interval] = [self.0.retention_period, self.0.full_backup_interval]
                     .map(output::format_duration);
-                format!("{start}; keeping {retention}, with a base every {interval}")
+                format!("{start}; keeping {retention}, with a full backup every {interval}")
             }
             ArchiverEvent::FullBackupStored { index, bytes } => {
-                format!("stored a base at entry {index}: {}", output::format_bytes(bytes))
+                format!("stored a full backup at entry {index}: {}", output::format_bytes(bytes))
             }
             ArchiverEvent::Gap { first, last, from } => format!(
-                "{} entries {first} to {last} are skipped, because the nodes have discarded them \
-                 or were recovered, or the target was full. No moment between {from} and the next \
-                 base can be restored",
+                "{} entries {first} to {last} are skipped, because the nodes have discarded \
+                 them or were recovered, or the target was full. No point in time between {from} \
+                 and the next full backup can be restored",
                 highlight("gap:")
             ),
             ArchiverEvent::Expired { files, oldest } => {
@@ -120,16 +120,17 @@ impl EventPrinter<'_> {
                 format!("deleted {files}; the archive begins at {oldest}")
             }
             ArchiverEvent::Missing { after: Some(index) } => format!(
-                "{} the target has lost entries after {index}; fetching them again, or else storing a base",
+                "{} the target has lost entries after {index}; fetching them again, or else \
+                 storing a full backup",
                 highlight("missing:")
             ),
             ArchiverEvent::Missing { after: None } => {
                 format!(
-                    "{} the target has lost all bases, so nothing can be restored",
+                    "{} the target has lost all full backups, so nothing can be restored",
                     highlight("missing:")
                 )
             }
-            ArchiverEvent::CaughtUp => "the present can be restored again".to_owned(),
+            ArchiverEvent::CaughtUp => "the current state can be restored again".to_owned(),
             ArchiverEvent::Repaired { first, last } => {
                 format!("stored entries {first} to {last} again")
             }

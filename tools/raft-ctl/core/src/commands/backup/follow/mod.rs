@@ -101,7 +101,7 @@ pub(super) fn run_full_backup(
         }
     };
     // After emitting the event, the task still checks that the target lists the new backup.
-    backup_thread.join().expect("a task doesn't panic");
+    backup_thread.join().expect("archiver tasks don't panic");
     for event in handle.event_rx.try_iter() {
         printer.print(event?, out)?;
     }
@@ -120,8 +120,8 @@ fn warn_about_retention(args: &FollowArgs) {
     if args.keep.duration < args.base_interval {
         let interval = output::format_duration(args.base_interval);
         log::warn!(
-            "--keep is {retention}, less than the --base-interval of {interval}: soon after each \
-             base, nothing before it can be restored"
+            "--keep is {retention}, less than the --base-interval of {interval}: soon after \
+             each full backup, nothing before it can be restored"
         );
     }
 }
@@ -167,6 +167,6 @@ impl ArchiverHandle {
     }
 
     fn next_event(&self) -> Result<ArchiverEvent, ArchiveError> {
-        self.event_rx.recv().expect("it has a sender itself")
+        self.event_rx.recv().expect("the handle holds a sender")
     }
 }

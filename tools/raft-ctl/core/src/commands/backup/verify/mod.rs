@@ -71,7 +71,7 @@ pub(super) fn run(args: &BackupVerifyArgs, out: &mut Output) -> Result<Exit, Cli
     }
     let is_intact = report.findings.is_empty();
     let Timeline { target: newest_target, catalog, .. } =
-        timelines.last().expect("an archive has one");
+        timelines.last().expect("an archive has at least one timeline");
     if is_intact && catalog.full_backups.is_empty() {
         return Err(ArchiveError::Empty(format!(
             "{newest_target}/{}",
@@ -119,7 +119,7 @@ fn finding_json(
             "move other clusters' files out of the archive".to_owned()
         }
         Some((_, backup)) => format!(
-            "the newest moments don't need the bad files before {time}. Put them back from a \
+            "recent restore points don't need the bad files before {time}. Put them back from a \
              copy, or verify with --since {time} until they have expired",
             time = backup.timestamp.wall
         ),
@@ -128,11 +128,9 @@ fn finding_json(
              minute. Otherwise run `raft-ctl backup base TARGET`"
                 .to_owned()
         }
-        None => {
-            "run `raft-ctl backup base TARGET` now, so that the present can be restored without \
-             the bad files"
-                .to_owned()
-        }
+        None => "run `raft-ctl backup base TARGET` now, so that the current state can be restored \
+             without the bad files"
+            .to_owned(),
     };
     FindingJson { kind: kind.name(), file: timeline.target.full_path(&file), message, remedy }
 }
@@ -178,6 +176,6 @@ fn print_report(report: &VerifyJson, out: &mut Output) -> Result<(), CliError> {
     if report.periods.is_empty() {
         return out.print_line("nothing can be restored");
     }
-    out.print_line("these moments can be restored:")?;
+    out.print_line("these time ranges can be restored:")?;
     out.print_table(&ls::windows_table(&report.periods))
 }

@@ -119,7 +119,7 @@ impl TimelineVerifier<'_> {
             self.record_error(FileError::new(
                 FileErrorKind::Missing,
                 &backup,
-                "this base is missing",
+                "this full backup is missing",
             ));
         }
         let Some(previous) = file.previous else { return };
@@ -179,7 +179,7 @@ impl TimelineVerifier<'_> {
         }
         if let Some(marker) = fresh_catalog.overdue_marker {
             let message = format!(
-                "the archiver fails to store bases; the last is of {}",
+                "the archiver is failing to store full backups; the last one is from {}",
                 marker.timestamp.wall
             );
             file_errors.push(FileError::new(FileErrorKind::Overdue, &marker, message));

@@ -59,7 +59,7 @@ fn base_is_survivor_with_most_up_to_date_log() {
         assert_eq!(
             plan,
             build_plan(&[longer_log.clone(), newer_log.clone()], &[]).unwrap(),
-            "whatever the order"
+            "input order must not matter"
         );
     }
 }
@@ -83,7 +83,7 @@ fn data_loss_is_possible_only_if_lost_nodes_were_a_majority() {
         [new_survivor(1, &[0, 1], &four_voters), new_survivor(2, &[0, 1], &four_voters)];
     assert!(
         !build_plan(&two_survivors, &[]).unwrap().may_lose,
-        "2 of 4 can't decide, nor could the other 2"
+        "the 2 lost voters of 4 weren't a quorum"
     );
     // Node 2 knows of a membership change from {1, 2, 3} to {1, 2, 4, 5, 6} that may have been
     // committed.
@@ -102,7 +102,7 @@ fn surviving_majority_needs_no_recovery_but_learners_do_not_count() {
         [new_survivor(1, &[0, 1], &three_voters), new_survivor(2, &[0, 1], &three_voters)];
     let error = plan_error(&survivors, &[]);
     assert_eq!(error.code(), Code::NotLost);
-    assert_eq!(plan_error(&survivors, &[1]).code(), Code::NotLost, "whoever is kept");
+    assert_eq!(plan_error(&survivors, &[1]).code(), Code::NotLost, "--keep must not matter");
     let with_learners =
         json!([member_json(1, "voter"), member_json(2, "learner"), member_json(3, "learner")]);
     let plan = build_plan(
@@ -123,7 +123,7 @@ fn keep_list_must_include_most_up_to_date_survivor() {
     assert_eq!(plan.given_up.len(), 4);
     let error = plan_error(&survivors, &[2]);
     assert_eq!(error.code(), Code::NoPlan);
-    assert!(error.to_json().contains("node 1 holds the most"), "{}", error.to_json());
+    assert!(error.to_json().contains("node 1 has the most up-to-date log"), "{}", error.to_json());
     assert_eq!(plan_error(&survivors, &[1, 3]).code(), Code::Usage);
     // If both logs are equal, either node may continue alone.
     let equal_logs =

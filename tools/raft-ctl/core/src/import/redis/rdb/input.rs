@@ -80,7 +80,7 @@ pub(crate) fn encode_number(number: u64) -> Vec<u8> {
 }
 
 fn read_error(error: io::Error) -> CliError {
-    CliError::local_io("the dump of Redis can't be read", error)
+    CliError::local_io("the Redis dump can't be read", error)
 }
 
 impl<R: Read + Seek> RdbInput<R> {
@@ -92,9 +92,8 @@ impl<R: Read + Seek> RdbInput<R> {
 
     /// Builds the error for corruption detected at the current position.
     pub(super) fn corruption_error(&self, reason: impl Display) -> CliError {
-        let message =
-            format!("the dump of Redis is damaged before byte {}: {reason}", self.position);
-        CliError::new(Code::BadInput, message).hint("`redis-check-rdb` may tell more")
+        let message = format!("the Redis dump is damaged before byte {}: {reason}", self.position);
+        CliError::new(Code::BadInput, message).hint("`redis-check-rdb` may give more details")
     }
 
     pub(super) fn remaining_bytes(&self) -> u64 {
@@ -217,7 +216,7 @@ impl<R: Read + Seek> RdbInput<R> {
                 let compressed = self.read_bytes(stored_length)?;
                 match decompress_lzf(&compressed, length as usize) {
                     Some(string) => Ok(string.into()),
-                    None => Err(self.corruption_error("a compressed string is wrong")),
+                    None => Err(self.corruption_error("a compressed string is malformed")),
                 }
             }
         }

@@ -117,7 +117,7 @@ impl<R: Read + Seek> RdbReader<R> {
         }
         let is_intact = input.verify_checksum()?;
         if !is_intact {
-            let message = "the checksum of the dump of Redis is wrong: it is cut short or damaged";
+            let message = "the checksum of the Redis dump is wrong: it is truncated or damaged";
             let hint = "an append-only file can't be imported; `redis-cli --rdb FILE` makes a dump";
             return Err(CliError::new(Code::BadInput, message).hint(hint));
         }
@@ -186,9 +186,7 @@ impl<R: Read + Seek> RdbReader<R> {
                     // The first line names the library: "#!lua name=mylib".
                     let first_line = code.split(|byte| *byte == b'\n').next().unwrap_or_default();
                     let library = output::quote_truncated(first_line, MAX_NAME_WIDTH);
-                    return Ok(RdbRecord::Unsupported(format!(
-                        "the library of functions {library}"
-                    )));
+                    return Ok(RdbRecord::Unsupported(format!("the function library {library}")));
                 }
                 value_type => {
                     let name = input.read_string()?;

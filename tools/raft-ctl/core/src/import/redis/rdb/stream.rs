@@ -251,7 +251,7 @@ impl<R: Read + Seek> RdbInput<R> {
             // The stream is unsupported anyway, and a skipped listpack would look like corruption.
             return Ok(());
         }
-        let corruption_error = || self.corruption_error("the entries of a stream are wrong");
+        let corruption_error = || self.corruption_error("the entries of a stream are malformed");
         let mut node = StreamNode::new(&base_id, listpack).ok_or_else(corruption_error)?;
         while !node.listpack.is_done() {
             let entry = node.next_entry().ok_or_else(corruption_error)?;

@@ -55,8 +55,8 @@ const HASH_2: u8 = 22;
 const HASH_METADATA: u8 = 24;
 const HASH_LISTPACK_EX: u8 = 25;
 
-pub(super) const FIELD_TTL_MESSAGE: &str = "fields of this hash have times to live";
-const MALFORMED_PACKED_MESSAGE: &str = "a packed collection is wrong";
+pub(super) const FIELD_TTL_MESSAGE: &str = "fields of this hash have TTLs";
+const MALFORMED_PACKED_MESSAGE: &str = "a packed collection is malformed";
 
 /// The server that wrote the dump. Value types 22 and above differ between Redis and Valkey.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -303,7 +303,7 @@ impl<R: Read + Seek> RdbInput<R> {
                 FLOAT => self.skip_bytes(size_of::<f32>() as u64)?,
                 DOUBLE => self.skip_bytes(size_of::<f64>() as u64)?,
                 TEXT => self.skip_string()?,
-                _ => return Err(self.corruption_error("the data of a module is wrong")),
+                _ => return Err(self.corruption_error("module data is malformed")),
             }
         }
     }
