@@ -19,6 +19,7 @@ mod connecting;
 mod detached;
 mod pending_request;
 mod stall;
+mod timeouts;
 
 use std::collections::VecDeque;
 use std::io::{Read, Write};
@@ -35,9 +36,7 @@ pub(super) use self::pending_request::OrphanedWrite;
 use self::pending_request::{InFlightAttempt, PendingRequest};
 use self::stall::{PING_ID, StallDetector};
 use super::call::CallAction;
-use super::connection::{
-    ConnectError, Connection, ConnectionError, ConnectionLostError, ReplyReader,
-};
+use super::connection::{Connection, ConnectionError, ConnectionLostError, ReplyReader};
 use super::leader_probe::{LeaderProbe, ThreadedLeaderProbe};
 use super::request_tracker::{AttemptDecision, RequestTracker, RetryTarget};
 use super::routes::Route;
@@ -284,15 +283,6 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         self.completed.pop_front()
     }
 
-    /// When to call [`Dispatcher::handle_timeout`].
-    pub fn next_deadline(&self) -> Option<Time> {
-        let state = match self.state {
-            DispatchState::Backoff { until } | DispatchState::Connecting { until } => Some(until),
-            DispatchState::Searching | DispatchState::Sending => None,
-        };
-        [state, self.next_timeout, self.stall_detector.next_deadline()].into_iter().flatten().min()
-    }
-
     /// Whether progress depends entirely on the socket or the timer.
     pub(super) fn is_waiting(&self) -> bool {
         self.in_flight > 0
@@ -394,40 +384,6 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         let (ids, _) = ids.as_chunks();
         for request in &mut self.requests {
             request.tracker.is_long_running = ids.contains(&request.id.to_le_bytes());
-        }
-    }
-
-    /// Handles all expired backoffs, attempts and requests.
-    pub fn handle_timeout(&mut self, now: Time) {
-        match self.state {
-            DispatchState::Connecting { until } if until <= now => {
-                self.on_connect_failed(&ConnectError::timed_out())
-            }
-            DispatchState::Backoff { until } if until <= now => {
-                self.state = DispatchState::Searching
-            }
-            _ => {}
-        }
-        self.handle_stall(now);
-        if self.next_timeout.is_none_or(|timeout| now < timeout) {
-            return;
-        }
-        // The loop below sets the timeout again, for the requests that remain.
-        self.next_timeout = None;
-        let last_reply_at = self.timestamp_last_reply(now);
-        let mut index = 0;
-        // Don't advance `index` on expiry: a completed request leaves the queue, and one whose
-        // attempt timed out is checked again.
-        while let Some(request) = self.requests.get(index) {
-            let deadline = request.timeout_at(last_reply_at);
-            if now < deadline {
-                self.schedule_timeout(deadline);
-                index += 1;
-            } else if request.is_in_flight() {
-                self.time_out_attempt(index);
-            } else {
-                self.give_up(index);
-            }
         }
     }
 
@@ -544,15 +500,6 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         }
     }
 
-    /// Fails the attempt of the request at `index`, because the node has been unresponsive for too
-    /// long.
-    fn time_out_attempt(&mut self, index: usize) {
-        let decision = self.requests[index].tracker.on_timeout(&self.endpoint);
-        self.is_draining = true;
-        self.finder.on_failure();
-        self.finish_attempt(index, decision);
-    }
-
     /// Finishes the attempt of the request at `index`. Depending on `decision`, the request
     /// completes or waits for a retry.
     fn finish_attempt(&mut self, index: usize, decision: AttemptDecision) {
@@ -604,21 +551,5 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
             self.next_timeout = None;
             self.stall_detector.clear();
         }
-    }
-
-    /// Returns when the node last replied. A reply without a timestamp is stamped with `now`.
-    fn timestamp_last_reply(&mut self, now: Time) -> Time {
-        let time = match self.last_reply {
-            LastReplyTime::At(time) => time,
-            LastReplyTime::JustNow => now,
-        };
-        self.last_reply = LastReplyTime::At(time);
-        time
-    }
-
-    /// Ensures that the timer fires no later than `deadline`.
-    fn schedule_timeout(&mut self, deadline: Time) {
-        self.next_timeout =
-            Some(self.next_timeout.map_or(deadline, |timeout| timeout.min(deadline)));
     }
 }

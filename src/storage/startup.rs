@@ -4,15 +4,17 @@
 //! Everything is read and verified before anything is modified. If a crash interrupts a
 //! modification, the next startup repeats it.
 
+mod consistency;
+
 use std::cell::RefCell;
 use std::io;
 use std::ops::ControlFlow;
 use std::path::Path;
 
-use raft_model::{
-    Boot, BootstrapEntry, ClusterId, Configuration, Epoch, HardState, Index, LogId, LogTime,
-};
+use raft_model::{Boot, BootstrapEntry, Configuration, HardState, Index, LogId, LogTime};
 
+use self::consistency::{check_cluster, find_interrupted_restore};
+pub(super) use self::consistency::{check_owner, check_snapshot_coverage, log_cluster};
 use super::disk::ignore_not_found;
 use super::hard_state::{self, DurableFloor, HardStateFile, HardStateRecord, LoadedHardState};
 use super::identity::{self, DirectoryIdentity, LoadedIdentity};
@@ -29,7 +31,7 @@ use super::segment::{FIRST_BLOCK_OFFSET, SegmentSpec};
 use super::shared::{SharedStorage, SharedStorageParts};
 use super::snapshot::{self, SnapshotListing, SnapshotPreload, SnapshotSelection};
 use super::{
-    AccessMode, Corruption, Disk, DiskFile, EmptyDirectory, ErrorClass, OpenOptions, OpenOutcome,
+    AccessMode, Disk, DiskFile, EmptyDirectory, ErrorClass, OpenOptions, OpenOutcome,
     RecoveryReport, SnapshotSink, StorageError,
 };
 
@@ -227,124 +229,6 @@ fn format_directory<D: Disk>(
     identity::write(disk, layout, &identity)
 }
 
-pub(super) fn check_owner(
-    layout: &DirectoryLayout,
-    identity: &DirectoryIdentity,
-    hard_state_owner: &DirectoryIdentity,
-) -> Result<(), StorageError> {
-    let owner = (identity.node, identity.incarnation);
-    if owner == (hard_state_owner.node, hard_state_owner.incarnation) {
-        return Ok(());
-    }
-    let node = hard_state_owner.node;
-    let reason = format!("it belongs to node {node}, or to another incarnation than the identity");
-    Err(layout.corruption(&layout.hard_state, 0, reason).into())
-}
-
-/// Checks that identity, hard state and log belong to the same cluster and epoch. They may differ
-/// if a crash has interrupted one of these:
-///
-/// - a bootstrap: the log then holds the bootstrap entry and nothing else;
-/// - a restore: the log is then empty and starts after the restored state;
-/// - an epoch change, which starts with the log.
-fn check_cluster(
-    layout: &DirectoryLayout,
-    identity: &DirectoryIdentity,
-    record: &HardStateRecord,
-    log: &ScannedLog,
-) -> Result<(), StorageError> {
-    let current = log_cluster(log);
-    if current == identity.cluster && current == record.identity.cluster {
-        return Ok(());
-    }
-    if identity.cluster != current
-        && (is_freshly_bootstrapped(log) || is_freshly_restored(identity, log))
-    {
-        return Ok(());
-    }
-    if let (Some(in_identity), Some(in_hard_state), Some(in_log)) =
-        (identity.cluster, record.identity.cluster, current)
-        && (in_identity.0, in_hard_state.0) == (in_hard_state.0, in_log.0)
-        && in_identity.1 <= in_hard_state.1
-        && in_hard_state.1 <= in_log.1
-    {
-        return Ok(());
-    }
-    let reason = format!(
-        "its cluster is {}, that of the hard state {}, that of the log {}",
-        format_cluster(identity.cluster),
-        format_cluster(record.identity.cluster),
-        format_cluster(current)
-    );
-    Err(layout.corruption(&layout.identity, 0, reason).into())
-}
-
-fn format_cluster(cluster: Option<(ClusterId, Epoch)>) -> String {
-    cluster.map_or("none".to_owned(), |(cluster, epoch)| format!("{cluster} (epoch {epoch})"))
-}
-
-pub(super) fn log_cluster(log: &ScannedLog) -> Option<(ClusterId, Epoch)> {
-    log.segments.last().and_then(|segment| segment.header.identity.cluster)
-}
-
-fn is_freshly_bootstrapped(log: &ScannedLog) -> bool {
-    let bootstrap = log.bootstrap.as_ref().map(BootstrapEntry::bootstrap);
-    let (Some(bootstrap), Some((cluster, epoch))) = (bootstrap, log_cluster(log)) else {
-        return false;
-    };
-    // A node that joined after an epoch change has a bootstrap entry of an earlier epoch.
-    bootstrap.cluster == cluster && bootstrap.epoch <= epoch && log.map.last().index == Index(1)
-}
-
-fn is_freshly_restored(identity: &DirectoryIdentity, log: &ScannedLog) -> bool {
-    let base = log.map.base();
-    let is_empty = log.segments.len() == 1 && log.map.last() == base;
-    identity.cluster.is_none() && base != LogId::ORIGIN && is_empty
-}
-
-/// Returns the cluster that an interrupted restore was creating, if any. In no other case can a
-/// node have a snapshot without belonging to a cluster.
-fn find_interrupted_restore<D: Disk>(
-    disk: &D,
-    layout: &DirectoryLayout,
-    snapshots: &SnapshotListing,
-    log: &ScannedLog,
-) -> Result<Option<(ClusterId, Epoch)>, StorageError> {
-    let Some(last) = snapshots.complete.first().filter(|_| log.segments.is_empty()) else {
-        return Ok(None);
-    };
-    if let Ok(file) = snapshot::open(disk, layout, *last, AccessMode::ReadDirect)?
-        && file.header().founding.bootstrap().restored.is_some()
-    {
-        return Ok(Some((file.header().cluster, file.header().epoch)));
-    }
-    let reason = "there is a snapshot but no log, and the node is part of no cluster".to_owned();
-    Err(layout.corruption(&layout.snapshot(*last), 0, reason).into())
-}
-
-/// Checks that the log starts at index 1, or at an entry that the loaded snapshot covers.
-pub(super) fn check_snapshot_coverage(
-    layout: &DirectoryLayout,
-    selection: &SnapshotSelection,
-    log: &ScannedLog,
-) -> Result<(), StorageError> {
-    let base = log.map.base();
-    let Some(first) = log.segments.first() else { return Ok(()) };
-    let corruption = |reason: String, last| {
-        let corruption = layout.corruption(&layout.log.join(&first.name), 0, reason);
-        Err(Corruption { entries: Some((Index(1), last)), ..corruption }.into())
-    };
-    if base == LogId::ORIGIN && log.bootstrap.is_none() {
-        return corruption("the bootstrap entry is missing".to_owned(), None);
-    }
-    let snapshot = selection.loaded.as_ref().map(|loaded| loaded.id.last.index);
-    if base.index > snapshot.unwrap_or(Index(0)) {
-        let reason = format!("the log begins after {base}, and no snapshot reaches that far");
-        return corruption(reason, Some(base.index));
-    }
-    Ok(())
-}
-
 /// Finishes what a crash has interrupted, and starts a new segment.
 fn finish_recovery<D: Disk>(
     parts: SharedStorageParts<D>,
@@ -358,19 +242,7 @@ fn finish_recovery<D: Disk>(
     selection.clean_up(&parts.disk, &parts.layout, &snapshots)?;
     let boot = record.record.boot.next();
     let Some(last) = log.segments.last() else {
-        if identity_file.valid_copies != [true, true] {
-            identity::write(&parts.disk, &parts.layout, &identity_file.identity)?;
-        }
-        hard_state.update(|record| {
-            record.boot = boot;
-            record.clean_shutdown = false;
-        })?;
-        let shared = SharedStorage::new(parts, LogMap::new(LogId::ORIGIN));
-        let empty = EmptyDirectory { shared, hard_state, report };
-        return match selection.loaded {
-            None => Ok(OpenOutcome::Empty(Box::new(empty))),
-            Some(loaded) => Ok(OpenOutcome::Recovered(Box::new(empty.create_log_after(loaded)?))),
-        };
+        return finish_without_log(parts, &identity_file, selection, report, hard_state, boot);
     };
     let identity = last.header.identity;
     if identity != hard_state.record().identity {
@@ -393,14 +265,7 @@ fn finish_recovery<D: Disk>(
     }
     // Free disk space before anything tries to allocate it.
     remove_obsolete_segments(&shared, obsolete)?;
-    let open_segment = match start_segment(&shared, &last_segment, reset, boot) {
-        // Voting needs no disk space, so the node starts without a new segment.
-        Err(error) if error.class() == ErrorClass::NoSpace && reset.is_none() => {
-            report.notes.push(format!("the log accepts no entries until space is freed: {error}"));
-            OpenSegment::reopen_as_full(&shared, &last_segment)?
-        }
-        result => result?,
-    };
+    let open_segment = start_or_reopen_segment(&shared, &last_segment, reset, boot, &mut report)?;
     hard_state.update(|record| {
         record.boot = boot;
         record.floor =
@@ -431,6 +296,31 @@ fn finish_recovery<D: Disk>(
         report,
     };
     Ok(OpenOutcome::Recovered(Box::new(parts.assemble()?)))
+}
+
+/// Finishes the recovery of a directory that has no log segments. If a restore has left a snapshot,
+/// creates the log after it.
+fn finish_without_log<D: Disk>(
+    parts: SharedStorageParts<D>,
+    identity_file: &LoadedIdentity,
+    selection: SnapshotSelection,
+    report: RecoveryReport,
+    mut hard_state: HardStateFile<D>,
+    boot: Boot,
+) -> Result<OpenOutcome<D>, StorageError> {
+    if identity_file.valid_copies != [true, true] {
+        identity::write(&parts.disk, &parts.layout, &identity_file.identity)?;
+    }
+    hard_state.update(|record| {
+        record.boot = boot;
+        record.clean_shutdown = false;
+    })?;
+    let shared = SharedStorage::new(parts, LogMap::new(LogId::ORIGIN));
+    let empty = EmptyDirectory { shared, hard_state, report };
+    match selection.loaded {
+        None => Ok(OpenOutcome::Empty(Box::new(empty))),
+        Some(loaded) => Ok(OpenOutcome::Recovered(Box::new(empty.create_log_after(loaded)?))),
+    }
 }
 
 /// Raises the term to the snapshot's. A received snapshot may have become durable before its term
@@ -571,6 +461,24 @@ fn last_entry_time<D: Disk>(
         })?;
     }
     Ok(time)
+}
+
+/// Starts a new segment. If the disk is full and the log needs no reset, reopens the last segment.
+fn start_or_reopen_segment<D: Disk>(
+    shared: &SharedStorage<D>,
+    last_segment: &ScannedSegment,
+    reset: Option<LogId>,
+    boot: Boot,
+    report: &mut RecoveryReport,
+) -> Result<OpenSegment<D>, StorageError> {
+    match start_segment(shared, last_segment, reset, boot) {
+        // Voting needs no disk space, so the node starts without a new segment.
+        Err(error) if error.class() == ErrorClass::NoSpace && reset.is_none() => {
+            report.notes.push(format!("the log accepts no entries until space is freed: {error}"));
+            OpenSegment::reopen_as_full(shared, last_segment)
+        }
+        result => result,
+    }
 }
 
 /// Starts the segment that this run writes to. It replaces the last segment if that has no blocks.

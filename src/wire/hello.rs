@@ -3,6 +3,8 @@
 //! Their layout is the same in all versions. Optional fields are appended as *tagged fields* (tag,
 //! length, value), which a receiver skips if it doesn't know the tag.
 
+mod tagged_fields;
+
 use std::fmt;
 
 use bytes::{BufMut, BytesMut};
@@ -11,9 +13,9 @@ use raft_model::{
     SnapshotId, StartNumber, Term,
 };
 
+use self::tagged_fields::{put_tagged_fields, read_tagged_fields};
 use super::handshake::{HEADER_BYTES, body_reader, finish_message, start_message};
 use super::identity::IdentityTags;
-use super::snapshot::SNAPSHOT_ID_BYTES;
 use super::{HelloRejection, ObservedAddress, fields};
 
 /// The magic bytes that start a hello. The first byte is neither ASCII nor the start of a TLS
@@ -28,30 +30,6 @@ pub const MAX_HELLO_BYTES: usize = 8192;
 
 /// The maximum size of an authentication proof, in bytes.
 const MAX_PROOF_BYTES: usize = 4096;
-
-/// Tags the snapshot that the sender is restoring.
-const TAG_RESTORE_SNAPSHOT: u16 = 1;
-
-/// Tags the sender's memory limit.
-const TAG_MAX_MEMORY: u16 = 2;
-
-/// Tags the name of the sender's state machine.
-const TAG_STATE_MACHINE: u16 = 3;
-
-/// Tags the sender's leader priority.
-const TAG_PRIORITY: u16 = 4;
-
-/// Tags the sender's cap on the cluster's feature level.
-const TAG_MAX_FEATURE_LEVEL: u16 = 5;
-
-/// Tags the sender's request to join the cluster.
-const TAG_JOIN_REQUEST: u16 = 6;
-
-/// Tags the leader's id and address, for a node that wants to join.
-const TAG_LEADER: u16 = 7;
-
-/// Tags the addresses at which the sender has observed other members.
-const TAG_OBSERVED_ADDRESSES: u16 = 8;
 
 /// A request to join the cluster, from a node with an empty data directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -445,91 +423,6 @@ fn put_peer_info(
     out.put_u64_le(peer_info.nodes_hash);
     fields::put_short_text(&peer_info.cluster_name, out);
     fields::put_short_text(&peer_info.address, out);
-}
-
-/// Appends the tagged fields that end both handshake messages.
-fn put_tagged_fields(peer_info: &PeerInfo, tags: &HelloTags, out: &mut BytesMut) {
-    if let Some(snapshot) = &peer_info.restores {
-        out.put_u16_le(TAG_RESTORE_SNAPSHOT);
-        out.put_u16_le(SNAPSHOT_ID_BYTES as u16);
-        snapshot.encode(out);
-    }
-    if let Some(max_memory) = tags.max_memory {
-        out.put_u16_le(TAG_MAX_MEMORY);
-        out.put_u16_le(8);
-        out.put_u64_le(max_memory);
-    }
-    if let Some(name) = &tags.state_machine {
-        out.put_u16_le(TAG_STATE_MACHINE);
-        out.put_u16_le(1 + name.len() as u16);
-        fields::put_short_text(name, out);
-    }
-    if tags.priority > 0 {
-        out.put_u16_le(TAG_PRIORITY);
-        out.put_u16_le(2);
-        out.put_u16_le(tags.priority);
-    }
-    if let Some(level) = tags.max_feature_level {
-        out.put_u16_le(TAG_MAX_FEATURE_LEVEL);
-        out.put_u16_le(4);
-        out.put_u32_le(level);
-    }
-    if let Some(JoinRequest { is_voter, cluster }) = tags.join_request {
-        out.put_u16_le(TAG_JOIN_REQUEST);
-        out.put_u16_le(1 + 16);
-        out.put_u8(is_voter.into());
-        put_optional_cluster(cluster, out);
-    }
-    if let Some((leader, address)) = &tags.leader {
-        out.put_u16_le(TAG_LEADER);
-        out.put_u16_le(2 + 1 + address.len() as u16);
-        out.put_u16_le(leader.number());
-        fields::put_short_text(address, out);
-    }
-    if !tags.observed_addresses.is_empty() {
-        let encoded = ObservedAddress::encode_list(&tags.observed_addresses);
-        out.put_u16_le(TAG_OBSERVED_ADDRESSES);
-        out.put_u16_le(encoded.len() as u16);
-        out.put_slice(&encoded);
-    }
-    tags.identity.encode(out);
-}
-
-/// Reads the tagged fields. The snapshot being restored is stored in `peer_info`, and the other
-/// fields are returned.
-fn read_tagged_fields(
-    peer_info: &mut PeerInfo,
-    reader: &mut ByteReader<'_>,
-) -> Result<HelloTags, DecodeError> {
-    let mut tags = HelloTags::default();
-    fields::read_tagged_fields(reader, |tag, value| {
-        let mut value = ByteReader::new(value);
-        match tag {
-            TAG_RESTORE_SNAPSHOT => peer_info.restores = Some(SnapshotId::decode(&mut value)?),
-            TAG_MAX_MEMORY => tags.max_memory = Some(value.u64("memory")?),
-            TAG_STATE_MACHINE => {
-                tags.state_machine = Some(fields::read_short_text(&mut value, "state machine")?)
-            }
-            TAG_PRIORITY => tags.priority = value.u16("priority")?,
-            TAG_MAX_FEATURE_LEVEL => tags.max_feature_level = Some(value.u32("feature level")?),
-            TAG_JOIN_REQUEST => {
-                let is_voter = value.bool("voter")?;
-                let cluster = read_optional_cluster(&mut value)?;
-                tags.join_request = Some(JoinRequest { is_voter, cluster });
-            }
-            TAG_LEADER => {
-                let leader = fields::read_optional_node_id(&mut value, "leader")?;
-                let address = fields::read_short_text(&mut value, "leader address")?;
-                tags.leader = leader.zip(Some(address));
-            }
-            TAG_OBSERVED_ADDRESSES => {
-                tags.observed_addresses = ObservedAddress::decode_list(&mut value)?
-            }
-            _ => return tags.identity.decode_field(tag, value),
-        }
-        value.finish()
-    })?;
-    Ok(tags)
 }
 
 fn put_optional_cluster(cluster: Option<ClusterId>, out: &mut BytesMut) {

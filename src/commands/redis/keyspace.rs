@@ -16,6 +16,7 @@
 //!
 //! Memory is counted separately, in the batch's [`MemoryBudget`].
 
+mod accounting;
 mod memory_budget;
 mod notification_overflow;
 mod notify;
@@ -25,7 +26,6 @@ use std::cell::Cell;
 use std::ops::Range;
 use std::time::Duration;
 
-use bytes::Bytes;
 use raft_model::{Index, LogTime, SplitMix64};
 use raft_state::kv::effect::EffectLog;
 use raft_state::kv::live_view::LiveView;
@@ -41,7 +41,7 @@ use super::expiry::Ttl;
 use super::link::Topic;
 use super::notifications::{NotificationFlags, OMISSION_CHANNEL};
 use super::reserves::WriteFootprint;
-use super::{Batch, Database, Reply, WaitCondition, glob};
+use super::{Batch, Database, Reply, WaitCondition};
 
 /// The maximum number of changes per entry. Every node applies them in one event loop iteration, in
 /// less than 0.1 s.
@@ -56,9 +56,6 @@ const LOOKUP_STEPS: usize = 4;
 /// The cost of recording and applying an effect.
 pub(super) const EFFECT_STEPS: usize = 8;
 
-/// Copying or hashing this many bytes costs one step.
-const BYTES_PER_STEP: usize = 512;
-
 /// Overwriting or deleting this many bytes costs one change, since every node hashes them.
 const BYTES_PER_CHANGE: usize = 2048;
 
@@ -66,18 +63,12 @@ const BYTES_PER_CHANGE: usize = 2048;
 /// memory.
 const RANGE_FIELDS_PER_CHANGE: usize = 64;
 
-/// This many glob comparisons cost one step.
-const COMPARISONS_PER_STEP: usize = 32;
-
 /// Copying this many bytes of a map costs one change.
 const COPY_BYTES_PER_CHANGE: u64 = 256;
 
 /// The highest cost of copying a map. The copy shares its tree with the original, and a later write to
 /// either one duplicates only one path of that tree.
 const MAX_COPY_CHANGES: u64 = 64;
-
-/// The cost of each value in a reply, in addition to its length.
-const REPLY_OVERHEAD_BYTES: usize = 8;
 
 /// The number of bytes by which a field name may exceed `MaxValueSize`. A sorted set, for example,
 /// stores a member together with its score in the name.
@@ -97,7 +88,6 @@ pub(super) const CALLS_PER_UNPATCHED_CALL: usize = 64;
 /// can merge repeated writes of those, but not patches.
 pub(super) const PATCH_BUDGET_BYTES: usize = 16 << 20;
 
-const TOO_MANY_STEPS: AbortError = AbortError::BudgetExhausted("takes too many steps");
 const TOO_MANY_BYTES: AbortError =
     AbortError::BudgetExhausted("writes more than an entry of the log can hold");
 
@@ -163,65 +153,8 @@ pub(super) struct Keyspace<'a> {
     pub(super) omission: NotificationOverflow,
 }
 
-/// Work accounting and replies.
+/// Random numbers and blocking commands.
 impl Keyspace<'_> {
-    /// Charges work that isn't charged elsewhere. Every loop over elements calls this or
-    /// [`Keyspace::bulk_reply`].
-    pub(super) fn charge_steps(&self, steps: usize) -> Result<()> {
-        let budget = self.budget.get();
-        let steps = budget.steps.checked_sub(steps).ok_or(TOO_MANY_STEPS)?;
-        self.budget.set(Budget { steps, ..budget });
-        Ok(())
-    }
-
-    /// Charges the work of visiting an element, or of processing `len` bytes.
-    pub(super) fn charge_visit(&self, len: usize) -> Result<()> {
-        self.charge_steps(1 + len / BYTES_PER_STEP)
-    }
-
-    /// Copies stored bytes, and charges them as work and as part of a reply.
-    pub(super) fn copy_bytes(&self, bytes: &[u8]) -> Result<Bytes> {
-        self.charge_value(bytes)?;
-        self.reserve_value(bytes.len())?;
-        Ok(Bytes::copy_from_slice(bytes))
-    }
-
-    /// Charges stored bytes as work and as part of a reply.
-    pub(super) fn charge_value(&self, bytes: &[u8]) -> Result<()> {
-        self.charge_visit(bytes.len())?;
-        self.charge_reply_bytes(bytes.len() + REPLY_OVERHEAD_BYTES)
-    }
-
-    /// Deducts `len` bytes from the reply budget.
-    pub(super) fn charge_reply_bytes(&self, len: usize) -> Result<()> {
-        let budget = self.budget.get();
-        let remaining = budget.reply_bytes.checked_sub(len);
-        let reply_bytes =
-            remaining.ok_or(AbortError::BudgetExhausted("reads or returns too many bytes"))?;
-        self.budget.set(Budget { reply_bytes, ..budget });
-        Ok(())
-    }
-
-    /// A [copy](Keyspace::copy_bytes) of stored bytes, as a reply.
-    pub(super) fn bulk_reply(&self, bytes: &[u8]) -> Result {
-        self.copy_bytes(bytes).map(Reply::Bulk)
-    }
-
-    pub(super) fn bulk_or_null(&self, bytes: Option<&[u8]>) -> Result {
-        bytes.map_or(Ok(Reply::Null), |bytes| self.bulk_reply(bytes))
-    }
-
-    /// Whether a text matches a glob pattern. The comparisons count as work.
-    pub(super) fn matches_glob(&self, pattern: &[u8], text: &[u8]) -> Result<bool> {
-        let max_comparisons = self.budget.get().steps * COMPARISONS_PER_STEP;
-        let mut remaining = max_comparisons;
-        let is_match =
-            glob::matches_with_budget(pattern, text, &mut remaining).ok_or(TOO_MANY_STEPS)?;
-        let comparisons = max_comparisons - remaining;
-        self.charge_steps(1 + comparisons / COMPARISONS_PER_STEP)?;
-        Ok(is_match)
-    }
-
     /// Returns a random number in `0..bound`. `bound` must not be 0.
     pub(super) fn random_below(&self, bound: usize) -> usize {
         let mut rng = self.rng.get();

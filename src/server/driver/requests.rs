@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_consensus::Input;
+use raft_model::{Configuration, Index};
 use raft_wire::{AdminRequest, Consistency, ReplyBody, Request, RequestBody, start_read_reply};
 
 use super::Driver;
@@ -64,9 +65,7 @@ impl Driver {
     }
 
     fn dispatch(&mut self, waiter: Waiter, body: RequestBody) -> Result<(), RequestError> {
-        let Driver {
-            consensus, clients, log, replica, access, members, snapshots, execution, ..
-        } = self;
+        let Driver { consensus, clients, log, replica, members, snapshots, execution, .. } = self;
         let Waiter { client, request_id, .. } = waiter;
         match body {
             RequestBody::Write(command) => {
@@ -98,21 +97,7 @@ impl Driver {
             }
             RequestBody::Transfer(to) => members.start_transfer(consensus, waiter, to),
             RequestBody::ChangeMembers { expected: expected_index, members: new_members } => {
-                let new_members = new_members.members().to_vec();
-                let token = members.register_change(waiter);
-                access.track_membership_change(
-                    consensus,
-                    clients,
-                    replica,
-                    token,
-                    client,
-                    &new_members,
-                );
-                consensus.handle(Input::ChangeMembership {
-                    token,
-                    expected_index,
-                    members: new_members,
-                });
+                self.start_membership_change(waiter, expected_index, &new_members);
             }
             RequestBody::TakeSnapshot => snapshots.request_snapshot(consensus, log, waiter)?,
             RequestBody::Snapshots => {
@@ -144,6 +129,21 @@ impl Driver {
             }
         }
         Ok(())
+    }
+
+    /// Passes a client's membership change to the core.
+    fn start_membership_change(
+        &mut self,
+        waiter: Waiter,
+        expected_index: Index,
+        new_members: &Configuration,
+    ) {
+        let Driver { consensus, clients, replica, access, members, .. } = self;
+        let client = waiter.client;
+        let new_members = new_members.members().to_vec();
+        let token = members.register_change(waiter);
+        access.track_membership_change(consensus, clients, replica, token, client, &new_members);
+        consensus.handle(Input::ChangeMembership { token, expected_index, members: new_members });
     }
 
     /// Responds to an admin request, which concerns the node itself, or forwards it to the shell.

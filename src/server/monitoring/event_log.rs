@@ -11,9 +11,9 @@
 
 /// Like [`log::log!`], but adds the logger's term and role as the first fields.
 macro_rules! event {
-    ($journal:ident, $target:expr, $level:expr, $($key:ident = $value:expr),+; $name:literal) => {
+    ($logger:ident, $target:expr, $level:expr, $($key:ident = $value:expr),+; $name:literal) => {
         log::log!(
-            target: $target, $level, term = $journal.term.0, role = $journal.role, $($key = $value),+;
+            target: $target, $level, term = $logger.term.0, role = $logger.role, $($key = $value),+;
             $name
         )
     };
@@ -128,25 +128,14 @@ impl EventLogger {
         match node_event {
             NodeEvent::Raft(event) => self.log_raft_event(now, event),
             NodeEvent::SlowSync(elapsed) => self.log_slow_sync(now, *elapsed),
-            NodeEvent::SlowCommit(elapsed) => {
-                let route =
-                    self.stall_limiter.route(now, "slow_commit", &duration_bucket(*elapsed), RAFT);
-                let Some((target, suppressed)) = route else { return };
-                let elapsed = elapsed.as_secs_f64();
-                event!(self, target, Debug, seconds = elapsed, repeated = suppressed; "slow_commit");
-            }
+            NodeEvent::SlowCommit(elapsed) => self.log_slow_commit(now, *elapsed),
             NodeEvent::SlowStateMachine { machine, busy_for, method } => {
                 self.log_slow_machine(now, machine, *busy_for, method)
             }
             NodeEvent::SlowExecution { busy_for, script } => {
                 self.log_slow_execution(now, *busy_for, script.as_ref())
             }
-            NodeEvent::SlowDisk(age) => {
-                let route = self.stall_limiter.route(now, "disk_waits", self.role, STORAGE);
-                let Some((target, suppressed)) = route else { return };
-                let age = age.as_secs_f64();
-                event!(self, target, Warn, since_seconds = age, repeated = suppressed; "disk_waits");
-            }
+            NodeEvent::SlowDisk(age) => self.log_slow_disk(now, *age),
             NodeEvent::DiskFull(text) => self.write(STORAGE, Error, "disk_full", text),
             NodeEvent::ReadFailed(text) => {
                 if self.limiter.allow(now, "bad_read", text).is_some() {
@@ -218,6 +207,20 @@ impl EventLogger {
         };
         event!(self, target, Warn, took_seconds = longest.as_secs_f64(),
             last_seconds = elapsed.as_secs_f64(), repeated = suppressed; "slow_sync");
+    }
+
+    fn log_slow_commit(&mut self, now: Time, elapsed: Duration) {
+        let route = self.stall_limiter.route(now, "slow_commit", &duration_bucket(elapsed), RAFT);
+        let Some((target, suppressed)) = route else { return };
+        let elapsed = elapsed.as_secs_f64();
+        event!(self, target, Debug, seconds = elapsed, repeated = suppressed; "slow_commit");
+    }
+
+    fn log_slow_disk(&mut self, now: Time, age: Duration) {
+        let route = self.stall_limiter.route(now, "disk_waits", self.role, STORAGE);
+        let Some((target, suppressed)) = route else { return };
+        let age = age.as_secs_f64();
+        event!(self, target, Warn, since_seconds = age, repeated = suppressed; "disk_waits");
     }
 
     fn log_slow_execution(

@@ -239,18 +239,7 @@ fn build_event_loop(
             format!("there is no node {} in {}", options.local_id, options.config_path.display());
         return Err(ExitReason::Configuration(message));
     };
-    let system_error = |resource| move |error| ExitReason::System { resource, error };
-    let owns_process = signals.owns_process();
-    let mut service_manager =
-        if owns_process { ServiceManager::from_env() } else { ServiceManager::new(None, None) };
-    service_manager.set_status("reading its data");
-    if owns_process {
-        daemon::raise_file_limit();
-    }
-    let fd_warning = fd_limit::clamp_max_connections(&mut options.config.client);
-    if owns_process && options.config.cluster.storage_class == StorageClass::File {
-        exit_on_sigbus().map_err(system_error("to handle a signal"))?;
-    }
+    let (mut service_manager, fd_warning) = prepare_process(&mut options.config, &signals)?;
     let certificate_watcher =
         CertificateWatcher::new(options.tls.clone(), options.local_id, Time::ZERO);
     let credentials = certificates::load_credentials(
@@ -266,29 +255,7 @@ fn build_event_loop(
     let directory_watcher = opened.path.as_deref().map(DirectoryWatcher::start).transpose()?;
     let (listeners, addresses) = listen(&bind_address, bound_sockets)?;
     let listen_address = *addresses.first().expect("at least one address is bound");
-    let (boot, cluster_id, replay_entries) = match &opened.data_dir {
-        DataDirectory::Blank(empty) => (empty.boot, None, 0),
-        DataDirectory::Bootstrapped(store) => {
-            let entries = entries_to_replay(store.initial_state.applied, store.initial_state.last);
-            (store.initial_state.boot, Some(store.cluster), entries)
-        }
-    };
-    let banner = StartupBanner {
-        node: format!("{} ({})", node.id, node.label),
-        configuration: options.config_path.display().to_string(),
-        cluster: options.config.cluster.name.clone(),
-        cluster_id,
-        incarnation: opened.data_dir.member().incarnation,
-        boot,
-        directory: opened.path,
-        disk_requirement: config::describe_disk_requirement(&options.config),
-        listen_address,
-        tls: options.tls.mode,
-        recovery_notes: opened.recovery_notes,
-        recovery_time: opened.elapsed,
-        replay_entries,
-        warnings: durability_warnings(&options.config),
-    };
+    let banner = build_banner(&options, &node, &opened, listen_address);
     let reload = ReloadState {
         config_path: options.config_path,
         overrides: options.overrides,
@@ -330,6 +297,58 @@ fn build_event_loop(
     server.set_tls(options.tls.mode, credentials);
     server.start(opened.data_dir)?;
     Ok(EventLoop { resources, server, directory_watcher })
+}
+
+/// Sets up the service manager, the file descriptor limit and the SIGBUS handler. Also returns a
+/// warning if the limit is too low for `MaxConnections`.
+fn prepare_process(
+    config: &mut Config,
+    signals: &Signals,
+) -> Result<(ServiceManager, Option<String>), ExitReason> {
+    let system_error = |resource| move |error| ExitReason::System { resource, error };
+    let owns_process = signals.owns_process();
+    let mut service_manager =
+        if owns_process { ServiceManager::from_env() } else { ServiceManager::new(None, None) };
+    service_manager.set_status("reading its data");
+    if owns_process {
+        daemon::raise_file_limit();
+    }
+    let fd_warning = fd_limit::clamp_max_connections(&mut config.client);
+    if owns_process && config.cluster.storage_class == StorageClass::File {
+        exit_on_sigbus().map_err(system_error("to handle a signal"))?;
+    }
+    Ok((service_manager, fd_warning))
+}
+
+fn build_banner(
+    options: &StartOptions,
+    node: &NodeConfig,
+    opened: &OpenedDirectory,
+    listen_address: SocketAddr,
+) -> StartupBanner {
+    let (boot, cluster_id, replay_entries) = match &opened.data_dir {
+        DataDirectory::Blank(empty) => (empty.boot, None, 0),
+        DataDirectory::Bootstrapped(store) => {
+            let entries = entries_to_replay(store.initial_state.applied, store.initial_state.last);
+            (store.initial_state.boot, Some(store.cluster), entries)
+        }
+    };
+    StartupBanner {
+        node: format!("{} ({})", node.id, node.label),
+        configuration: options.config_path.display().to_string(),
+        cluster: options.config.cluster.name.clone(),
+        cluster_id,
+        incarnation: opened.data_dir.member().incarnation,
+        boot,
+        directory: opened.path.clone(),
+        disk_requirement: config::describe_disk_requirement(&options.config),
+        listen_address,
+        tls: options.tls.mode,
+        recovery_notes: opened.recovery_notes.clone(),
+        recovery_time: opened.elapsed,
+        replay_entries,
+        warnings: durability_warnings(&options.config),
+    }
 }
 
 /// Opens the data directory while already serving HTTP.

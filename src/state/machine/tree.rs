@@ -12,6 +12,7 @@ mod builder;
 mod diff;
 mod floor;
 mod ranks;
+mod rebalance;
 
 use std::cmp::Ordering;
 use std::hint::select_unpredictable;
@@ -24,6 +25,7 @@ use triomphe::Arc;
 pub(crate) use self::builder::TreeBuilder;
 pub(crate) use self::diff::ValueDiff;
 use self::ranks::{sum_child_weights, sum_item_weights};
+use self::rebalance::{insert_or_split, rebalance_children};
 use super::prefetch::{prefetch, prefetch_start};
 
 /// The maximum number of items in a leaf, or children in a branch. With the store's 40-byte items,
@@ -32,12 +34,6 @@ const NODE_CAPACITY: usize = 15;
 
 /// A node with fewer items is merged with its sibling, or borrows items from it.
 const MIN_LEN: usize = NODE_CAPACITY / 3;
-
-/// A full node is split at the insertion point, clamped to these bounds. Interleaved sequential
-/// inserts then fill their leaves more than half, and random inserts fill them nearly as well as
-/// with a split in the middle.
-const MIN_SPLIT_INDEX: usize = 5;
-const MAX_SPLIT_INDEX: usize = 10;
 
 /// An ordered map, as a copy-on-write B+ tree.
 #[derive(Clone, Debug)]
@@ -428,28 +424,6 @@ impl<K: Ord + Clone, V: TreeValue> Node<K, V> {
             }
         }
     }
-
-    /// Merges the right sibling, whose minimum key is `right_key`, into this node. If not
-    /// everything fits, returns the remainder of the sibling.
-    fn merge(&mut self, right_key: K, right: Node<K, V>) -> Option<Child<K, V>> {
-        match (self, right) {
-            (Node::Leaf(weight, left), Node::Leaf(_, right)) => {
-                let rest = merge_or_redistribute(make_mut(left), Arc::unwrap_or_clone(right));
-                *weight = sum_item_weights(left);
-                rest.map(leaf_as_child)
-            }
-            (Node::Branch(weight, left), Node::Branch(_, right)) => {
-                let mut right = Arc::unwrap_or_clone(right);
-                // The sibling's first child may no longer be first afterwards, so it needs a
-                // correct key.
-                right[0].0 = right_key;
-                let rest = merge_or_redistribute(make_mut(left), right);
-                *weight = sum_child_weights(left);
-                rest.map(branch_as_child)
-            }
-            _ => unreachable!("all leaves are equally deep"),
-        }
-    }
 }
 
 fn leaf_as_child<K: Clone, V: TreeValue>(items: Leaf<K, V>) -> Child<K, V> {
@@ -501,63 +475,6 @@ fn partition_point<T>(items: &[T], is_left: impl Fn(&T) -> bool) -> usize {
         left = select_unpredictable(is_left(&items[last.min(probe - 1)]), probe, left);
     }
     left.min(items.len())
-}
-
-/// Inserts into a node. If the node is full, splits it and returns the items of its new right
-/// sibling.
-fn insert_or_split<T>(
-    node: &mut ArrayVec<T, NODE_CAPACITY>,
-    index: usize,
-    item: T,
-    position: NodePosition,
-) -> Option<ArrayVec<T, NODE_CAPACITY>> {
-    if !node.is_full() {
-        node.insert(index, item);
-        return None;
-    }
-    if position == NodePosition::Rightmost && index == NODE_CAPACITY {
-        // The keys seem to be inserted in order, so this node stays full.
-        return Some(ArrayVec::from_iter([item]));
-    }
-    let split_index = index.clamp(MIN_SPLIT_INDEX, MAX_SPLIT_INDEX);
-    let mut right = ArrayVec::from_iter(node.drain(split_index..));
-    if index <= split_index {
-        node.insert(index, item);
-    } else {
-        right.insert(index - split_index, item);
-    }
-    Some(right)
-}
-
-/// Merges the child at `right`, which isn't the first, with the one before it. If they don't fit
-/// into one node, both get the same number of items.
-fn rebalance_children<K: Ord + Clone, V: TreeValue>(branch: &mut Branch<K, V>, right: usize) {
-    let (right_key, right_node) = branch.remove(right);
-    let (_, left_node) = &mut branch[right - 1];
-    if let Some(rest) = left_node.merge(right_key, right_node) {
-        branch.insert(right, rest);
-    }
-}
-
-/// Moves all items to the left node. If they don't fit, splits them evenly and returns the right
-/// half.
-fn merge_or_redistribute<T>(
-    left: &mut ArrayVec<T, NODE_CAPACITY>,
-    mut right: ArrayVec<T, NODE_CAPACITY>,
-) -> Option<ArrayVec<T, NODE_CAPACITY>> {
-    let total = left.len() + right.len();
-    if total <= NODE_CAPACITY {
-        left.extend(right);
-        return None;
-    }
-    let half = total / 2;
-    if left.len() < half {
-        left.extend(right.drain(..half - left.len()));
-        return Some(right);
-    }
-    let mut new_right = ArrayVec::from_iter(left.drain(half..));
-    new_right.extend(right);
-    Some(new_right)
 }
 
 pub(crate) type ReverseIter<'a, K, V> = Iter<'a, K, V, true>;

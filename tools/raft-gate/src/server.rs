@@ -4,13 +4,14 @@
 //! An *upstream* connection carries batches of commands to the cluster. A *link* registers blocked
 //! and subscribed clients with the leader. A client's *slot* is its index in the client table.
 
+mod accept;
 mod drain;
 mod listener;
 mod poller;
 mod shutdown;
 
 use std::collections::VecDeque;
-use std::io::{self, Write};
+use std::io;
 use std::sync::Arc;
 use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -25,7 +26,6 @@ use raft_wire::ReplyBody;
 use rustix::time::{ClockId, clock_gettime};
 use signal_hook_mio::v1_0::Signals;
 
-use self::listener::AcceptedConnection;
 pub(crate) use self::listener::{BACKLOG, Listener};
 use self::poller::Poller;
 use self::shutdown::SHUTDOWN_CHECK_INTERVAL;
@@ -55,8 +55,6 @@ const MAX_READ_BYTES: usize = 64 << 10;
 /// How long clients are served per iteration. The remaining clients go first in the next iteration.
 /// The last client served can overrun the budget.
 const CLIENT_TIME_BUDGET: Duration = Duration::from_millis(5);
-
-const MAX_ACCEPTS_PER_ITERATION: usize = 64;
 
 /// How often all clients are checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -329,66 +327,6 @@ impl Server {
                 None => self.gate.on_roster_lost(),
             }
         }
-    }
-
-    fn accept_connections(&mut self) {
-        if std::mem::take(&mut self.has_pending_accepts) && self.restarting_since.is_none() {
-            (0..self.listeners.len()).for_each(|index| self.accept_from(index));
-        }
-    }
-
-    fn accept_from(&mut self, listener: usize) {
-        let is_sentinel = self.listeners[listener].is_sentinel;
-        if is_sentinel && self.gate.is_awaiting_roster() {
-            return;
-        }
-        for _ in 0..MAX_ACCEPTS_PER_ITERATION {
-            match self.listeners[listener].accept() {
-                Ok(accepted) => self.admit_client(accepted, is_sentinel),
-                Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
-                // The next periodic check retries.
-                Err(error) => return self.log_accept_error(&error),
-            }
-        }
-        self.has_pending_accepts = true;
-    }
-
-    fn log_accept_error(&mut self, error: &io::Error) {
-        let now = now().time;
-        if self.accept_error_logged_at.is_none_or(|last| now.since(last) >= LOG_INTERVAL) {
-            self.accept_error_logged_at = Some(now);
-            log::warn!(reason:% = error; "accept_failed");
-        }
-    }
-
-    fn admit_client(&mut self, mut accepted: AcceptedConnection, is_sentinel: bool) {
-        if self.gate.clients.len() >= self.max_clients {
-            self.gate.counters.rejected_connections += 1;
-            // After an error, Predis wouldn't try the next sentinel.
-            if accepted.tls.is_none() && !is_sentinel {
-                // If this write fails, the client still sees the connection close.
-                let _ = accepted.stream.write(b"-ERR max number of clients reached\r\n");
-            }
-            return;
-        }
-        let client = if is_sentinel {
-            self.gate.connect_sentinel_client(accepted.address.clone(), self.max_clients)
-        } else {
-            Some(self.gate.connect(accepted.address.clone()))
-        };
-        let Some(client) = client else { return };
-        let token = Token(FIRST_CLIENT_TOKEN + client.slot);
-        if let Err(error) = accepted.register(self.poller.clients.registry(), token) {
-            self.gate.disconnect(client.slot);
-            return self.log_accept_error(&error);
-        }
-        if self.sockets.len() <= client.slot {
-            self.sockets.resize_with(client.slot + 1, || None);
-        }
-        self.gate.clients[client.slot].local_address = accepted.local_address;
-        self.sockets[client.slot] =
-            Some(RedisSocket::new(accepted.stream, accepted.tls, now().time));
     }
 
     /// Reads once from each client that has sent something, and starts its requests.

@@ -312,34 +312,7 @@ impl NodeState {
             (
                 _,
                 RequestBody::Read { query, consistency } | RequestBody::Scan { query, consistency },
-            ) => {
-                let is_stale = *consistency == Consistency::Stale;
-                let mut out = BytesMut::new();
-                if TypedScan::matches_tag(query) {
-                    // Act like a node before version 0.6. The tests with real nodes cover
-                    // collections.
-                    return Reaction::Reply(rejection(RejectionCode::BadRequest));
-                } else if AdminRequest::matches_tag(query) {
-                    out.extend(
-                        self.handle_admin_request(&AdminRequest::decode(query).unwrap())
-                            .into_bytes(),
-                    );
-                } else if Inspection::matches_tag(query) {
-                    let inspection = Inspection::decode(query).unwrap();
-                    let mut position = InspectionPosition::default();
-                    let page =
-                        self.machine.inspect(&inspection, &mut position, usize::MAX / 2, &mut out);
-                    assert!(page.is_last);
-                } else {
-                    self.machine.query(query, &mut out).unwrap();
-                }
-                ReplyBody::Answer {
-                    read_index: Index(self.index),
-                    log_time: log_time_at(self.index + 1),
-                    heard_ago: Some(Duration::from_millis(if is_stale { 1500 } else { 0 })),
-                    answer: out.freeze(),
-                }
-            }
+            ) => self.handle_read(query, *consistency),
             (_, RequestBody::Watch { from, .. }) if *from == Some(Index(1)) => {
                 ReplyBody::Gone { first: Index(2) }
             }
@@ -366,6 +339,33 @@ impl NodeState {
                 return self.handle_chunk_request(*snapshot, *offset);
             }
         })
+    }
+
+    fn handle_read(&mut self, query: &Bytes, consistency: Consistency) -> ReplyBody {
+        let is_stale = consistency == Consistency::Stale;
+        let mut out = BytesMut::new();
+        if TypedScan::matches_tag(query) {
+            // Act like a node before version 0.6. The tests with real nodes cover
+            // collections.
+            return rejection(RejectionCode::BadRequest);
+        } else if AdminRequest::matches_tag(query) {
+            out.extend(
+                self.handle_admin_request(&AdminRequest::decode(query).unwrap()).into_bytes(),
+            );
+        } else if Inspection::matches_tag(query) {
+            let inspection = Inspection::decode(query).unwrap();
+            let mut position = InspectionPosition::default();
+            let page = self.machine.inspect(&inspection, &mut position, usize::MAX / 2, &mut out);
+            assert!(page.is_last);
+        } else {
+            self.machine.query(query, &mut out).unwrap();
+        }
+        ReplyBody::Answer {
+            read_index: Index(self.index),
+            log_time: log_time_at(self.index + 1),
+            heard_ago: Some(Duration::from_millis(if is_stale { 1500 } else { 0 })),
+            answer: out.freeze(),
+        }
     }
 
     fn handle_admin_request(&mut self, request: &AdminRequest) -> String {

@@ -202,10 +202,7 @@ fn serve(
     let redis_address = bound_address(redis.as_ref());
     let etcd_address = bound_address(etcd.as_ref());
     let sentinel_address = bound_address(sentinel.as_ref());
-    let mut listeners =
-        Vec::from_iter(redis.map(|redis| Listener::tcp(redis, certificate.clone())));
-    listeners.extend(sentinel.map(|sentinel| Listener::sentinel(sentinel, certificate.clone())));
-    listeners.extend(unix);
+    let listeners = redis_listeners(redis, sentinel, unix, certificate.as_ref());
     let reserved_fds = RESERVED_FDS + etcd.as_ref().map_or(0, |_| etcd::REQUIRED_FDS);
     let fd_warning =
         daemon::cap_max_clients("MaxClients", &mut gate_config.max_clients, reserved_fds);
@@ -232,17 +229,8 @@ fn serve(
         )
     };
     let etcd = etcd.map(start_etcd).transpose()?;
-    let settings = GateSettings {
-        timeout: gate_config.timeout,
-        max_value_bytes: loaded.map(|loaded| loaded.config.client.max_value_size),
-        max_client_memory: MAX_CLIENT_MEMORY_BYTES,
-        allows_flush: gate_config.allow_flush,
-        requires_login: gate_config.require_login,
-        auth: auth.clone(),
-        port: redis_address.map_or(0, |address| address.port()),
-        sentinel: sentinel::build_settings(&gate_config, redis_address, sentinel_address)?,
-        etcd_metrics: etcd.as_ref().map(EtcdServer::metrics),
-    };
+    let settings =
+        gate_settings(&gate_config, loaded, &auth, redis_address, sentinel_address, etcd.as_ref())?;
     let max_clients = usize::try_from(gate_config.max_clients).unwrap_or(usize::MAX);
     let signals = (signals, restart);
     let server = Server::new(
@@ -263,6 +251,41 @@ fn serve(
     let result = server.run();
     crate::audit::log_summary();
     result
+}
+
+/// Collects the listeners that serve the Redis protocol.
+fn redis_listeners(
+    redis: Option<TcpListener>,
+    sentinel: Option<TcpListener>,
+    unix: Option<Listener>,
+    certificate: Option<&ServerCertificate>,
+) -> Vec<Listener> {
+    let mut listeners =
+        Vec::from_iter(redis.map(|redis| Listener::tcp(redis, certificate.cloned())));
+    listeners.extend(sentinel.map(|sentinel| Listener::sentinel(sentinel, certificate.cloned())));
+    listeners.extend(unix);
+    listeners
+}
+
+fn gate_settings(
+    gate_config: &GateConfig,
+    loaded: Option<&LoadedConfig>,
+    auth: &ClientAuth,
+    redis_address: Option<SocketAddr>,
+    sentinel_address: Option<SocketAddr>,
+    etcd: Option<&EtcdServer>,
+) -> Result<GateSettings, ExitReason> {
+    Ok(GateSettings {
+        timeout: gate_config.timeout,
+        max_value_bytes: loaded.map(|loaded| loaded.config.client.max_value_size),
+        max_client_memory: MAX_CLIENT_MEMORY_BYTES,
+        allows_flush: gate_config.allow_flush,
+        requires_login: gate_config.require_login,
+        auth: auth.clone(),
+        port: redis_address.map_or(0, |address| address.port()),
+        sentinel: sentinel::build_settings(gate_config, redis_address, sentinel_address)?,
+        etcd_metrics: etcd.map(EtcdServer::metrics),
+    })
 }
 
 fn bound_address(listener: Option<&TcpListener>) -> Option<SocketAddr> {

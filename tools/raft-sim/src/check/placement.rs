@@ -8,15 +8,14 @@
 //! never explains more. The exception is a rejected increment, for which the search tries every
 //! possibility.
 
+mod choices;
+
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap, HashSet};
 
-use super::history::WriteOp;
-use super::model;
 use super::timeline::{
     IndexedValue, KeyTimeline, OccupiedIndexes, Prerequisite, TimelineEvent, apply_write,
 };
-use super::values::InternedValue;
 
 /// The log index assigned to a write whose response names no entry.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -127,7 +126,7 @@ pub(super) fn resolve_conflicts(
     occupied: &OccupiedIndexes,
 ) -> Option<Vec<Placement>> {
     placements.sort_unstable();
-    if placements.iter().any(|placements| placements.returned_us.is_some()) {
+    if placements.iter().any(|placement| placement.returned_us.is_some()) {
         let mut pairs =
             (0..placements.len()).flat_map(|second| (0..second).map(move |first| (first, second)));
         let all_compatible =
@@ -135,8 +134,8 @@ pub(super) fn resolve_conflicts(
         return all_compatible.then_some(placements);
     }
     let (mut resolved, movable): (Vec<Placement>, Vec<Placement>) =
-        placements.into_iter().partition(|placements| placements.index == placements.max_index);
-    let mut taken: BTreeSet<u64> = resolved.iter().map(|placements| placements.index).collect();
+        placements.into_iter().partition(|placement| placement.index == placements.max_index);
+    let mut taken: BTreeSet<u64> = resolved.iter().map(|placement| placement.index).collect();
     if taken.len() < resolved.len() {
         return None;
     }
@@ -144,22 +143,21 @@ pub(super) fn resolve_conflicts(
     let mut eligible: BinaryHeap<Reverse<(u64, Placement)>> = BinaryHeap::new();
     let mut index = 0;
     loop {
-        let first = upcoming.peek().map_or(u64::MAX, |placements| placements.index);
-        index = match eligible.is_empty() {
-            true if first == u64::MAX => break,
-            true => first,
-            false => occupied.next_free_after(index),
-        };
-        while let Some(placements) = upcoming.next_if(|placements| placements.index <= index) {
-            eligible.push(Reverse((placements.max_index, placements)));
+        let first = upcoming.peek().map_or(u64::MAX, |placement| placement.index);
+        if eligible.is_empty() && first == u64::MAX {
+            break;
+        }
+        index = if eligible.is_empty() { first } else { occupied.next_free_after(index) };
+        while let Some(placement) = upcoming.next_if(|placement| placement.index <= index) {
+            eligible.push(Reverse((placement.max_index, placement)));
         }
         if taken.insert(index)
-            && let Some(Reverse((max_index, placements))) = eligible.pop()
+            && let Some(Reverse((max_index, placement))) = eligible.pop()
         {
             if max_index < index {
                 return None;
             }
-            resolved.push(Placement { index, ..placements });
+            resolved.push(Placement { index, ..placement });
         }
     }
     Some(resolved)
@@ -279,7 +277,7 @@ impl PlacementSearch<'_> {
         let is_multi_key = self.timelines.len() > 1;
         let mut placements: Vec<Placement> = Vec::new();
         if is_multi_key || !self.timelines[cursor.timeline].rejected_writes.is_empty() {
-            placements.extend(self.placements.iter().map(|(_, placements)| placements));
+            placements.extend(self.placements.iter().map(|(_, placement)| placement));
             placements.sort_unstable();
         }
         let placed_counts = self.placed_counts[cursor.timeline].clone();
@@ -292,174 +290,6 @@ impl PlacementSearch<'_> {
             placed_counts,
             placements,
         ))
-    }
-
-    /// Returns all choices for the next step.
-    fn choices(&self, cursor: &Cursor) -> Vec<Choice> {
-        let timeline = self.timelines[cursor.timeline];
-        let event = timeline.events.get(cursor.event);
-        let max_index = event.map_or(u64::MAX, TimelineEvent::max_preceding_index);
-        let may_place_rejection = self.may_place_rejection(cursor);
-        let prerequisite = match event {
-            _ if may_place_rejection => Prerequisite::AnyWrite,
-            Some(event) => event.prerequisite(),
-            None => Prerequisite::Unsatisfiable,
-        };
-        let mut choices = Vec::new();
-        if event.is_some_and(|event| event.apply(cursor.state).is_some()) {
-            choices.push(Choice::AcceptEvent);
-        }
-        if let Some(event) = event {
-            choices.extend(self.inferred_write_choices(cursor, event));
-        }
-        if prerequisite != Prerequisite::Unsatisfiable
-            && self.has_enough_unknown_writes(cursor, event, prerequisite, max_index)
-        {
-            choices.extend(self.unknown_write_choices(cursor, prerequisite, max_index));
-        }
-        if may_place_rejection {
-            choices.extend(self.rejected_write_choices(cursor, max_index));
-        }
-        choices
-    }
-
-    fn inferred_write_choices(&self, cursor: &Cursor, event: &TimelineEvent) -> Vec<Choice> {
-        let classes = self.timelines[cursor.timeline].unknown_classes.iter().enumerate();
-        let to_choice = |(class, group): (usize, &super::timeline::UnknownWriteClass)| {
-            event.apply_inferred_write(cursor.state, group.op)?;
-            self.try_place(cursor.timeline, WriteRef::Unknown(class), event.index)?;
-            Some(Choice::MatchInferred { class })
-        };
-        classes.filter_map(to_choice).collect()
-    }
-
-    fn unknown_write_choices(
-        &self,
-        cursor: &Cursor,
-        prerequisite: Prerequisite,
-        max_index: u64,
-    ) -> Vec<Choice> {
-        let version = cursor.state.map_or(0, |value| value.versioned.version);
-        let mut choices = Vec::new();
-        for (class, group) in self.timelines[cursor.timeline].unknown_classes.iter().enumerate() {
-            let may_help = match (prerequisite, group.op) {
-                (Prerequisite::Unsatisfiable, _) => false,
-                (Prerequisite::AnyWrite, _) => true,
-                // Writes that precede a delete make no difference.
-                (Prerequisite::Version(_), WriteOp::Delete) => cursor.is_first_in_gap,
-                (Prerequisite::Version(needed), _) => version < needed,
-            };
-            let has_effect = apply_write(cursor.state, group.op, 0).is_some();
-            if may_help && has_effect && self.can_go_unobserved(cursor, group.op) {
-                let indexes = self.candidate_indexes(cursor, WriteRef::Unknown(class), max_index);
-                choices
-                    .extend(indexes.into_iter().map(|index| Choice::PlaceUnknown { class, index }));
-            }
-        }
-        choices
-    }
-
-    /// Whether a write may take effect without being read, which requires that enough other writes
-    /// remain to explain every later read of its text.
-    fn can_go_unobserved(&self, cursor: &Cursor, op: WriteOp) -> bool {
-        let timeline = self.timelines[cursor.timeline];
-        let Some(text) = written_text(op) else { return true };
-        let demand = timeline.observed_texts.get(&text).map_or(0, |events| {
-            events.len() - events.partition_point(|event| *event < cursor.event)
-        });
-        let writes_text =
-            |class: &usize| written_text(timeline.unknown_classes[*class].op) == Some(text);
-        let unplaced_count = |class: usize| {
-            timeline.unknown_classes[class].writes.len()
-                - self.placed_counts[cursor.timeline][class]
-        };
-        let supply: usize =
-            (0..timeline.unknown_classes.len()).filter(writes_text).map(unplaced_count).sum();
-        supply > demand
-    }
-
-    /// Whether enough unknown writes can take effect by `max_index` to reach the required version
-    /// and, for a counter, the required sum.
-    fn has_enough_unknown_writes(
-        &self,
-        cursor: &Cursor,
-        event: Option<&TimelineEvent>,
-        prerequisite: Prerequisite,
-        max_index: u64,
-    ) -> bool {
-        let (Some(event), Prerequisite::Version(needed)) = (event, prerequisite) else {
-            return true;
-        };
-        let timeline = self.timelines[cursor.timeline];
-        let version = cursor.state.map_or(0, |value| value.versioned.version);
-        let classes = timeline.unknown_classes.iter().zip(&self.placed_counts[cursor.timeline]);
-        let available: Vec<(WriteOp, u64)> = classes
-            .map(|(group, placed_count)| {
-                let eligible_count = group.writes.partition_point(|write| write.floor <= max_index);
-                (group.op, eligible_count.saturating_sub(*placed_count) as u64)
-            })
-            .collect();
-        let missing = if version < needed { needed - version } else { needed + 1 };
-        if available.iter().map(|(_, count)| count).sum::<u64>() < missing {
-            return false;
-        }
-        match event.required_increments(cursor.state) {
-            Some((count, sum)) if timeline.has_only_unknown_increments => {
-                is_sum_in_reach(&available, count, sum)
-            }
-            _ => true,
-        }
-    }
-
-    fn rejected_write_choices(&self, cursor: &Cursor, max_index: u64) -> Vec<Choice> {
-        let state = cursor.state.map(|value| value.versioned);
-        let mut choices = Vec::new();
-        for (position, rejected) in
-            self.timelines[cursor.timeline].rejected_writes.iter().enumerate()
-        {
-            let write = WriteRef::Rejected(position);
-            let is_unplaced = !self.is_placed(cursor.timeline, write);
-            if is_unplaced
-                && model::apply_with_result(state, rejected.op, rejected.result).is_some()
-            {
-                let indexes =
-                    self.candidate_indexes(cursor, write, max_index.min(rejected.ceiling));
-                choices.extend(
-                    indexes.into_iter().map(|index| Choice::PlaceRejected { position, index }),
-                );
-            }
-        }
-        choices
-    }
-
-    /// Returns the indexes to try for a write. With a single timeline, that is the first free
-    /// index. Several timelines may compete for an index, so then there is one candidate per write
-    /// to place.
-    fn candidate_indexes(&self, cursor: &Cursor, write: WriteRef, max_index: u64) -> Vec<u64> {
-        let Some(floor) = self.floor(cursor.timeline, write) else { return Vec::new() };
-        let count_writes = |timeline: &&KeyTimeline| {
-            let unknown: usize =
-                timeline.unknown_classes.iter().map(|unknown| unknown.writes.len()).sum();
-            unknown + timeline.rejected_writes.len()
-        };
-        let max_candidates = if self.timelines.len() > 1 {
-            self.timelines.iter().map(count_writes).sum()
-        } else {
-            1
-        };
-        let placed_indexes = self.placements.iter().map(|(_, placement)| placement.index);
-        let highest = placed_indexes.max().unwrap_or(0);
-        let mut indexes = Vec::new();
-        let mut index = self.occupied.next_free_after(cursor.floor.max(floor));
-        while index <= max_index && indexes.len() < max_candidates {
-            match self.try_place(cursor.timeline, write, index) {
-                Some(_) => indexes.push(index),
-                None if index > highest => break,
-                None => {}
-            }
-            index = self.occupied.next_free_after(index);
-        }
-        indexes
     }
 
     fn floor(&self, timeline_id: usize, write: WriteRef) -> Option<u64> {
@@ -579,34 +409,6 @@ impl PlacementSearch<'_> {
             }
         }
     }
-}
-
-/// Returns the text value that a write stores, if any.
-const fn written_text(op: WriteOp) -> Option<InternedValue> {
-    match op {
-        WriteOp::Put(text @ InternedValue::Text { .. })
-        | WriteOp::Swap { value: text @ InternedValue::Text { .. }, .. } => Some(text),
-        _ => None,
-    }
-}
-
-/// Whether `count` of the increments in `classes`, which are sorted by amount, may add up to `sum`.
-/// That requires `sum` to lie between the sum of the smallest and the sum of the largest
-/// increments.
-fn is_sum_in_reach(classes: &[(WriteOp, u64)], count: u64, sum: i128) -> bool {
-    let sum_of_first = |increments: &mut dyn Iterator<Item = &(WriteOp, u64)>| {
-        let (mut missing, mut sum) = (count, 0);
-        for (op, available) in increments {
-            let WriteOp::Increment(by) = op else { continue };
-            let taken = missing.min(*available);
-            sum += i128::from(*by) * i128::from(taken);
-            missing -= taken;
-        }
-        (missing == 0).then_some(sum)
-    };
-    let min_sum = sum_of_first(&mut classes.iter());
-    let max_sum = sum_of_first(&mut classes.iter().rev());
-    min_sum.zip(max_sum).is_some_and(|(min_sum, max_sum)| (min_sum..=max_sum).contains(&sum))
 }
 
 impl Cursor {

@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use raft_consensus::{Event, Output, RaftError, RoleKind, Status};
+use raft_consensus::{Event, Output, RaftError, RoleKind, Status, WriteRequest};
 use raft_model::{
     AppendEntriesReply, Batch, Configuration, EntryKind, Incarnation, IndexRange, InstallSnapshot,
     InstallSnapshotReply, LogId, MemberRole, Message, MessageBody, ReadIndexId, SnapshotProgress,
@@ -118,26 +118,7 @@ pub(crate) fn format_output(host: &ScriptHost, output: &Output) -> Option<String
         Output::ExtendLog { last_kept, batch } => {
             format!("extend keep={last_kept} {}", self::format_batch(batch))
         }
-        Output::Write(write) => {
-            let mut line = format!("write {}", write.seq);
-            if let Some(hard_state) = write.hard_state {
-                let vote = hard_state.vote.map_or("-".to_owned(), |vote| vote.to_string());
-                write!(line, " term={} vote={vote}", hard_state.term)
-                    .expect("writing to a String can't fail");
-                if !hard_state.pledge.is_zero() {
-                    write!(line, " pledge={:?}", hard_state.pledge)
-                        .expect("writing to a String can't fail");
-                }
-            }
-            if let Some(entries) = write.range {
-                write!(line, " keep={} entries={}", write.last_kept, format_range(entries))
-                    .expect("writing to a String can't fail");
-            }
-            if let Some(base) = write.reset {
-                write!(line, " log restarts after {base}").expect("writing to a String can't fail");
-            }
-            line
-        }
+        Output::Write(write) => format_write(write),
         Output::Send(_) | Output::SendAppendEntries { .. } | Output::SendChunk { .. } => {
             return None;
         }
@@ -186,6 +167,27 @@ pub(crate) fn format_output(host: &ScriptHost, output: &Output) -> Option<String
         }
         Output::Event(value) => format_event(value),
     })
+}
+
+fn format_write(write: &WriteRequest) -> String {
+    let mut line = format!("write {}", write.seq);
+    if let Some(hard_state) = write.hard_state {
+        let vote = hard_state.vote.map_or("-".to_owned(), |vote| vote.to_string());
+        write!(line, " term={} vote={vote}", hard_state.term)
+            .expect("writing to a String can't fail");
+        if !hard_state.pledge.is_zero() {
+            write!(line, " pledge={:?}", hard_state.pledge)
+                .expect("writing to a String can't fail");
+        }
+    }
+    if let Some(entries) = write.range {
+        write!(line, " keep={} entries={}", write.last_kept, format_range(entries))
+            .expect("writing to a String can't fail");
+    }
+    if let Some(base) = write.reset {
+        write!(line, " log restarts after {base}").expect("writing to a String can't fail");
+    }
+    line
 }
 
 fn format_error(reason: RaftError) -> String {

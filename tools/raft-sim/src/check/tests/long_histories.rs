@@ -47,6 +47,24 @@ fn put_record(records: &mut Records, key: &str, value: String, mod_index: u64) -
     version
 }
 
+/// Returns the records that a read of `key` sees. Clears `bug` if it triggers a stale read.
+fn records_for_read<'a>(
+    records: &'a Records,
+    old_records: &'a Records,
+    key: &str,
+    may_trigger: bool,
+    bug: &mut InjectedBug,
+) -> &'a Records {
+    let is_replaced = old_records.get(key).map(|record| record.mod_index)
+        != records.get(key).map(|record| record.mod_index);
+    if *bug == InjectedBug::StaleRead && may_trigger && is_replaced {
+        *bug = InjectedBug::None;
+        old_records
+    } else {
+        records
+    }
+}
+
 /// Restores the earlier value of a key if it was overwritten, and returns whether it was.
 fn restore_old_value(records: &mut Records, old: &Records, key: &str) -> bool {
     match (records.get_mut(key), old.get(key)) {
@@ -55,6 +73,13 @@ fn restore_old_value(records: &mut Records, old: &Records, key: &str) -> bool {
             true
         }
         _ => false,
+    }
+}
+
+fn write_operation<'a>(key_id: u64, key: &'a [u8], value: &'a str) -> Operation<'a> {
+    match key_id % 2 {
+        0 => Operation::Put { key, value: value.as_bytes() },
+        _ => Operation::Increment { key, by: 2 },
     }
 }
 
@@ -97,15 +122,8 @@ fn check_random_history(seed: u64, count: u64, key_count: u64, bug: InjectedBug)
         if rng.random_range(0..3) == 0 {
             let request = Request::Get { keys: &[key_bytes], freshness: Freshness::Fresh };
             let call = history.record_call(called_us, client, request);
-            let is_replaced = old_records.get(&key).map(|record| record.mod_index)
-                != records.get(&key).map(|record| record.mod_index);
-            let visible_records = match bug {
-                InjectedBug::StaleRead if may_trigger && is_replaced => {
-                    bug = InjectedBug::None;
-                    &old_records
-                }
-                _ => &records,
-            };
+            let visible_records =
+                records_for_read(&records, &old_records, &key, may_trigger, &mut bug);
             let read_response = Response::Values(vec![visible_records.get(&key).map(to_item)]);
             history.record_read(call, returned_us, Index(index), &read_response);
             continue;
@@ -117,10 +135,7 @@ fn check_random_history(seed: u64, count: u64, key_count: u64, bug: InjectedBug)
             bug = InjectedBug::None;
         }
         let value = format!("v{index}");
-        let operation = match key_id % 2 {
-            0 => Operation::Put { key: key_bytes, value: value.as_bytes() },
-            _ => Operation::Increment { key: key_bytes, by: 2 },
-        };
+        let operation = write_operation(key_id, key_bytes, &value);
         let call = history.record_call(called_us, client, Request::Write { operation, seq: None });
         let is_unknown = allows_unknown_writes && rng.random_range(0..50) == 0;
         if is_unknown && rng.random() {

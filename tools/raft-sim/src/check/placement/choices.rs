@@ -1,0 +1,207 @@
+//! Enumerates the choices at each step of the placement search, and prunes those that can't help.
+
+use super::{Choice, Cursor, PlacementSearch, WriteRef};
+use crate::check::history::WriteOp;
+use crate::check::model;
+use crate::check::timeline::{
+    KeyTimeline, Prerequisite, TimelineEvent, UnknownWriteClass, apply_write,
+};
+use crate::check::values::InternedValue;
+
+impl PlacementSearch<'_> {
+    /// Returns all choices for the next step.
+    pub(super) fn choices(&self, cursor: &Cursor) -> Vec<Choice> {
+        let timeline = self.timelines[cursor.timeline];
+        let event = timeline.events.get(cursor.event);
+        let max_index = event.map_or(u64::MAX, TimelineEvent::max_preceding_index);
+        let may_place_rejection = self.may_place_rejection(cursor);
+        let prerequisite = match event {
+            _ if may_place_rejection => Prerequisite::AnyWrite,
+            Some(event) => event.prerequisite(),
+            None => Prerequisite::Unsatisfiable,
+        };
+        let mut choices = Vec::new();
+        if event.is_some_and(|event| event.apply(cursor.state).is_some()) {
+            choices.push(Choice::AcceptEvent);
+        }
+        if let Some(event) = event {
+            choices.extend(self.inferred_write_choices(cursor, event));
+        }
+        if prerequisite != Prerequisite::Unsatisfiable
+            && self.has_enough_unknown_writes(cursor, event, prerequisite, max_index)
+        {
+            choices.extend(self.unknown_write_choices(cursor, prerequisite, max_index));
+        }
+        if may_place_rejection {
+            choices.extend(self.rejected_write_choices(cursor, max_index));
+        }
+        choices
+    }
+
+    fn inferred_write_choices(&self, cursor: &Cursor, event: &TimelineEvent) -> Vec<Choice> {
+        let classes = self.timelines[cursor.timeline].unknown_classes.iter().enumerate();
+        let to_choice = |(class, group): (usize, &UnknownWriteClass)| {
+            event.apply_inferred_write(cursor.state, group.op)?;
+            self.try_place(cursor.timeline, WriteRef::Unknown(class), event.index)?;
+            Some(Choice::MatchInferred { class })
+        };
+        classes.filter_map(to_choice).collect()
+    }
+
+    fn unknown_write_choices(
+        &self,
+        cursor: &Cursor,
+        prerequisite: Prerequisite,
+        max_index: u64,
+    ) -> Vec<Choice> {
+        let version = cursor.state.map_or(0, |value| value.versioned.version);
+        let mut choices = Vec::new();
+        for (class, group) in self.timelines[cursor.timeline].unknown_classes.iter().enumerate() {
+            let may_help = match (prerequisite, group.op) {
+                (Prerequisite::Unsatisfiable, _) => false,
+                (Prerequisite::AnyWrite, _) => true,
+                // Writes that precede a delete make no difference.
+                (Prerequisite::Version(_), WriteOp::Delete) => cursor.is_first_in_gap,
+                (Prerequisite::Version(needed), _) => version < needed,
+            };
+            let has_effect = apply_write(cursor.state, group.op, 0).is_some();
+            if may_help && has_effect && self.can_go_unobserved(cursor, group.op) {
+                let indexes = self.candidate_indexes(cursor, WriteRef::Unknown(class), max_index);
+                choices
+                    .extend(indexes.into_iter().map(|index| Choice::PlaceUnknown { class, index }));
+            }
+        }
+        choices
+    }
+
+    /// Whether a write may take effect without being read, which requires that enough other writes
+    /// remain to explain every later read of its text.
+    fn can_go_unobserved(&self, cursor: &Cursor, op: WriteOp) -> bool {
+        let timeline = self.timelines[cursor.timeline];
+        let Some(text) = written_text(op) else { return true };
+        let demand = timeline.observed_texts.get(&text).map_or(0, |events| {
+            events.len() - events.partition_point(|event| *event < cursor.event)
+        });
+        let writes_text =
+            |class: &usize| written_text(timeline.unknown_classes[*class].op) == Some(text);
+        let unplaced_count = |class: usize| {
+            timeline.unknown_classes[class].writes.len()
+                - self.placed_counts[cursor.timeline][class]
+        };
+        let supply: usize =
+            (0..timeline.unknown_classes.len()).filter(writes_text).map(unplaced_count).sum();
+        supply > demand
+    }
+
+    /// Whether enough unknown writes can take effect by `max_index` to reach the required version
+    /// and, for a counter, the required sum.
+    fn has_enough_unknown_writes(
+        &self,
+        cursor: &Cursor,
+        event: Option<&TimelineEvent>,
+        prerequisite: Prerequisite,
+        max_index: u64,
+    ) -> bool {
+        let (Some(event), Prerequisite::Version(needed)) = (event, prerequisite) else {
+            return true;
+        };
+        let timeline = self.timelines[cursor.timeline];
+        let version = cursor.state.map_or(0, |value| value.versioned.version);
+        let classes = timeline.unknown_classes.iter().zip(&self.placed_counts[cursor.timeline]);
+        let available: Vec<(WriteOp, u64)> = classes
+            .map(|(group, placed_count)| {
+                let eligible_count = group.writes.partition_point(|write| write.floor <= max_index);
+                (group.op, eligible_count.saturating_sub(*placed_count) as u64)
+            })
+            .collect();
+        let missing = if version < needed { needed - version } else { needed + 1 };
+        if available.iter().map(|(_, count)| count).sum::<u64>() < missing {
+            return false;
+        }
+        match event.required_increments(cursor.state) {
+            Some((count, sum)) if timeline.has_only_unknown_increments => {
+                is_sum_in_reach(&available, count, sum)
+            }
+            _ => true,
+        }
+    }
+
+    fn rejected_write_choices(&self, cursor: &Cursor, max_index: u64) -> Vec<Choice> {
+        let state = cursor.state.map(|value| value.versioned);
+        let mut choices = Vec::new();
+        for (position, rejected) in
+            self.timelines[cursor.timeline].rejected_writes.iter().enumerate()
+        {
+            let write = WriteRef::Rejected(position);
+            let is_unplaced = !self.is_placed(cursor.timeline, write);
+            if is_unplaced
+                && model::apply_with_result(state, rejected.op, rejected.result).is_some()
+            {
+                let indexes =
+                    self.candidate_indexes(cursor, write, max_index.min(rejected.ceiling));
+                choices.extend(
+                    indexes.into_iter().map(|index| Choice::PlaceRejected { position, index }),
+                );
+            }
+        }
+        choices
+    }
+
+    /// Returns the indexes to try for a write. With a single timeline, that is the first free
+    /// index. Several timelines may compete for an index, so then there is one candidate per write
+    /// to place.
+    fn candidate_indexes(&self, cursor: &Cursor, write: WriteRef, max_index: u64) -> Vec<u64> {
+        let Some(floor) = self.floor(cursor.timeline, write) else { return Vec::new() };
+        let count_writes = |timeline: &&KeyTimeline| {
+            let unknown: usize =
+                timeline.unknown_classes.iter().map(|unknown| unknown.writes.len()).sum();
+            unknown + timeline.rejected_writes.len()
+        };
+        let max_candidates = if self.timelines.len() > 1 {
+            self.timelines.iter().map(count_writes).sum()
+        } else {
+            1
+        };
+        let placed_indexes = self.placements.iter().map(|(_, placement)| placement.index);
+        let highest = placed_indexes.max().unwrap_or(0);
+        let mut indexes = Vec::new();
+        let mut index = self.occupied.next_free_after(cursor.floor.max(floor));
+        while index <= max_index && indexes.len() < max_candidates {
+            match self.try_place(cursor.timeline, write, index) {
+                Some(_) => indexes.push(index),
+                None if index > highest => break,
+                None => {}
+            }
+            index = self.occupied.next_free_after(index);
+        }
+        indexes
+    }
+}
+
+/// Returns the text value that a write stores, if any.
+const fn written_text(op: WriteOp) -> Option<InternedValue> {
+    match op {
+        WriteOp::Put(text @ InternedValue::Text { .. })
+        | WriteOp::Swap { value: text @ InternedValue::Text { .. }, .. } => Some(text),
+        _ => None,
+    }
+}
+
+/// Whether `count` of the increments in `classes`, which are sorted by amount, may add up to `sum`.
+/// That requires `sum` to lie between the sum of the smallest and the sum of the largest
+/// increments.
+fn is_sum_in_reach(classes: &[(WriteOp, u64)], count: u64, sum: i128) -> bool {
+    let sum_of_first = |increments: &mut dyn Iterator<Item = &(WriteOp, u64)>| {
+        let (mut missing, mut sum) = (count, 0);
+        for (op, available) in increments {
+            let WriteOp::Increment(by) = op else { continue };
+            let taken = missing.min(*available);
+            sum += i128::from(*by) * i128::from(taken);
+            missing -= taken;
+        }
+        (missing == 0).then_some(sum)
+    };
+    let min_sum = sum_of_first(&mut classes.iter());
+    let max_sum = sum_of_first(&mut classes.iter().rev());
+    min_sum.zip(max_sum).is_some_and(|(min_sum, max_sum)| (min_sum..=max_sum).contains(&sum))
+}

@@ -1,0 +1,144 @@
+//! Samples a scenario's faults, spare nodes, snapshot settings and network conditions.
+
+use std::time::Duration;
+
+use super::{CALM_FAULTS, Fault, ScenarioOverrides, SnapshotSettings};
+use crate::simulation::network::NetworkConditions;
+use crate::simulation::random::Random;
+
+/// Chooses the faults, and whether logs are short. With short logs, nodes that were offline
+/// frequently need a snapshot, and there are fewer other faults, so that many entries are written
+/// in the meantime.
+pub(super) fn choose_faults(
+    seed: u64,
+    overrides: &ScenarioOverrides,
+    lag_rng: &mut Random,
+) -> (Vec<Fault>, bool) {
+    // Each fault has its own random stream, so that a new kind doesn't affect the others.
+    let is_selected =
+        |fault: &Fault| Random::stream(seed, &fault.name()).permille(fault.probability_permille());
+    let is_allowed =
+        |fault: &Fault| overrides.faults.as_ref().is_none_or(|faults| faults.contains(fault));
+    if is_selected(&Fault::Drills) && is_allowed(&Fault::Drills) {
+        return (vec![Fault::Drills], false);
+    }
+    let uses_defaults =
+        overrides.nodes.is_none() && overrides.clients.is_none() && !overrides.no_atlas;
+    let exclusive = [Fault::Accidents, Fault::Archives, Fault::Copies];
+    for fault in exclusive {
+        let is_requested = overrides.faults.as_deref() == Some(&[fault]);
+        if uses_defaults && (is_requested || is_selected(&fault) && is_allowed(&fault)) {
+            return (vec![fault], false);
+        }
+    }
+    let is_selected = |fault: &Fault| !exclusive.contains(fault) && is_selected(fault);
+    let has_slow_replays = is_selected(&Fault::SlowReplays) && is_allowed(&Fault::SlowReplays);
+    if has_slow_replays && Random::stream(seed, "calm").permille(200) {
+        let is_enabled =
+            |fault: &Fault| matches!(fault, Fault::Crashes | Fault::Stops) || is_selected(fault);
+        return (CALM_FAULTS.into_iter().filter(is_enabled).filter(is_allowed).collect(), false);
+    }
+    let mut faults: Vec<Fault> = Fault::all().iter().copied().filter(is_selected).collect();
+    // Some interruptions need short logs, the others long ones.
+    let has_interruptions = is_selected(&Fault::Interruptions) && is_allowed(&Fault::Interruptions);
+    let has_short_logs =
+        lag_rng.permille(300) || has_interruptions && Random::stream(seed, "short").permille(300);
+    if has_short_logs {
+        let always_kept = [
+            Fault::Upgrades,
+            Fault::Interruptions,
+            Fault::Executions,
+            Fault::Etcd,
+            Fault::Priorities,
+            Fault::Dispatchers,
+            Fault::Gates,
+            Fault::SlowReplays,
+            Fault::AutoJoins,
+        ];
+        faults.retain(|fault| always_kept.contains(fault) || lag_rng.permille(500));
+    }
+    faults.retain(is_allowed);
+    if faults.contains(&Fault::AutoJoins) {
+        // `AutoJoin` rules out `--form`.
+        faults.retain(|fault| *fault != Fault::Bootstraps);
+        faults.extend([Fault::Changes, Fault::Wipes]);
+        faults.sort();
+        faults.dedup();
+    }
+    (faults, has_short_logs)
+}
+
+/// Chooses how many nodes wait to be added.
+pub(super) fn choose_spare_count(seed: u64, faults: &[Fault]) -> usize {
+    if !faults.contains(&Fault::Changes) {
+        return 0;
+    }
+    // A three-node cluster can lose only one node, so without a spare none could be removed.
+    let min = u64::from(faults.contains(&Fault::Wipes));
+    Random::stream(seed, "spares").between(min, 2) as usize
+}
+
+/// Returns the minimum duration that these faults need to take effect.
+pub(super) fn min_duration_secs(faults: &[Fault]) -> u64 {
+    match faults {
+        [Fault::Drills] => 60,
+        [Fault::Archives] => 600,
+        // A member is replaced only after some seconds of silence.
+        _ if faults.contains(&Fault::AutoJoins) => 20,
+        _ => 0,
+    }
+}
+
+pub(super) fn generate_snapshot_settings(rng: &mut Random) -> SnapshotSettings {
+    SnapshotSettings {
+        min_log_bytes: rng.log_uniform(500, 50_000),
+        // 0 stands for `LogRatio = auto`.
+        log_ratio: rng.between(0, 4),
+        max_age: Duration::from_millis(rng.log_uniform(500, 60_000)),
+        keep_entries: rng.log_uniform(1, 500) - 1,
+        max_lag_bytes: rng.log_uniform(1 << 8, 1 << 20),
+    }
+}
+
+/// Generates settings for frequent snapshots. For lagging members, the leader retains almost none
+/// of the log, a few seconds of it, or all of it. In the last case, a node needs a snapshot only
+/// after a leader change.
+pub(super) fn generate_short_log_settings(rng: &mut Random) -> SnapshotSettings {
+    SnapshotSettings {
+        min_log_bytes: rng.log_uniform(500, 4_000),
+        log_ratio: 1,
+        max_age: Duration::from_millis(rng.log_uniform(500, 4_000)),
+        keep_entries: rng.log_uniform(1, 20) - 1,
+        max_lag_bytes: match rng.below(3) {
+            0 => rng.log_uniform(1 << 8, 1 << 13),
+            1 => rng.between(100 << 10, 250 << 10),
+            _ => rng.log_uniform(1 << 18, 1 << 22),
+        },
+    }
+}
+
+pub(super) fn generate_network_conditions(
+    rng: &mut Random,
+    election_ms: u64,
+    has_delays: bool,
+) -> NetworkConditions {
+    let min_delay = rng.log_uniform(20_000, 200_000);
+    let max_delay = min_delay + rng.log_uniform(20_000, election_ms * 50_000);
+    let spike_permille = rng.log_uniform(1, 200);
+    let max_spike_nanos = rng.log_uniform(1_000_000, election_ms * 4_000_000);
+    let nanos_per_byte = rng.log_uniform(1, 2000);
+    let window_bytes = rng.log_uniform(4 << 10, 256 << 10) as usize;
+    let split_permille = rng.log_uniform(1, 500);
+    if has_delays {
+        NetworkConditions {
+            delay_nanos: (min_delay, max_delay),
+            spike_permille,
+            max_spike_nanos,
+            nanos_per_byte,
+            window_bytes,
+            split_permille,
+        }
+    } else {
+        NetworkConditions::BASELINE
+    }
+}
