@@ -7,9 +7,9 @@
 //! `cargo bench --bench state_size -- turns 10000000` measures how much a live copy-on-write
 //! snapshot image slows down an event loop iteration, with the host's jitter filtered out.
 
-#[path = "snapshots/turns.rs"]
+#[path = "snapshots/timing.rs"]
 #[expect(dead_code, reason = "only the snapshots benchmark uses the whole module")]
-mod turns;
+mod timing;
 
 use std::process::Command as Process;
 use std::time::Duration;
@@ -21,7 +21,7 @@ use raft_model::{
     Batch, BatchBuilder, EntryHeader, EntryKind, LogId, LogTime, MAX_CHUNK_BYTES, Term,
 };
 use raft_state::kv::{Command, Loader, Machine, Operation};
-use turns::{mix64, thread_cpu_time};
+use timing::{mix64, thread_cpu_time};
 
 /// The same allocator as in `raft`.
 #[global_allocator]

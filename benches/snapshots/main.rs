@@ -9,7 +9,7 @@
 //! the replies itself, outside the measured time.
 
 mod node;
-mod turns;
+mod timing;
 
 use std::env;
 use std::path::Path;
@@ -18,7 +18,7 @@ use std::time::Duration;
 use mimalloc::MiMalloc;
 use node::{BenchNode, RunStats, VALUE_BYTES, WRITES_IN_FLIGHT};
 use raft_test_cluster::driver_setup;
-use turns::Percentiles;
+use timing::Percentiles;
 
 /// The same allocator as in `raft`.
 #[global_allocator]
@@ -53,8 +53,8 @@ fn print_report(name: &str, stats: &RunStats, time_per_entry: Duration) -> f64 {
         stats.snapshots,
         stats.elapsed.as_secs_f64()
     );
-    print_percentiles("iteration", &turns::cpu_time_percentiles(&stats.iterations));
-    let overhead = turns::overhead_percentiles(&stats.iterations, time_per_entry);
+    print_percentiles("iteration", &timing::cpu_time_percentiles(&stats.iterations));
+    let overhead = timing::overhead_percentiles(&stats.iterations, time_per_entry);
     print_percentiles(
         &format!("overhead above {} ns per entry", time_per_entry.as_nanos()),
         &overhead,
@@ -68,7 +68,7 @@ fn prefilled_node(data_dir: &Path, key_count: u64) -> BenchNode {
         node.write_until(|index| index, |progress| progress.writes + WRITES_IN_FLIGHT >= key_count);
     println!("{key_count} keys of 16 bytes with values of {VALUE_BYTES} bytes");
     println!("  filled at {:.0} writes/s", stats.writes_per_second());
-    print_percentiles("iteration", &turns::cpu_time_percentiles(&stats.iterations));
+    print_percentiles("iteration", &timing::cpu_time_percentiles(&stats.iterations));
     node
 }
 
@@ -77,17 +77,17 @@ fn run_rounds(data_dir: &Path, key_count: u64, duration: Duration, rounds: u64) 
     let (mut max_overheads, mut throughput_percents) = (Vec::new(), Vec::new());
     for _ in 0..rounds {
         let baseline = node.overwrite(key_count, duration, false);
-        let time_per_entry = turns::time_per_entry(&baseline.iterations);
+        let time_per_entry = timing::time_per_entry(&baseline.iterations);
         let baseline_overhead = print_report("without", &baseline, time_per_entry);
         let with_snapshots = node.overwrite(key_count, duration, true);
         max_overheads
             .push((print_report("with", &with_snapshots, time_per_entry), baseline_overhead));
         throughput_percents
             .push(with_snapshots.writes_per_second() / baseline.writes_per_second() * 100.0);
-        let median_iteration = turns::cpu_time_percentiles(&baseline.iterations).median;
+        let median_iteration = timing::cpu_time_percentiles(&baseline.iterations).median;
         print_percentiles(
             "fixed computation (host jitter)",
-            &turns::measure_host_jitter(median_iteration, duration),
+            &timing::measure_host_jitter(median_iteration, duration),
         );
     }
     let (with_snapshots, baseline): (Vec<f64>, Vec<f64>) = max_overheads.into_iter().unzip();

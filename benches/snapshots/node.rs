@@ -14,7 +14,7 @@ use raft_storage::{FileWork, LogWork, OpenOptions, RealDisk, RecoveredStorage};
 use raft_wire::{DecodedFrame, FrameReader, Reply, ReplyBody, Request, RequestBody, TrafficKind};
 
 use crate::driver_setup::{open_options, open_storage, raft_config, setup};
-use crate::turns::{Iteration, mix64, thread_cpu_time};
+use crate::timing::{Iteration, mix64, thread_cpu_time};
 
 const WRITE_CLIENT: ClientId = ClientId(9);
 

@@ -323,10 +323,10 @@ impl Supervisor<'_> {
     }
 
     fn handle_node_exit(&mut self, node: &NodeConfig, status: ExitStatus) {
-        let (code, how) = self.classify_exit(status);
-        let left = self.nodes.len();
-        log!(target: log_target::CLI, self.exit_log_level(code), node:% = node.id, label = node.label, how, left; "ended");
-        if self.is_stopping() || left == 0 {
+        let (code, description) = self.classify_exit(status);
+        let remaining = self.nodes.len();
+        log!(target: log_target::CLI, self.exit_log_level(code), node:% = node.id, label = node.label, how = description, left = remaining; "ended");
+        if self.is_stopping() || remaining == 0 {
             self.set_exit_code(code);
             self.start_shutdown();
         } else {

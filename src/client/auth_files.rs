@@ -79,7 +79,7 @@ impl ClientAuthFiles {
         if self.ca.is_none() && self.certificate.is_none() && !is_tls_default {
             return Ok(None);
         }
-        let defaults = match (&self.ca, settings) {
+        let (ca, default_cert) = match (&self.ca, settings) {
             (Some(ca), _) => (ca.clone(), ca.with_file_name("client.pem")),
             (None, Some(settings)) => (settings.ca_file(), settings.client_files().0),
             (None, None) => {
@@ -87,11 +87,10 @@ impl ClientAuthFiles {
                 return Err(ClientAuthError::new(text));
             }
         };
-        let (ca, defaults) = defaults;
         // A token identifies the client, so skip the default certificate, which might name a
         // different user.
-        let defaults = Some(defaults).filter(|defaults| self.token.is_none() && defaults.exists());
-        let identity = self.certificate.clone().or(defaults).map(|certificate| {
+        let default_cert = Some(default_cert).filter(|path| self.token.is_none() && path.exists());
+        let identity = self.certificate.clone().or(default_cert).map(|certificate| {
             let key = self.key.clone().unwrap_or_else(|| certificate.with_extension("key"));
             (certificate, key)
         });

@@ -138,7 +138,7 @@ impl Pipeline {
     fn submit_with(
         &mut self,
         dependency: SessionDependency,
-        request: impl FnOnce(Option<SessionHeader<'_>>) -> Result<ClientRequest, ClientError>,
+        make_request: impl FnOnce(Option<SessionHeader<'_>>) -> Result<ClientRequest, ClientError>,
     ) -> Option<Ticket> {
         if !self.has_capacity() {
             return None;
@@ -146,7 +146,7 @@ impl Pipeline {
         let lowest_seq = self.lowest_pending_seq();
         let seq = self.session.take_seq();
         let dispatcher = &mut self.client.dispatcher;
-        match request(Some(self.session.session_part(seq, lowest_seq))) {
+        match make_request(Some(self.session.session_part(seq, lowest_seq))) {
             Ok(request) => {
                 let mut tracker = RequestTracker::pipelined(request, &dispatcher.options);
                 tracker.session_dependency = Some(dependency);

@@ -251,11 +251,11 @@ impl Watch {
                 self.call.begin(&mut self.finder, now)
             }
         };
-        self.log_slow_at = match self.call.is_listening() {
-            true => None,
-            false if was_listening => Some(self.clock.now() + SLOW_CALL_THRESHOLD),
-            false => self.log_slow_at,
-        };
+        if self.call.is_listening() {
+            self.log_slow_at = None;
+        } else if was_listening {
+            self.log_slow_at = Some(self.clock.now() + SLOW_CALL_THRESHOLD);
+        }
         self.next_action = Some(match action {
             WatchAction::End(error) => return Err(error),
             WatchAction::Told { told: batch, until } => {

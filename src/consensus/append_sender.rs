@@ -181,18 +181,17 @@ impl Replicator<'_> {
     }
 
     /// Sends entries that were read from disk, given the encoded size of each.
-    fn send_loaded_entries(&mut self, progress: &mut Progress, entry_bytes: &[u32]) {
-        let mut remaining = entry_bytes;
+    fn send_loaded_entries(&mut self, progress: &mut Progress, entry_sizes: &[u32]) {
+        let mut remaining = entry_sizes;
         let is_probing = matches!(progress.state, ProgressState::Probe { .. });
         while !remaining.is_empty() && !is_probing && self.has_inflight_capacity(progress) {
             let mut batch_bytes = 0;
             let mut count = 0;
-            for entry_bytes in remaining {
-                if count > 0 && batch_bytes + u64::from(*entry_bytes) > self.config.max_batch_bytes
-                {
+            for size in remaining {
+                if count > 0 && batch_bytes + u64::from(*size) > self.config.max_batch_bytes {
                     break;
                 }
-                batch_bytes += u64::from(*entry_bytes);
+                batch_bytes += u64::from(*size);
                 count += 1;
             }
             remaining = &remaining[count..];

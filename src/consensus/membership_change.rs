@@ -210,7 +210,7 @@ impl Raft {
     fn can_enter_joint(&self, leader_state: &LeaderState, members: &[MemberInfo]) -> bool {
         let election_timeout = self.config.election_timeout;
         let mut joining = members.iter().filter(|info| info.standing == MemberRole::Joining);
-        let joining = joining.all(|info| {
+        let are_caught_up = joining.all(|info| {
             // The leader can itself be a joining member, if the previous configuration demoted it
             // and this change promotes it again.
             let is_local = info.identity() == Some(self.config.local_member);
@@ -220,7 +220,7 @@ impl Raft {
                     .is_some_and(|progress| progress.has_caught_up(self.now, election_timeout))
         });
         let target: Vec<MemberInfo> = members.iter().filter_map(MemberInfo::after_change).collect();
-        joining && self.check_live_quorum(leader_state, &target).is_ok()
+        are_caught_up && self.check_live_quorum(leader_state, &target).is_ok()
     }
 
     /// Takes the next step of a membership change, if possible. A leader that is no longer a voter

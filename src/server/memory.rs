@@ -75,9 +75,9 @@ impl MemoryLimit {
     /// Returns whether the process entered or left the over-limit state.
     pub(super) fn record_usage(&mut self, usage: u64) -> bool {
         let Some(limit) = self.limit else { return false };
-        let threshold = (limit / TOLERANCE_DIVISOR).max(MIN_TOLERANCE_BYTES);
+        let tolerance = (limit / TOLERANCE_DIVISOR).max(MIN_TOLERANCE_BYTES);
         let threshold =
-            limit + if self.excessive_usage.is_some() { threshold / 2 } else { threshold };
+            limit + if self.excessive_usage.is_some() { tolerance / 2 } else { tolerance };
         let excess = (usage > threshold).then_some(usage);
         let has_changed = excess.is_some() != self.excessive_usage.is_some();
         if has_changed {

@@ -28,7 +28,7 @@ const CLIENT_FIELDS_BYTES: usize = 4096;
 /// Declares the frame kinds. Each row has: variant, number, name, minimum and maximum body size in
 /// bytes, description.
 macro_rules! frame_kinds {
-    ($($variant:ident $number:literal $name:literal $least:expr, $most:expr, $meaning:literal)*) => {
+    ($($variant:ident $number:literal $name:literal $min:expr, $max:expr, $meaning:literal)*) => {
         /// The kind of a frame.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
         #[repr(u8)]
@@ -55,7 +55,7 @@ macro_rules! frame_kinds {
             /// The minimum and maximum size of a frame of this kind, including the header.
             #[must_use]
             pub const fn bounds(self) -> (usize, usize) {
-                let (min_len, max_len) = match self { $(FrameKind::$variant => ($least, $most)),* };
+                let (min_len, max_len) = match self { $(FrameKind::$variant => ($min, $max)),* };
                 (FRAME_HEADER_BYTES + min_len, FRAME_HEADER_BYTES + max_len)
             }
 
@@ -243,10 +243,10 @@ impl FrameHeader {
         if flags != 0 {
             return Err(WireError::Flags { offset, kind, found: flags });
         }
-        let (least, most) = kind.bounds();
+        let (min, max) = kind.bounds();
         let length = found as usize;
-        if !(least..=most).contains(&length) {
-            return Err(WireError::Length { offset, kind, found, least, most });
+        if !(min..=max).contains(&length) {
+            return Err(WireError::Length { offset, kind, found, least: min, most: max });
         }
         Ok(Some(FrameHeader { kind, length }))
     }

@@ -53,7 +53,7 @@ impl ChildProcess {
         command.env(SUPERVISOR_VARIABLE, process::id().to_string());
         // systemd tracks the supervisor, not its children.
         command.env_remove("NOTIFY_SOCKET").env_remove("WATCHDOG_PID");
-        daemon::pass_on_journal(&mut command, &pipe_writer);
+        daemon::inherit_journal_stream(&mut command, &pipe_writer);
         command
             .stdin(OwnedFd::from(notify_tx))
             .stdout(pipe_writer.try_clone()?)

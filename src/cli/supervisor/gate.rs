@@ -114,8 +114,8 @@ impl Supervisor<'_> {
 
     pub(super) fn handle_gate_exit(&mut self, status: ExitStatus) {
         self.gate.child = None;
-        let (code, how) = self.classify_exit(status);
-        log!(target: log_target::CLI, self.exit_log_level(code), how; "gate_ended");
+        let (code, description) = self.classify_exit(status);
+        log!(target: log_target::CLI, self.exit_log_level(code), how = description; "gate_ended");
         if self.is_stopping() {
             self.set_exit_code(code);
             self.stop_next();

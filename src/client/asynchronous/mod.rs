@@ -555,8 +555,8 @@ impl AsyncClient {
         max_joined_bytes: usize,
     ) -> Result<(ReplyBody, RemainingParts), ClientError> {
         let has_effect = request.has_effect();
-        let (result, result_rx) = oneshot::channel();
-        let responder = Responder { result_tx: result, seq };
+        let (result_tx, result_rx) = oneshot::channel();
+        let responder = Responder { result_tx, seq };
         let job = Job { request, deadline, max_joined_bytes, responder };
         let is_queued = self.with_deadline(deadline, self.0.job_tx.send(job)).await?.is_ok();
         match result_rx.await {

@@ -106,10 +106,10 @@ fn put_args(args: &[Bytes], out: &mut Vec<u8>) {
 }
 
 /// Reads a list of arguments, and passes each through `convert`.
-pub(super) fn read_args<'a, Word>(
+pub(super) fn read_args<'a, T>(
     reader: &mut ByteReader<'a>,
-    convert: impl Fn(&'a [u8]) -> Word,
-) -> Result<Vec<Word>, DecodeError> {
+    convert: impl Fn(&'a [u8]) -> T,
+) -> Result<Vec<T>, DecodeError> {
     // Even an empty argument has a length prefix.
     let count = reader.count("words", u32::MAX, LENGTH_BYTES)?;
     let mut args = Vec::with_capacity(count);
@@ -122,7 +122,7 @@ pub(super) fn read_args<'a, Word>(
 /// A request to compile a script and, usually, run it. The default list type is the one that the
 /// interpreter decodes into.
 #[derive(Debug)]
-pub(super) struct RunRequest<'a, Words = Vec<&'a [u8]>> {
+pub(super) struct RunRequest<'a, List = Vec<&'a [u8]>> {
     /// Whether this is the first script of a client's command or transaction, which resets the time
     /// limit. Later scripts of the same transaction get only the remaining time.
     pub(super) starts_call: bool,
@@ -138,8 +138,8 @@ pub(super) struct RunRequest<'a, Words = Vec<&'a [u8]>> {
     pub(super) digest: &'a [u8],
     /// The script's source code; `None` if it is the source that was last sent with this digest.
     pub(super) source: Option<&'a [u8]>,
-    pub(super) keys: Words,
-    pub(super) arguments: Words,
+    pub(super) keys: List,
+    pub(super) arguments: List,
 }
 
 impl RunRequest<'_, &[Bytes]> {

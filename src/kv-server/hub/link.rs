@@ -6,7 +6,7 @@
 //!   |--- Update::Open ---------------------->|   names the last entry whose messages the gate has
 //!   |--- Update::Restore ------------------->|   repeats what the previous leader knew
 //!   |--- Update::Change -------------------->|   a client blocks, subscribes or leaves
-//!   |<-- notices, as replies to Open --------|   messages, changed keys, wake-ups, refusals
+//!   |<-- notices, as replies to Open --------|   messages, changed keys, wake-ups, rejections
 //! ```
 //!
 //! Each *update* is a separate request, and the gate waits for its response before it sends the

@@ -11,8 +11,7 @@ use raft_model::{MAX_ENTRY_BYTES, NodeId};
 
 pub use self::cluster::MaxArchiveAge;
 pub(super) use self::cluster::{CLUSTER_KEYS, ClusterSection};
-use super::keys::KeyDefault::{Absent, Required, Text as Given};
-use super::keys::{KeySpec, ValueKind};
+use super::keys::{KeyDefault, KeySpec, ValueKind};
 use super::settings::{
     AUTO_LOG_RATIO, Address, ClientConfig, ListenAddress, NodeConfig, Role, SnapshotConfig,
     StorageConfig, SyncPolicy,
@@ -49,14 +48,14 @@ pub(super) struct StorageSection {
 pub(super) const STORAGE_KEYS: &[KeySpec<StorageSection>] = &[
     KeySpec {
         name: "SegmentSize",
-        default: Given("64MiB"),
+        default: KeyDefault::Text("64MiB"),
         kind: ValueKind::PageAlignedSize(|storage| &mut storage.log.segment_size, 16 * MIB..=GIB),
         doc: "The maximum size of a log file. A node preallocates the open file and two spares, \
               which are smaller while the log is short.",
     },
     KeySpec {
         name: "Sync",
-        default: Given("always"),
+        default: KeyDefault::Text("always"),
         kind: ValueKind::Choice {
             choices: &["always", "none"],
             store: |storage, index| {
@@ -69,14 +68,14 @@ pub(super) const STORAGE_KEYS: &[KeySpec<StorageSection>] = &[
     },
     KeySpec {
         name: "MinFreeSpace",
-        default: Given("256MiB"),
+        default: KeyDefault::Text("256MiB"),
         kind: ValueKind::Size(|storage| &mut storage.log.min_free_space, 0..=TIB),
         doc: "The log and the snapshots leave this much space free. Writes that would need it \
              are rejected.",
     },
     KeySpec {
         name: "MaxMemory",
-        default: Absent("80 % of the host's or cgroup's memory"),
+        default: KeyDefault::Absent("80 % of the host's or cgroup's memory"),
         kind: ValueKind::Text {
             allowed: "64MiB..64TiB",
             store: |storage, text| {
@@ -92,13 +91,13 @@ pub(super) const STORAGE_KEYS: &[KeySpec<StorageSection>] = &[
 pub(super) const SNAPSHOT_KEYS: &[KeySpec<SnapshotConfig>] = &[
     KeySpec {
         name: "MinLogSize",
-        default: Given("64MiB"),
+        default: KeyDefault::Text("64MiB"),
         kind: ValueKind::Size(|snapshot| &mut snapshot.min_log_size, MIB..=TIB),
         doc: "A smaller log triggers no snapshot, unless the volume is too small for it.",
     },
     KeySpec {
         name: "LogRatio",
-        default: Given("auto"),
+        default: KeyDefault::Text("auto"),
         kind: ValueKind::Text {
             allowed: "auto or 1..1000",
             store: |snapshot, text| parse_log_ratio(text).map(|ratio| snapshot.log_ratio = ratio),
@@ -114,21 +113,21 @@ pub(super) const SNAPSHOT_KEYS: &[KeySpec<SnapshotConfig>] = &[
     },
     KeySpec {
         name: "KeepEntries",
-        default: Given("0"),
+        default: KeyDefault::Text("0"),
         kind: ValueKind::Count(|snapshot| &mut snapshot.keep_entries, 0..=1_000_000_000),
         doc: "How many entries stay in the log although both snapshots cover them, if the volume \
              has enough free space. Entries can be large, so prefer MaxLagSize.",
     },
     KeySpec {
         name: "MaxLagSize",
-        default: Given("128MiB"),
+        default: KeyDefault::Text("128MiB"),
         kind: ValueKind::Size(|snapshot| &mut snapshot.max_lag_size, 0..=TIB),
         doc: "The leader lets its log grow to this size for a lagging follower or archiver. A \
               follower that needs more gets a snapshot.",
     },
     KeySpec {
         name: "MaxAge",
-        default: Given("24h"),
+        default: KeyDefault::Text("24h"),
         kind: ValueKind::Duration(|snapshot| &mut snapshot.max_age, SECOND..=YEAR),
         doc: "A snapshot is taken when the last one is this old, if anything has changed.",
     },
@@ -152,25 +151,25 @@ pub(super) struct ClientSection {
 pub(super) const CLIENT_KEYS: &[KeySpec<ClientSection>] = &[
     KeySpec {
         name: "MaxConnections",
-        default: Given("1000"),
+        default: KeyDefault::Text("1000"),
         kind: ValueKind::Count(|client| &mut client.limits.max_connections, 1..=1_000_000),
         doc: "The maximum number of connected clients. Each takes a file descriptor.",
     },
     KeySpec {
         name: "MaxValueSize",
-        default: Given("1MiB"),
+        default: KeyDefault::Text("1MiB"),
         kind: ValueKind::Size(|client| &mut client.limits.max_value_size, KIB..=MAX_VALUE_BYTES),
         doc: "The maximum size of a value.",
     },
     KeySpec {
         name: "RequestTimeout",
-        default: Given("5s"),
+        default: KeyDefault::Text("5s"),
         kind: ValueKind::Duration(|client| &mut client.limits.request_timeout, millis(10)..=HOUR),
         doc: "The deadline of a request that sets none.",
     },
     KeySpec {
         name: "MaxScriptTime",
-        default: Given("2s"),
+        default: KeyDefault::Text("2s"),
         kind: ValueKind::Duration(|client| &mut client.max_script_time, millis(10)..=MINUTE),
         doc: "The CPU time limit for the [scripts](redis.md#scripts) of one command or \
               transaction, excluding the commands that they call. A script that exceeds it has no \
@@ -229,7 +228,7 @@ impl NodeSection {
 pub(super) const NODE_KEYS: &[KeySpec<NodeSection>] = &[
     KeySpec {
         name: "Label",
-        default: Absent("X"),
+        default: KeyDefault::Absent("X"),
         kind: ValueKind::Text {
             allowed: "the X of [Node.X]",
             store: |node, text| {
@@ -246,7 +245,7 @@ pub(super) const NODE_KEYS: &[KeySpec<NodeSection>] = &[
     },
     KeySpec {
         name: "Id",
-        default: Absent("N"),
+        default: KeyDefault::Absent("N"),
         kind: ValueKind::Text {
             allowed: "the N of NodeN",
             store: |node, text| values::parse_node_id(text).map(|id| node.id = Some(id)),
@@ -256,7 +255,7 @@ pub(super) const NODE_KEYS: &[KeySpec<NodeSection>] = &[
     },
     KeySpec {
         name: "Host",
-        default: Required,
+        default: KeyDefault::Required,
         kind: ValueKind::Text {
             allowed: "a host name or an IP address",
             store: |node, text| values::parse_host(text).map(|host| node.host = Some(host)),
@@ -266,7 +265,7 @@ pub(super) const NODE_KEYS: &[KeySpec<NodeSection>] = &[
     },
     KeySpec {
         name: "Port",
-        default: Required,
+        default: KeyDefault::Required,
         kind: ValueKind::Text {
             allowed: "1..65535",
             store: |node, text| values::parse_port(text).map(|port| node.port = Some(port)),
@@ -276,7 +275,7 @@ pub(super) const NODE_KEYS: &[KeySpec<NodeSection>] = &[
     },
     KeySpec {
         name: "Role",
-        default: Given("voter"),
+        default: KeyDefault::Text("voter"),
         kind: ValueKind::Choice {
             choices: &["voter", "learner"],
             store: |node, index| node.role = [Role::Voter, Role::Learner][index],
@@ -287,7 +286,7 @@ pub(super) const NODE_KEYS: &[KeySpec<NodeSection>] = &[
     },
     KeySpec {
         name: "Priority",
-        default: Given("0"),
+        default: KeyDefault::Text("0"),
         kind: ValueKind::Count(|node| &mut node.priority, 0..=1000),
         doc: "Leadership [moves to the voter with the highest \
               priority](running.md#a-preferred-leader) once it has kept up for 10 election \
@@ -295,7 +294,7 @@ pub(super) const NODE_KEYS: &[KeySpec<NodeSection>] = &[
     },
     KeySpec {
         name: "DataDirectory",
-        default: Absent("N below [Cluster] DataDirectory"),
+        default: KeyDefault::Absent("N below [Cluster] DataDirectory"),
         kind: ValueKind::Text {
             allowed: "directory",
             store: |node, text| {
@@ -307,7 +306,7 @@ pub(super) const NODE_KEYS: &[KeySpec<NodeSection>] = &[
     },
     KeySpec {
         name: "Listen",
-        default: Absent("Host and Port"),
+        default: KeyDefault::Absent("Host and Port"),
         kind: ValueKind::Text {
             allowed: "HOST or HOST:PORT",
             store: |node, text| values::parse_listen(text).map(|listen| node.listen = Some(listen)),
@@ -317,7 +316,7 @@ pub(super) const NODE_KEYS: &[KeySpec<NodeSection>] = &[
     },
     KeySpec {
         name: "Http",
-        default: Absent("none"),
+        default: KeyDefault::Absent("none"),
         kind: ValueKind::Text {
             allowed: "HOST:PORT",
             store: |node, text| text.parse().map(|address| node.http = Some(address)),
@@ -374,7 +373,7 @@ pub fn default_max_script_time() -> Duration {
 
 pub(super) fn with_defaults<T: Clone>(mut target: T, keys: &[KeySpec<T>]) -> T {
     for key in keys {
-        if let Given(text) = key.default {
+        if let KeyDefault::Text(text) = key.default {
             key.store(&mut target, text).expect("every default is valid for its key");
         }
     }

@@ -5,8 +5,7 @@ use std::path::PathBuf;
 use raft_model::NodeId;
 
 use super::certificate_names::CertificateNames;
-use super::keys::KeyDefault::{Absent, Text as Given};
-use super::keys::{KeySpec, ValueKind};
+use super::keys::{KeyDefault, KeySpec, ValueKind};
 use super::schema::with_defaults;
 
 /// `[Tls]`: whether connections are encrypted, and the certificate and key files. `Default` gives
@@ -59,7 +58,7 @@ const MODE_NAMES: &[&str] = &["off", "allow", "prefer", "require"];
 pub(super) const TLS_KEYS: &[KeySpec<TlsConfig>] = &[
     KeySpec {
         name: "Mode",
-        default: Given("off"),
+        default: KeyDefault::Text("off"),
         kind: ValueKind::Choice {
             choices: MODE_NAMES,
             store: |tls, index| tls.mode = TlsMode::ALL[index],
@@ -71,38 +70,38 @@ pub(super) const TLS_KEYS: &[KeySpec<TlsConfig>] = &[
     },
     KeySpec {
         name: "Directory",
-        default: Given("./tls"),
+        default: KeyDefault::Text("./tls"),
         kind: ValueKind::Directory(|tls| &mut tls.directory),
         doc: "Holds the files below by default, and `client.pem` and `client.key` for clients.",
     },
     KeySpec {
         name: "Ca",
-        default: Absent("`ca.pem`"),
+        default: KeyDefault::Absent("`ca.pem`"),
         kind: ValueKind::File(|tls| &mut tls.ca),
         doc: "The certificates of the trusted CAs.",
     },
     KeySpec {
         name: "Certificate",
-        default: Absent("`node-N.pem`"),
+        default: KeyDefault::Absent("`node-N.pem`"),
         kind: ValueKind::File(|tls| &mut tls.certificate),
         doc: "The node's certificate, followed by any intermediate CAs.",
     },
     KeySpec {
         name: "Key",
-        default: Absent("`node-N.key`"),
+        default: KeyDefault::Absent("`node-N.key`"),
         kind: ValueKind::File(|tls| &mut tls.key),
         doc: "The certificate's private key, which only the owner may read. If root owns it, mode \
               640 is allowed too.",
     },
     KeySpec {
         name: "Revoked",
-        default: Absent("`revoked.pem`, if it exists"),
+        default: KeyDefault::Absent("`revoked.pem`, if it exists"),
         kind: ValueKind::File(|tls| &mut tls.revoked),
         doc: "The CAs' revocation lists (CRLs).",
     },
     KeySpec {
         name: "NodeNames",
-        default: Absent("the names that `raft-ctl tls` writes"),
+        default: KeyDefault::Absent("the names that `raft-ctl tls` writes"),
         kind: ValueKind::Text {
             allowed: "comma-separated names",
             store: |tls, text| tls.names.set_node_rules(text),
@@ -114,7 +113,7 @@ pub(super) const TLS_KEYS: &[KeySpec<TlsConfig>] = &[
     },
     KeySpec {
         name: "UserNames",
-        default: Absent("none"),
+        default: KeyDefault::Absent("none"),
         kind: ValueKind::Text {
             allowed: "comma-separated names",
             store: |tls, text| tls.names.set_user_rules(text),

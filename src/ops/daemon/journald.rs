@@ -18,7 +18,7 @@ pub(super) fn is_connected(output: &impl AsFd) -> bool {
 
 /// If this process logs to the journal, makes a child that logs to `pipe` write priority prefixes
 /// too.
-pub fn pass_on(child: &mut Command, pipe: &impl AsFd) {
+pub fn inherit_journal_stream(child: &mut Command, pipe: &impl AsFd) {
     if is_connected(&stderr())
         && let Some(stream) = stream_id(pipe)
     {

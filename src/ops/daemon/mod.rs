@@ -29,7 +29,7 @@ pub use audit::log_audit_event;
 pub use audit::{AuditThrottle, log_rejection};
 pub use fd_limit::{cap_max_clients, raise_file_limit};
 pub use filter::LogFilter;
-pub use journald::pass_on as pass_on_journal;
+pub use journald::inherit_journal_stream;
 pub use levels::log_levels;
 pub use line_queue::LineQueue;
 pub use log_format::{DETAIL_PREFIX, EventSource, LogFormat, QuotedValue, write_event};

@@ -214,8 +214,13 @@ impl<S: Read + Write> Connection<S> {
         budget: usize,
         credentials: Option<&Credentials>,
     ) -> io::Result<FillResult> {
-        let source = (&mut self.stream, self.is_read_closed);
-        let result = self.transport.fill(source, credentials, &mut self.reader, budget)?;
+        let result = self.transport.fill(
+            &mut self.stream,
+            self.is_read_closed,
+            credentials,
+            &mut self.reader,
+            budget,
+        )?;
         self.traffic.bytes_in += result.bytes as u64;
         Ok(result)
     }

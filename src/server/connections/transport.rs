@@ -41,7 +41,8 @@ impl Transport {
     /// accept a TLS connection.
     pub(crate) fn fill(
         &mut self,
-        (stream, is_read_closed): (&mut impl Read, bool),
+        stream: &mut impl Read,
+        is_read_closed: bool,
         credentials: Option<&Credentials>,
         reader: &mut FrameReader,
         budget: usize,

@@ -129,9 +129,11 @@ pub(crate) fn open(
     let (result, path) = match config.cluster.storage_class {
         StorageClass::File => {
             let path = absolute_data_path(config, node);
-            let paths = (path.as_path(), restore_path);
             let machine = (machine, SnapshotLoader::background_sink as SinkFactory);
-            (open_with_sink(RealDisk, config, node, random, paths, machine), Some(path))
+            (
+                open_with_sink(RealDisk, config, node, random, &path, restore_path, machine),
+                Some(path),
+            )
         }
         StorageClass::Memory if restore_path.is_some() => {
             return Err(ExitReason::Configuration(IN_MEMORY_RESTORE_ERROR.to_owned()));
@@ -161,7 +163,8 @@ pub fn open_on_disk<D: Disk>(
         config,
         node,
         random,
-        (&directory, restore_path),
+        &directory,
+        restore_path,
         (machine_type, SnapshotLoader::sink),
     )
 }
@@ -181,7 +184,8 @@ fn open_with_sink<D: Disk>(
     config: &Config,
     node: &NodeConfig,
     random: (u128, u64),
-    (directory, restore_path): (&Path, Option<&Path>),
+    directory: &Path,
+    restore_path: Option<&Path>,
     (machine_type, make_sink): (MachineType, SinkFactory),
 ) -> Result<(DataDirectory, RecoveryReport), ExitReason> {
     let backup = restore_path.map(|path| BackupFile::open(&disk, path)).transpose()?;
@@ -348,11 +352,15 @@ fn check_machine_type(
 }
 
 /// The options with which the data directory of `node` is opened.
-pub(crate) fn open_options(config: &Config, node: &NodeConfig, random: (u128, u64)) -> OpenOptions {
+pub(crate) fn open_options(
+    config: &Config,
+    node: &NodeConfig,
+    (incarnation, seed): (u128, u64),
+) -> OpenOptions {
     OpenOptions {
         node: node.id,
-        incarnation: Incarnation(random.0.max(1)),
-        seed: random.1,
+        incarnation: Incarnation(incarnation.max(1)),
+        seed,
         segment_bytes: config.storage.segment_size,
         sync: match config.storage.sync {
             SyncPolicy::Always => SyncMode::Always,

@@ -23,11 +23,8 @@ impl Driver {
         if execution.blocks_proposals() {
             return execution.defer_write(consensus, waiter, command);
         }
-        let body = RequestBody::Write(command);
+        let body = RequestBody::Write(command.clone());
         access.authorize_request(consensus, clients, replica, waiter.client, &body)?;
-        let RequestBody::Write(command) = body else {
-            unreachable!("`body` was constructed as a write above")
-        };
         let kind = self.admit_write(&command)?;
         if self.replica.needs_execution(&command) {
             return self.execution.queue_write(&self.consensus, waiter, command);

@@ -73,12 +73,12 @@ impl MisplacedDataSearch {
         let parent = data_directory.parent().filter(|parent| *parent != Path::new(""));
         let entries = fs::read_dir(parent.unwrap_or(Path::new("."))).ok()?;
         let directories = entries.take(MAX_ENTRIES).filter_map(|entry| Some(entry.ok()?.path()));
-        let candidate = directories.filter_map(|directory| {
+        let candidates = directories.filter_map(|directory| {
             let owner = unused_directory_owner(&directory)?;
             Some(CandidateDirectory { directory, owner })
         });
         // Prefer a directory that holds data for this node's id.
-        candidate.filter(predicate).min_by_key(|candidate| {
+        candidates.filter(predicate).min_by_key(|candidate| {
             (candidate.owner != self.node.id, candidate.owner, candidate.directory.clone())
         })
     }

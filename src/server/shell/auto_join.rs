@@ -16,7 +16,7 @@ use crate::connections::handshake::{HandshakeError, reject};
 use crate::driver::{DataLoss, JoiningNode};
 use crate::io_trait::Io;
 
-impl<O: Io> Server<O> {
+impl<I: Io> Server<I> {
     /// Dials the leader that a member named in its rejection.
     pub(super) fn dial_leader_hint(&mut self, id: ConnectionId) {
         if let Some(connection) = self.connections.get(id)

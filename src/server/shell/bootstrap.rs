@@ -18,7 +18,7 @@ use crate::data::directory::storage_error_to_exit;
 use crate::exit::ExitReason;
 use crate::io_trait::Io;
 
-impl<O: Io> Server<O> {
+impl<I: Io> Server<I> {
     /// Bootstraps the cluster if this node is due to do so. Otherwise logs which nodes it is
     /// waiting for.
     pub(super) fn maybe_bootstrap(&mut self) -> Result<(), ExitReason> {

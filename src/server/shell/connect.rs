@@ -20,7 +20,7 @@ use crate::io_trait::Io;
 /// The delay before accepting again after running out of file descriptors or memory.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
-impl<O: Io> Server<O> {
+impl<I: Io> Server<I> {
     /// Dials the nodes in raft.ini and the `--join` address. This is how nodes find each other for
     /// bootstrap, and how a new node finds an existing cluster.
     pub(super) fn dial_configured_nodes(&mut self) {
@@ -165,7 +165,7 @@ impl<O: Io> Server<O> {
     /// Registers a new connection. Its handshake must be complete within [`HANDSHAKE_TIMEOUT`].
     pub(super) fn register_connection(
         &mut self,
-        mut connection: Connection<O::Stream>,
+        mut connection: Connection<I::Stream>,
     ) -> Option<ConnectionId> {
         let id = self.connections.allocate_id();
         if let Err(error) = self.io.register(&mut connection.stream, id) {

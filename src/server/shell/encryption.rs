@@ -21,7 +21,7 @@ const MAX_VERIFICATIONS_PER_ITERATION: usize = 16;
 /// How long a plaintext fallback connection is used before TLS is tried again.
 const TLS_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
-impl<O: Io> Server<O> {
+impl<I: Io> Server<I> {
     pub(super) fn authenticator(&self, connection_id: ConnectionId) -> Authenticator<'_> {
         Authenticator {
             tls: &self.tls,

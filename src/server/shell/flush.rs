@@ -20,7 +20,7 @@ pub struct SendQueueStats {
     pub entry_bytes: usize,
 }
 
-impl<O: Io> Server<O> {
+impl<I: Io> Server<I> {
     /// Returns the send queue sizes of each connection.
     pub fn send_queue_stats(&self) -> impl Iterator<Item = SendQueueStats> {
         self.connections.values().map(|connection| SendQueueStats {

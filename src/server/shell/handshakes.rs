@@ -33,7 +33,7 @@ pub(super) const MAX_PEER_CONNECTIONS: usize = 4 * MAX_MEMBERS as usize;
 /// The close reason for a superseded connection. `raft-ctl explain` matches this text.
 const REPLACED_REASON: &str = "a newer connection to the same node replaces it";
 
-impl<O: Io> Server<O> {
+impl<I: Io> Server<I> {
     /// Sends the hello once an outbound connection is established, or closes the connection if
     /// connecting failed.
     pub(super) fn finish_connect(&mut self, id: ConnectionId) {
@@ -504,7 +504,8 @@ impl<O: Io> Server<O> {
                     let (term, _) = raft.term_and_leader();
                     let (_, members) = raft.configuration();
                     self.handshake.record_matches(
-                        (term, raft.commit_index()),
+                        term,
+                        raft.commit_index(),
                         &raft.peer_matches(),
                         members,
                     );

@@ -38,7 +38,7 @@ const MAX_PRE_BOOTSTRAP_REPLY_BYTES: usize = 64 << 10;
 /// its data.
 pub(super) const MAX_OVER_LIMIT_CLIENTS: usize = 16;
 
-impl<O: Io> Server<O> {
+impl<I: Io> Server<I> {
     /// Reads from all ready connections. Peers come first, so that a flood of requests can't cut a
     /// leader off from its followers. Clients that were skipped come first in the next iteration.
     pub(super) fn read_ready_connections(&mut self) -> Result<(), ExitReason> {
@@ -145,7 +145,7 @@ impl<O: Io> Server<O> {
             }
         }
         let is_closing =
-            |connection: &Connection<O::Stream>| connection.stage == ConnectionStage::Closing;
+            |connection: &Connection<I::Stream>| connection.stage == ConnectionStage::Closing;
         if self.connections.get(id).is_some_and(is_closing) {
             remaining -= self.discard_input(id, remaining).min(remaining);
         }
@@ -259,7 +259,8 @@ impl<O: Io> Server<O> {
                     }
                     if let MessageBody::Heartbeat { commit, levels, .. } = &message.body {
                         self.handshake.record_matches(
-                            (term, *commit),
+                            term,
+                            *commit,
                             levels,
                             raft.configuration().1,
                         );

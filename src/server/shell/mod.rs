@@ -75,8 +75,8 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 const WRITE_STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Everything around a node's driver, independent of the operating system.
-pub struct Server<O: Io> {
-    pub(super) io: O,
+pub struct Server<I: Io> {
+    pub(super) io: I,
     pub(super) now: Time,
     pub(super) logger: EventLogger,
     local_id: NodeId,
@@ -87,7 +87,7 @@ pub struct Server<O: Io> {
     priority: LeaderPriority,
     clock_monitor: ClockMonitor,
     deadlines: Deadlines<TimerKind>,
-    connections: ConnectionTable<O::Stream>,
+    connections: ConnectionTable<I::Stream>,
     budget: RequestBudget,
     listener: ListenerState,
     dialer: Dialer,
@@ -98,16 +98,16 @@ pub struct Server<O: Io> {
     stopping_since: Option<Time>,
 }
 
-impl<O: Io> Server<O> {
+impl<I: Io> Server<I> {
     /// Creates the server for node `local_id` with the opened data directory `store`. `mode`
     /// determines what the node does if the directory is empty.
     pub fn new(
-        mut io: O,
+        mut io: I,
         config: Config,
         local_id: NodeId,
         store: &DataDirectory,
         mode: &BootstrapMode,
-    ) -> Server<O> {
+    ) -> Server<I> {
         let member = store.member();
         let (boot, backup) = match store {
             DataDirectory::Blank(empty_store) => {
@@ -185,7 +185,7 @@ impl<O: Io> Server<O> {
     }
 
     /// Returns the I/O interface, real or simulated.
-    pub const fn io(&mut self) -> &mut O {
+    pub const fn io(&mut self) -> &mut I {
         &mut self.io
     }
 
@@ -266,8 +266,8 @@ impl<O: Io> Server<O> {
             (!self.phase.is_rebootstrapping()).then(|| self.dialer.deadline()).flatten(),
             self.phase.is_bootstrapping().then(|| self.logger.missing_nodes_deadline()).flatten(),
         ];
-        let deadlines = deadlines.into_iter().flatten().min()?;
-        Some(deadlines.since(self.io.now()))
+        let deadline = deadlines.into_iter().flatten().min()?;
+        Some(deadline.since(self.io.now()))
     }
 
     /// Handles a readiness event for a connection.

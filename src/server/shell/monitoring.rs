@@ -23,7 +23,7 @@ use crate::monitoring::http::MonitoringView;
 /// The maximum number of clients listed in a response.
 const MAX_LISTED_CLIENTS: usize = 20;
 
-impl<O: Io> Server<O> {
+impl<I: Io> Server<I> {
     /// Returns why new clients should use another node for now, or `None` if this node is ready.
     pub(crate) fn not_ready_reason(&self) -> Option<String> {
         self.tls.certificate_not_ready_reason(self.system_time()).or_else(|| match &self.phase {

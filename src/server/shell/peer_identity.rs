@@ -28,7 +28,7 @@ enum IncumbentStatus {
     Alive,
 }
 
-impl<O: Io> Server<O> {
+impl<I: Io> Server<I> {
     /// Returns whether the remote side has this cluster's id and bootstrap entry. Earlier versions
     /// send only the id.
     pub(super) fn shares_history(&self, id: ConnectionId, peer_info: &PeerInfo) -> bool {

@@ -12,7 +12,7 @@ use crate::exit::ExitReason;
 use crate::identity::rejections::{RejectionAction, RejectionContext};
 use crate::io_trait::Io;
 
-impl<O: Io> Server<O> {
+impl<I: Io> Server<I> {
     /// Handles a *guard* rejection, with which a member demands that this node stop because it
     /// could break an earlier promise.
     pub(super) fn on_guard_rejection(

@@ -16,7 +16,7 @@ use crate::io_trait::Io;
 /// forgotten.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(600);
 
-impl<O: Io> Server<O> {
+impl<I: Io> Server<I> {
     /// Sets the time limit for the Lua scripts of one request.
     pub(crate) fn set_max_script_time(&mut self, limit: Duration) {
         self.settings.set_max_script_time(limit);

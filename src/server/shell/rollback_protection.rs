@@ -30,7 +30,7 @@ const COMMIT_WRITE_DELAY: Duration = Duration::from_millis(50);
 /// the write latency.
 const COMMIT_SYNC_DELAY: Duration = Duration::from_secs(1);
 
-impl<O: Io> Server<O> {
+impl<I: Io> Server<I> {
     /// Returns the handshake tags that describe this node and what it knows about `recipient`,
     /// which may still be unknown.
     pub(super) fn identity_tags(&mut self, recipient: Option<Member>) -> IdentityTags {

@@ -24,7 +24,7 @@ use crate::io_trait::Io;
 /// read heartbeats is disconnected.
 const MAX_URGENT_BYTES: usize = 1 << 20;
 
-impl<O: Io> Server<O> {
+impl<I: Io> Server<I> {
     /// Starts serving with the log and state from the data directory.
     pub(crate) fn start_serving(
         &mut self,
@@ -204,7 +204,7 @@ impl<O: Io> Server<O> {
                 DriverOutput::SnapshotJob(job) => self.io.submit_snapshot_job(job),
                 DriverOutput::MatchIndexes { term, commit, matches } => {
                     let (_, members) = serving.driver.raft().configuration();
-                    self.handshake.record_matches((term, commit), &matches, members);
+                    self.handshake.record_matches(term, commit, &matches, members);
                 }
                 DriverOutput::AdminRequest { client, request_id, request } => {
                     self.handle_admin_request(client, request_id, &request);

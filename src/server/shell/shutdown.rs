@@ -13,7 +13,7 @@ use crate::driver::DriverInput;
 use crate::exit::ExitReason;
 use crate::io_trait::Io;
 
-impl<O: Io> Server<O> {
+impl<I: Io> Server<I> {
     /// Returns the time since shutdown was requested, if it was.
     #[must_use]
     pub fn shutdown_elapsed(&self) -> Option<Duration> {

@@ -30,7 +30,7 @@ const STARTUP_GRACE_PERIOD: Duration = Duration::from_secs(3);
 /// The maximum number of bytes that are read and discarded from a rejected connection.
 const MAX_DISCARDED_BYTES: usize = 1 << 20;
 
-impl<O: Io> Server<O> {
+impl<I: Io> Server<I> {
     /// Closes a connection immediately. Logs a warning unless the close was expected.
     pub(super) fn close(&mut self, id: ConnectionId, reason: &str) {
         let level = if self.is_close_expected(id) { Level::Debug } else { Level::Warn };

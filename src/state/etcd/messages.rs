@@ -10,15 +10,15 @@ use bytes::Bytes;
 #[macro_export]
 macro_rules! messages {
     ($($(#[$doc:meta])* $name:ident {
-        $($(#[$field_doc:meta])* $tag:literal $field:ident: $kind:ty [$($how:tt)*],)*
+        $($(#[$field_doc:meta])* $tag:literal $field:ident: $ty:ty [$($prost_attr:tt)*],)*
     })*) => {$(
         $(#[$doc])*
         #[derive(Clone, PartialEq, prost::Message)]
         #[allow(unreachable_pub, missing_docs)]
         pub struct $name {$(
             $(#[$field_doc])*
-            #[prost($($how)*, tag = $tag)]
-            pub $field: $kind,
+            #[prost($($prost_attr)*, tag = $tag)]
+            pub $field: $ty,
         )*}
     )*};
 }

@@ -2,7 +2,7 @@
 //! node.
 //!
 //! - A [`Request`] contains a client's transaction, compaction or lease query, and gets one
-//!   response. The gate wraps a standalone (*lone*) `Range`, `Put` or `DeleteRange` in a
+//!   response. The gate wraps a standalone `Range`, `Put` or `DeleteRange` in a
 //!   transaction.
 //! - A [`PollRequest`] requests the events for the gate's watches. Its response is
 //!   [`PollResponse`].
@@ -80,7 +80,7 @@ crate::messages! {
         /// The status code of an [`EtcdError`], or 0 on success. A failed request changes nothing.
         2 code: u32 [uint32],
         /// The error message.
-        3 text: String [string],
+        3 message: String [string],
         /// The response to a transaction. It has no header of its own. The headers of its operations have only a
         /// revision, as in etcd.
         4 txn: Option<TxnResponse> [message, optional],
@@ -251,13 +251,17 @@ impl EtcdResponse {
 
     /// Converts an error response into an `Err`.
     pub fn into_result(self) -> Result<EtcdResponse, EtcdError> {
-        if self.code == 0 { Ok(self) } else { Err(EtcdError::from_raw_code(self.code, self.text)) }
+        if self.code == 0 {
+            Ok(self)
+        } else {
+            Err(EtcdError::from_raw_code(self.code, self.message))
+        }
     }
 }
 
 impl From<EtcdError> for EtcdResponse {
     fn from(EtcdError { code, message }: EtcdError) -> EtcdResponse {
-        EtcdResponse { code: code as u32, text: message.into_owned(), ..EtcdResponse::default() }
+        EtcdResponse { code: code as u32, message: message.into_owned(), ..EtcdResponse::default() }
     }
 }
 

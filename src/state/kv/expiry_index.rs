@@ -102,7 +102,7 @@ impl ExpiryIndex {
         self.hash_sum = self.hash_sum.wrapping_sub(expiry_hash(key, expiry.as_expiry()));
         match expiry {
             OwnedExpiry::Time(expires_at) => {
-                drop(self.by_time.remove_existing(&(expires_at, Key::new(key))))
+                self.by_time.remove_existing(&(expires_at, Key::new(key)));
             }
             OwnedExpiry::Session(name) => {
                 let keys = self.by_session.get_mut(&name).expect("the key's session is indexed");

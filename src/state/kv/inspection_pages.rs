@@ -114,12 +114,12 @@ impl State {
             let value_bytes = if query.keys_only { 0 } else { stored.item.value.len() };
             let returned_bytes = position.returned_bytes + (key.len() + value_bytes) as u64;
             let is_returned = position.can_return_key(query, returned_bytes);
-            let fits = match is_returned {
-                true => {
-                    page.try_append(&InspectedPart::Key(self.inspected_key(key, stored, query)))
-                }
-                false if query.is_counted => page.try_skip_key(),
-                false => break page.try_append(&position.range_end(true)),
+            let fits = if is_returned {
+                page.try_append(&InspectedPart::Key(self.inspected_key(key, stored, query)))
+            } else if query.is_counted {
+                page.try_skip_key()
+            } else {
+                break page.try_append(&position.range_end(true));
             };
             if !fits {
                 break false;

@@ -142,13 +142,15 @@ impl<D: Disk> LogRepair<D> {
     /// Returns the reason if that can't be guaranteed.
     pub fn check_leader(&self, remote: &RemoteLog) -> Result<(), String> {
         let (term, local_term) = (remote.term, self.term());
-        match remote.leads {
-            false => Err("isn't the leader".to_owned()),
-            true if term < local_term => Err(format!(
+        if !remote.leads {
+            Err("isn't the leader".to_owned())
+        } else if term < local_term {
+            Err(format!(
                 "leads in term {term}, and the damaged node has made promises up to term \
                  {local_term}: `raft-ctl transfer-leader` raises the term by one each time"
-            )),
-            true => Ok(()),
+            ))
+        } else {
+            Ok(())
         }
     }
 

@@ -42,10 +42,12 @@ impl SnapshotEncoder {
     ) -> SourceState {
         let buffered_bytes = self.payload.len();
         let has_more = source.next_chunk(&mut self.payload, CHUNK_PAYLOAD_BYTES);
-        let state = match has_more {
-            true if self.payload.len() == buffered_bytes => SourceState::Pending,
-            true => SourceState::Ready,
-            false => SourceState::Finished,
+        let state = if !has_more {
+            SourceState::Finished
+        } else if self.payload.len() == buffered_bytes {
+            SourceState::Pending
+        } else {
+            SourceState::Ready
         };
         let start = out.len();
         // Only the last chunk may be short.

@@ -218,12 +218,12 @@ fn scan_records(machine: &Machine, query: Vec<u8>) -> Vec<TypedRecord> {
 /// Checks that collections survive the equivalent of `raft-ctl export` and `import`.
 fn assert_export_round_trips(machine: &Machine) {
     let collections = |machine| {
-        let contents = TypedScan {
+        let full_scan = TypedScan {
             scan: Scan::ALL,
             detail: ScanDetail::Full,
             resume: ResumePosition::default(),
         };
-        scan_records(machine, contents.encode()).into_iter().filter_map(|record| {
+        scan_records(machine, full_scan.encode()).into_iter().filter_map(|record| {
             match record.content {
                 RecordContent::CollectionChunk(collection) => {
                     Some((record.key, collection.kind, collection.offset, collection.elements))

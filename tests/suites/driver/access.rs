@@ -31,7 +31,8 @@ pub(super) fn cluster_with_auth(spec: ClusterSpec) -> (Cluster, u16) {
 /// Returns a cluster with the test users and permissions disabled, and its leader.
 fn cluster_with_users(spec: ClusterSpec) -> (Cluster, u16) {
     let (mut cluster, leader) = Cluster::start_and_elect(spec);
-    cluster.run_until("users are supported", |it| it.feature_level(leader) == FEATURE_LEVEL);
+    cluster
+        .run_until("users are supported", |cluster| cluster.feature_level(leader) == FEATURE_LEVEL);
     for change in user_setup_changes() {
         assert_eq!(request_as(&mut cluster, CLIENT, leader, permission_request(&change)), "done");
     }

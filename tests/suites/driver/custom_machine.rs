@@ -138,7 +138,7 @@ fn a_panic_stops_the_node_and_names_the_entry() {
     let (mut cluster, leader) = notes_cluster(ClusterSpec::default());
     let entry = cluster.node(leader).driver.raft().last_log_id();
     cluster.send(leader, 0, add_note(b"panic"));
-    cluster.run_until("the leader stops", |it| !it.fatal_errors.is_empty());
+    cluster.run_until("the leader stops", |cluster| !cluster.fatal_errors.is_empty());
     let (_, FatalError::Panic(text)) = &cluster.fatal_errors[0] else {
         panic!("{:?}", cluster.fatal_errors)
     };
@@ -153,8 +153,14 @@ fn a_panic_stops_the_node_and_names_the_entry() {
 fn state_hash_detects_nondeterministic_machine() {
     let (mut cluster, leader) = notes_cluster(ClusterSpec::default());
     call(&mut cluster, leader, add_note(b"random"));
-    cluster.run_until("a state hash mismatch", |it| {
-        it.node(leader).driver.status().reasons.iter().any(|it| it.code == "state_disputed")
+    cluster.run_until("a state hash mismatch", |cluster| {
+        cluster
+            .node(leader)
+            .driver
+            .status()
+            .reasons
+            .iter()
+            .any(|reason| reason.code == "state_disputed")
     });
 }
 

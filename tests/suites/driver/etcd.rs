@@ -102,7 +102,7 @@ fn format_kv(kv: &KeyValue) -> String {
 fn format_events(changes: &PollResponse) -> Vec<String> {
     let events = changes.events.iter().map(|event| {
         let previous =
-            event.prev_kv.iter().map(|event| format!(" was {}", event.value.escape_ascii()));
+            event.prev_kv.iter().map(|prev_kv| format!(" was {}", prev_kv.value.escape_ascii()));
         let current = event.kv.iter().map(|kv| format!("{:?} {}", event.r#type(), format_kv(kv)));
         current.chain(previous).collect()
     });
@@ -118,8 +118,9 @@ pub(super) struct EtcdClient {
 
 impl EtcdClient {
     pub(super) fn new((mut cluster, node): (Cluster, u16)) -> EtcdClient {
-        cluster
-            .run_until("etcd is supported", |it| it.feature_level(node) >= etcd::MIN_FEATURE_LEVEL);
+        cluster.run_until("etcd is supported", |cluster| {
+            cluster.feature_level(node) >= etcd::MIN_FEATURE_LEVEL
+        });
         EtcdClient { cluster, node, client: CLIENT }
     }
 
@@ -133,8 +134,10 @@ impl EtcdClient {
 
     #[track_caller]
     fn wait_for_response(&mut self, request: u64) -> Bytes {
-        let is_last = |it: &Reply| !matches!(it.body, ReplyBody::Part { .. });
-        self.cluster.run_until("a response", |it| it.received_replies(request).iter().any(is_last));
+        let is_last = |reply: &Reply| !matches!(reply.body, ReplyBody::Part { .. });
+        self.cluster.run_until("a response", |cluster| {
+            cluster.received_replies(request).iter().any(is_last)
+        });
         let parts =
             self.cluster.received_replies(request).into_iter().map(|reply| match reply.body {
                 ReplyBody::Part { answer: response, .. }
@@ -336,7 +339,7 @@ fn small_but_expensive_requests_run_on_executor_in_separate_jobs() {
         assert!(etcd.call(&request).is_ok());
     }
     let mut touches: Vec<RequestOp> = keys.map(|key| put(&key, "")).collect();
-    touches.iter_mut().for_each(|index| index.request_put.as_mut().unwrap().ignore_value = true);
+    touches.iter_mut().for_each(|op| op.request_put.as_mut().unwrap().ignore_value = true);
     let entry_position =
         (LogId::new(state.applied().term, state.applied().index.next()), state.log_time());
     let unlimited = u64::MAX;
@@ -395,9 +398,7 @@ fn only_standalone_delete_is_split_if_too_large_for_one_entry() {
     let mut etcd = EtcdClient::start(ClusterSpec::default());
     for batch in 0..17 {
         etcd.write(
-            (0..128)
-                .map(|response| put(&format!("{:k>4096}", batch * 128 + response), ""))
-                .collect(),
+            (0..128).map(|index| put(&format!("{:k>4096}", batch * 128 + index), "")).collect(),
         );
     }
     assert_eq!(etcd.call(&txn(vec![delete("a..z")])).unwrap_err().code, Code::ResourceExhausted);

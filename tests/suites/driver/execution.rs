@@ -61,7 +61,7 @@ fn redis_read_with(consistency: Consistency, text: &str) -> RequestBody {
 
 pub(super) fn redis_cluster(spec: ClusterSpec) -> (Cluster, u16) {
     let (mut cluster, leader) = Cluster::start_and_settle(spec);
-    cluster.run_until("maps are supported", |it| it.feature_level(leader) >= MAPS_LEVEL);
+    cluster.run_until("maps are supported", |cluster| cluster.feature_level(leader) >= MAPS_LEVEL);
     (cluster, leader)
 }
 
@@ -96,7 +96,7 @@ pub(super) fn call(cluster: &mut Cluster, node_id: u16, body: RequestBody) -> Re
 fn start_stalled_job(cluster: &mut Cluster, leader: u16, body: RequestBody) -> u64 {
     cluster.stalled_executors.insert(leader);
     let request = cluster.send(leader, 0, body);
-    cluster.run_until("a job", |it| it.node(leader).job.is_some());
+    cluster.run_until("a job", |cluster| cluster.node(leader).job.is_some());
     request
 }
 
@@ -136,13 +136,13 @@ fn job_is_rerun_if_log_changed_meanwhile() {
     cluster.stalled_executors.insert(leader);
     let requests =
         ["APPEND k a", "APPEND k b"].map(|request| cluster.send(leader, 0, redis_write(request)));
-    cluster.run_until("a job", |request| request.node(leader).job.is_some());
+    cluster.run_until("a job", |cluster| cluster.node(leader).job.is_some());
     let members = Configuration::new([leader, leader % 3 + 1].map(voter).into());
     cluster.call(leader, RequestBody::ChangeMembers { expected: Index(1), members });
     cluster.stalled_executors.clear();
     assert_eq!(
         requests.map(|request| wait_for_replies(&mut cluster, request)),
-        [[1], [2]].map(|request| request.map(Reply::Integer))
+        [[1], [2]].map(|lengths| lengths.map(Reply::Integer))
     );
     assert_eq!(cluster.read(leader, "k", Consistency::Linearizable), "ab");
 }
@@ -166,8 +166,8 @@ fn deposed_leader_discards_state_prepared_for_replaced_entries() {
     for _ in 0..5 {
         cluster.send(leader, 0, redis_write("RPUSH jobs lost"));
     }
-    cluster.run_until("another leader", |it| {
-        it.leader().is_some_and(|new_leader| new_leader != leader)
+    cluster.run_until("another leader", |cluster| {
+        cluster.leader().is_some_and(|new_leader| new_leader != leader)
     });
     let new_leader = cluster.wait_for_leader();
     assert_eq!(call(&mut cluster, new_leader, redis_write("RPUSH jobs kept")), Reply::Integer(1));
@@ -422,7 +422,7 @@ fn watch_reports_net_effect_of_executed_entry_per_key() {
         leader,
         redis_write("INCR n; INCR n; SET brief v; DEL brief old; HSET h f v"),
     );
-    cluster.run_until("events", |event| event.received_replies(watch).len() > 1);
+    cluster.run_until("events", |cluster| cluster.received_replies(watch).len() > 1);
     let ReplyBody::Events { events, .. } = &cluster.received_replies(watch)[1].body else {
         panic!()
     };

@@ -42,8 +42,8 @@ fn stored_key_count(cluster: &Cluster, node: u16) -> usize {
 /// Waits for a scan to finish, and returns its pages.
 fn wait_for_pages(cluster: &mut Cluster, request: u64) -> Vec<Bytes> {
     let is_last = |body: &ReplyBody| !matches!(body, ReplyBody::Part { .. });
-    cluster.run_until("the last page", |it| {
-        it.received_replies(request).iter().any(|it| is_last(&it.body))
+    cluster.run_until("the last page", |cluster| {
+        cluster.received_replies(request).iter().any(|reply| is_last(&reply.body))
     });
     let pages = cluster.received_replies(request).into_iter().map(|reply| match reply.body {
         ReplyBody::Part { answer: response, .. } | ReplyBody::Answer { answer: response, .. } => {

@@ -97,15 +97,21 @@ fn lease_expires_before_another_node_can_lead() {
         Cluster::start_and_elect(ClusterSpec { lease_reads: true, ..ClusterSpec::default() });
     cluster.run_ms(30);
     cluster.isolate(old_leader);
+    let mut served_count = 0;
+    let mut get = cluster.send_get(old_leader, "k", Consistency::Lease);
+    cluster.step();
     cluster.run_until("another leader", |cluster| {
-        let get = cluster.send_get(old_leader, "k", Consistency::Lease);
+        // Only a step collects replies, so check the read that was sent before the last step.
         let is_served = cluster.outcome(get).is_some_and(|outcome| outcome == "absent");
         assert!(
             !is_served || cluster.leader() == Some(old_leader),
             "a lease read was served although there is a new leader"
         );
+        served_count += usize::from(is_served);
+        get = cluster.send_get(old_leader, "k", Consistency::Lease);
         cluster.leader() != Some(old_leader)
     });
+    assert!(served_count > 0, "no read was served while the lease was valid");
 }
 
 #[test]

@@ -109,7 +109,7 @@ fn restarted_leader_enforces_session_ownership() {
         cluster.send_as(ALICE, leader, 0, put_in_session(b"earlier", 1, b"v"));
     }
     cluster.start(3);
-    cluster.run_until("the upgrade", |request| request.feature_level(leader) > 5);
+    cluster.run_until("the upgrade", |cluster| cluster.feature_level(leader) > 5);
     assert_eq!(request_as(&mut cluster, ALICE, leader, put_in_session(b"job", 1, b"v")), "done");
     assert_eq!(
         request_as(&mut cluster, ROOT, leader, put_in_session(b"earlier", 2, b"v")),

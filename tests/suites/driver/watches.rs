@@ -201,9 +201,9 @@ fn slow_watch_is_closed_with_first_retained_index_and_delays_no_others() {
     assert!(first > progress.through.next());
     let new_watch = start_watch(&mut cluster, leader, Some(first.0), &KeyRange::all());
     cluster.run_until("the new watch gets events", |cluster| {
-        !self::watch_progress(cluster, new_watch).events.is_empty()
+        !watch_progress(cluster, new_watch).events.is_empty()
     });
-    assert_eq!(self::watch_progress(&cluster, new_watch).events[0].0, first.0);
+    assert_eq!(watch_progress(&cluster, new_watch).events[0].0, first.0);
 }
 
 #[test]

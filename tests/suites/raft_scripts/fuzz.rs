@@ -462,8 +462,8 @@ impl FuzzCluster {
                     pairs.clone().map(|(left, right)| left.header.id == right.header.id).collect();
                 let matching_len =
                     ids_match.iter().rposition(|ids_match| *ids_match).map_or(0, |last| last + 1);
-                for (left_entries, right_entries) in pairs.take(matching_len) {
-                    assert_eq!(left_entries, right_entries, "logs differ below a match");
+                for (left_entry, right_entry) in pairs.take(matching_len) {
+                    assert_eq!(left_entry, right_entry, "logs differ below a match");
                 }
             }
         }

@@ -154,8 +154,9 @@ impl RedisHarness {
     }
 
     pub(crate) fn call_redis<W: AsRef<str>>(&mut self, args: &[W]) -> RespValue {
-        let arg = |arg: &W| format!("${}\r\n{}\r\n", arg.as_ref().len(), arg.as_ref());
-        let request = format!("*{}\r\n{}", args.len(), args.iter().map(arg).collect::<String>());
+        let encode_arg = |arg: &W| format!("${}\r\n{}\r\n", arg.as_ref().len(), arg.as_ref());
+        let request =
+            format!("*{}\r\n{}", args.len(), args.iter().map(encode_arg).collect::<String>());
         self.redis.get_mut().write_all(request.as_bytes()).expect("failed to write to Redis");
         RespValue::read(&mut self.redis)
     }

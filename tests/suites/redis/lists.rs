@@ -10,6 +10,7 @@ use raft_state::kv::{Effect, ExecutedCommand, MapKind};
 use rand::RngExt;
 
 use crate::differential::{RedisHarness, RespValue, new_store};
+use crate::keys::run_command;
 
 const PLACEHOLDERS: &[(&str, &str)] = &[
     ("key", "a|a|a|b|b|c|string"),
@@ -41,10 +42,6 @@ const TEMPLATES: &[&str] = &[
     "BLMOVE full|string $key $end $end 0|1|-1|x",
     "BRPOPLPUSH full|string $key 0|1|-1|x",
 ];
-
-pub(crate) fn run_command(store: &mut LocalExecutor, line: &str) -> Reply {
-    store.call(&line.split(' ').collect::<Vec<_>>())
-}
 
 /// A field with its new value, or the first field of a removed range with `None`.
 pub(crate) type FieldChange = (Vec<u8>, Option<Vec<u8>>);

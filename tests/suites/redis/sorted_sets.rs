@@ -6,7 +6,8 @@ use raft_commands::redis::Reply;
 use rand::RngExt;
 
 use crate::differential::{RedisHarness, RespValue, new_store};
-use crate::lists::{logged_changes, run_command, set_field};
+use crate::keys::run_command;
+use crate::lists::{logged_changes, set_field};
 
 const PLACEHOLDERS: &[(&str, &str)] = &[
     ("key", "a|a|a|b|b|c|string|set"),

@@ -59,7 +59,7 @@ fn report_parse_error(error: &clap::Error, args: &[OsString]) -> Exit {
     if error.use_stderr() && args.iter().any(|arg| arg == "report") {
         // clap mistakes a private key for an unknown option, and quotes it in the error.
         let unredacted = CliError::from_clap(error);
-        let redacted = commands::report::redacted_error(unredacted.clone());
+        let redacted = commands::report::redact_error(unredacted.clone());
         if redacted != unredacted {
             redacted.report(wants_json(args));
             return Exit::Usage;

@@ -105,8 +105,7 @@ pub(super) fn modify_bits<T>(
         keyspace.patch(key, &new, changed_bytes)?;
         keyspace.notify(EventClass::String, "setbit", key)?;
     }
-    // Release the copy's reservation: the copy is freed here, and a single `BITFIELD` may make
-    // many.
+    // The copy is freed here, so release its reservation.
     keyspace.memory.reserved.set(reserved_before);
     Ok(result)
 }

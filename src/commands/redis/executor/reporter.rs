@@ -64,7 +64,8 @@ impl ReportBuilder {
             CommandMode::Write => false,
         };
         if !is_read_only {
-            return self.current_call.lookups_to_count.set(0);
+            self.current_call.lookups_to_count.set(0);
+            return;
         }
         // Some single-key commands look up their key repeatedly.
         self.current_call.lookups_to_count.set(if command.keys == ONE_KEY {

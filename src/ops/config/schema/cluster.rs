@@ -7,8 +7,7 @@ use std::time::Duration;
 use raft_model::MAX_ENTRY_BYTES;
 
 use super::{GIB, HOUR, KIB, MIB, MINUTE, millis, with_defaults};
-use crate::config::keys::KeyDefault::{Absent, Text as Given};
-use crate::config::keys::{KeySpec, ValueKind};
+use crate::config::keys::{KeyDefault, KeySpec, ValueKind};
 use crate::config::settings::{ClusterConfig, StorageClass};
 use crate::config::values;
 
@@ -42,13 +41,13 @@ const MIN_ARCHIVE_AGE: Duration = Duration::from_secs(10);
 pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
     KeySpec {
         name: "Debug",
-        default: Given("False"),
+        default: KeyDefault::Text("False"),
         kind: ValueKind::Bool(|section| &mut section.cluster.debug),
         doc: "Log at level debug.",
     },
     KeySpec {
         name: "Name",
-        default: Given(crate::config::DEFAULT_NAME),
+        default: KeyDefault::Text(crate::config::DEFAULT_NAME),
         kind: ValueKind::Text {
             allowed: "1..64 bytes of text",
             store: |section, text| {
@@ -61,7 +60,7 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
     },
     KeySpec {
         name: "ClusterId",
-        default: Absent("random"),
+        default: KeyDefault::Absent("random"),
         kind: ValueKind::Text {
             allowed: "32 hexadecimal digits, not all 0",
             store: |section, text| {
@@ -74,7 +73,7 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
     },
     KeySpec {
         name: "AutoJoin",
-        default: Given("False"),
+        default: KeyDefault::Text("False"),
         kind: ValueKind::Bool(|section| &mut section.auto_join),
         doc: "A node with an empty directory [joins by \
               itself](membership.md#nodes-that-join-by-themselves), as a new member or as a \
@@ -82,7 +81,7 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
     },
     KeySpec {
         name: "FormCluster",
-        default: Given("True"),
+        default: KeyDefault::Text("True"),
         kind: ValueKind::Bool(|section| &mut section.form_cluster),
         doc: "Empty nodes may bootstrap a new cluster. Turn it off once yours exists, so that \
               [missing volumes](copies.md#missing-volumes) can't start a second one. \
@@ -90,7 +89,7 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
     },
     KeySpec {
         name: "MaxFeatureLevel",
-        default: Absent("no limit"),
+        default: KeyDefault::Absent("no limit"),
         kind: ValueKind::Text {
             allowed: "a whole number from 1",
             store: |section, text| {
@@ -106,7 +105,7 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
     },
     KeySpec {
         name: "MaxArchiveAge",
-        default: Absent("1m, once an archiver has reported since the node's start"),
+        default: KeyDefault::Absent("1m, once an archiver has reported since the node's start"),
         kind: ValueKind::Text {
             allowed: "off, or a duration from 10s",
             store: |section, text| {
@@ -128,7 +127,7 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
     },
     KeySpec {
         name: "ElectionTimeout",
-        default: Given("500ms"),
+        default: KeyDefault::Text("500ms"),
         kind: ValueKind::Duration(
             |section| &mut section.cluster.election_timeout,
             millis(10)..=HOUR,
@@ -139,7 +138,7 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
     },
     KeySpec {
         name: "HeartbeatInterval",
-        default: Given("50ms"),
+        default: KeyDefault::Text("50ms"),
         kind: ValueKind::Duration(
             |section| &mut section.cluster.heartbeat_interval,
             millis(1)..=MINUTE,
@@ -148,20 +147,20 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
     },
     KeySpec {
         name: "PreVote",
-        default: Given("True"),
+        default: KeyDefault::Text("True"),
         kind: ValueKind::Bool(|section| &mut section.cluster.pre_vote),
         doc: "A node starts an election only if it could win, so a returning node disrupts \
               nothing. Without this, every fail-over takes 1 to 2 election timeouts.",
     },
     KeySpec {
         name: "CheckQuorum",
-        default: Given("True"),
+        default: KeyDefault::Text("True"),
         kind: ValueKind::Bool(|section| &mut section.cluster.check_quorum),
         doc: "A leader that loses contact with the majority for an election timeout steps down.",
     },
     KeySpec {
         name: "LeaseReads",
-        default: Given("False"),
+        default: KeyDefault::Text("False"),
         kind: ValueKind::Bool(|section| &mut section.cluster.lease_reads),
         doc: "The leader serves gates and `--consistency lease` reads without contacting a \
               majority. Clock speeds may then differ by at most 10 %, and no clock may stop, as \
@@ -171,7 +170,7 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
     },
     KeySpec {
         name: "ShutdownTimeout",
-        default: Given("5s"),
+        default: KeyDefault::Text("5s"),
         kind: ValueKind::Duration(
             |section| &mut section.cluster.shutdown_timeout,
             millis(100)..=HOUR,
@@ -180,7 +179,7 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
     },
     KeySpec {
         name: "StorageClass",
-        default: Given("FileStorage"),
+        default: KeyDefault::Text("FileStorage"),
         kind: ValueKind::Choice {
             choices: &["FileStorage", "InMemoryStorage"],
             store: |section, index| {
@@ -192,27 +191,27 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
     },
     KeySpec {
         name: "DataDirectory",
-        default: Given("./datasets/raft"),
+        default: KeyDefault::Text("./datasets/raft"),
         kind: ValueKind::Directory(|section| &mut section.cluster.data_directory),
         doc: "Node N keeps its files in the subdirectory N.",
     },
     KeySpec {
         name: "MaxInflightBytes",
-        default: Given("16MiB"),
+        default: KeyDefault::Text("16MiB"),
         kind: ValueKind::Size(|section| &mut section.cluster.max_inflight_bytes, 64 * KIB..=GIB),
         doc: "The maximum size of unacknowledged entries per follower. To fill a link, set at \
               least its bandwidth times its round-trip time.",
     },
     KeySpec {
         name: "MaxBatchBytes",
-        default: Given("4MiB"),
+        default: KeyDefault::Text("4MiB"),
         kind: ValueKind::Size(|section| &mut section.cluster.max_batch_bytes, 64 * KIB..=256 * MIB),
         doc: "The maximum size of the entries that are synced together. SegmentSize must be at \
               least 9MiB larger.",
     },
     KeySpec {
         name: "MaxUnpersistedBytes",
-        default: Given("64MiB"),
+        default: KeyDefault::Text("64MiB"),
         kind: ValueKind::Size(
             |section| &mut section.cluster.max_unpersisted_bytes,
             MAX_ENTRY_BYTES as u64..=16 * GIB,
@@ -222,14 +221,14 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
     },
     KeySpec {
         name: "RecentBytes",
-        default: Given("64MiB"),
+        default: KeyDefault::Text("64MiB"),
         kind: ValueKind::Size(|section| &mut section.cluster.recent_bytes, MIB..=64 * GIB),
         doc: "The cache of recent entries, capped at an eighth of MaxMemory. A watch can't start \
               at older entries. The history for etcd clients may take as much again.",
     },
     KeySpec {
         name: "NodeCount",
-        default: Absent("unchecked"),
+        default: KeyDefault::Absent("unchecked"),
         kind: ValueKind::Text {
             allowed: "the number of nodes in [Nodes]",
             store: |section, text| {

@@ -136,7 +136,7 @@ fn invalid_value_errors_describe_allowed_values() {
 /// Runs the startup check for `node`, or for all nodes, and returns the warnings or errors. The
 /// directories in `used_dirs` contain data.
 fn check_start(text: &str, node: Option<&str>, used_dirs: &[&str]) -> Result<String, String> {
-    let has_data = |path: &Path| used_dirs.iter().any(|used_dirs| path == Path::new(used_dirs));
+    let has_data = |path: &Path| used_dirs.iter().any(|dir| path == Path::new(dir));
     let result = load(text).and_then(|loaded| loaded.check_start(node, false, has_data));
     Ok(format_warnings(&result.map_err(|errors| errors.to_string())?).join("\n"))
 }

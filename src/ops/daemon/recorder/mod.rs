@@ -144,13 +144,12 @@ impl EventRecorder {
         builder.filter_level(LevelFilter::Debug).write_style(WriteStyle::Never);
         builder.target(Target::Pipe(Box::new(self.clone())));
         let repeats = RepeatFilter::default();
-        builder.format(move |out, record| match should_record(record) {
-            true if repeats.is_repeat(Instant::now(), record) => Ok(()),
-            true => {
-                let time = log_format::timestamp();
-                log_format::write_json(out, &time, &source, record)
+        builder.format(move |out, record| {
+            if !should_record(record) || repeats.is_repeat(Instant::now(), record) {
+                return Ok(());
             }
-            false => Ok(()),
+            let time = log_format::timestamp();
+            log_format::write_json(out, &time, &source, record)
         });
         builder.build()
     }

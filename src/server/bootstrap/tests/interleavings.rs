@@ -206,9 +206,9 @@ impl ModelState {
                 }
             }));
             states.extend(self.after_commit(index));
-            for sent in &self.messages {
+            for message in &self.messages {
                 states.extend(self.after_event(index, |node, replies| {
-                    handle_message(node, index, sent, replies)
+                    handle_message(node, index, message, replies)
                 }));
             }
         }

@@ -250,9 +250,9 @@ fn restored_bootstrap_neither_yields_nor_wins() {
 }
 
 fn bootstrap(founder: u16, cluster: u128) -> Bootstrap {
-    let info = |info| MemberInfo {
-        id: id(info),
-        incarnation: Some(member(info).incarnation),
+    let info = |node_id| MemberInfo {
+        id: id(node_id),
+        incarnation: Some(member(node_id).incarnation),
         standing: MemberRole::Voter,
         address: String::new(),
     };

@@ -28,7 +28,8 @@ impl Handshaker {
     /// leader's term, and the commit index. `configuration` is this node's own.
     pub(crate) fn record_matches(
         &mut self,
-        (term, commit): (Term, Index),
+        term: Term,
+        commit: Index,
         matches: &[PeerMatch],
         configuration: &Configuration,
     ) {

@@ -33,8 +33,8 @@ pub(crate) struct ReplicateRequest {
 impl Log {
     /// Sends entries to a member. All recipients share the entry buffers; only the frame headers
     /// differ.
-    pub(crate) fn replicate(&mut self, consensus: &mut RaftHandle, entries: ReplicateRequest) {
-        let ReplicateRequest { to, term, prev, commit, range } = entries;
+    pub(crate) fn replicate(&mut self, consensus: &mut RaftHandle, request: ReplicateRequest) {
+        let ReplicateRequest { to, term, prev, commit, range } = request;
         if !consensus.peers().is_connected(to) {
             return;
         }

@@ -49,7 +49,6 @@ impl MembershipManager {
     pub(crate) fn start_auto_join(
         &mut self,
         consensus: &mut RaftHandle,
-
         joiner: &JoiningNode<'_>,
     ) -> Result<(), JoinError> {
         if consensus.raft().leadership_term().is_none() {

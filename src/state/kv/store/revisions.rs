@@ -124,7 +124,7 @@ impl<'a> JournaledChange<'a> {
     }
 
     /// Reconstructs the change as the store recorded it.
-    pub fn to_change(&self) -> Change<'a> {
+    pub fn to_change(self) -> Change<'a> {
         let kind = self.undo.kind;
         let new_version = kind.is_write().then(|| self.new_version());
         Change { id: self.id, key: self.key(), kind, new_version, is_increment: false }

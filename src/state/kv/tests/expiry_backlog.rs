@@ -101,7 +101,7 @@ fn commands_do_not_see_hidden_keys() {
     ];
     for action in operations(2200).map(Action::Change).into_iter().chain(other_actions) {
         let [actual, expected] = [&mut replica, &mut reference]
-            .map(|target| target.transact(|target| _ = target.then_do(&action)));
+            .map(|replica| replica.transact(|txn| _ = txn.then_do(&action)));
         assert_eq!(actual, expected, "{action:?}");
     }
     assert!(replica.machine.live_view().hidden_count() > 2048, "the keys stayed hidden throughout");

@@ -70,13 +70,13 @@ fn delete_range_stops_at_end_or_limit() {
     assert_eq!(delete(b"b", b"d", 9), (true, b"ade".to_vec()));
     assert_eq!(delete(b"b", b"d", 9), (false, b"ade".to_vec()));
     assert_eq!(delete(b"b", b"", 9), (true, b"a".to_vec()));
-    let limit = |limit| {
+    let delete_with_limit = |limit| {
         txn_builder(|txn| {
             _ = txn.then_do(&Action::DeleteRange { from: b"a", to: b"", most: limit })
         })
     };
-    assert!(limit(1024).transaction().is_ok());
-    assert!(limit(1025).transaction().is_err());
+    assert!(delete_with_limit(1024).transaction().is_ok());
+    assert!(delete_with_limit(1025).transaction().is_err());
 }
 
 #[test]

@@ -294,8 +294,8 @@ fn invalid_field_values_are_rejected() {
     ] {
         assert_eq!(invalid_field(offset, bytes), field, "at {offset}");
     }
-    let seq = |seq: u8| load_error_after(|content| content[response + 1] = seq);
-    assert_eq!(seq(0), LoadError::OutOfOrder { part: "answer", offset: response as u64 });
+    let load_with_seq = |seq: u8| load_error_after(|content| content[response + 1] = seq);
+    assert_eq!(load_with_seq(0), LoadError::OutOfOrder { part: "answer", offset: response as u64 });
 }
 
 #[test]

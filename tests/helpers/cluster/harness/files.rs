@@ -14,7 +14,7 @@ pub fn data_files(cluster: &Cluster, id: u16, subdirectory: &str, extension: &st
         .expect("failed to list the directory");
     let paths = entries.flatten().map(|entry| entry.path());
     let mut found: Vec<PathBuf> =
-        paths.filter(|path| path.extension().is_some_and(|found| found == extension)).collect();
+        paths.filter(|path| path.extension().is_some_and(|ext| ext == extension)).collect();
     found.sort();
     found
 }

@@ -29,8 +29,8 @@ fn start_single_node(authority: &TestCa) -> Cluster {
 /// the certificate otherwise.
 fn rejection_reason(cluster: &Cluster, issuer: &str, cert: Option<&CertifiedKeyPem>) -> String {
     let directory = cluster.directory().join("tls");
-    let own = fs::read_to_string(directory.join("ca.pem")).expect("failed to read ca.pem");
-    write_private_file(&directory.join("both.pem"), &format!("{own}{issuer}"));
+    let cluster_ca = fs::read_to_string(directory.join("ca.pem")).expect("failed to read ca.pem");
+    write_private_file(&directory.join("both.pem"), &format!("{cluster_ca}{issuer}"));
     if let Some(cert) = cert {
         cert.write(&directory, "other");
     }

@@ -1,6 +1,6 @@
 //! Tests of administrative operations in a cluster with TLS and permissions.
 
-use raft_client::{Client as Library, ClientAuth};
+use raft_client::{Client, ClientAuth};
 
 use super::*;
 use crate::members::node_address;
@@ -36,10 +36,10 @@ fn unverified_token_gets_only_status_until_node_joins() {
         ClientAuth::new().tls_files(ca_only_files(&cluster)).expect("failed to load ca.pem");
     let wrong_token = anonymous.clone().token(b"a guess").expect("the token has a valid length");
     let options = Options { patient: false, fixed: true, ..cluster.client_options([2]) };
-    let mut client = Library::from_setup(options.clone().with_auth(&wrong_token));
+    let mut client = Client::from_setup(options.clone().with_auth(&wrong_token));
     wait_for("the node to respond", || client.status().ok());
     client.events(0).expect_err("events require an authenticated user");
-    Library::from_setup(options.with_auth(&anonymous))
+    Client::from_setup(options.with_auth(&anonymous))
         .status()
         .expect_err("a client without a token should be rejected");
     client.status().expect("the client should still be connected");

@@ -68,7 +68,7 @@ pub struct TargetArgs {
 #[derive(Args, Debug)]
 pub struct ArchiveReadArgs {
     #[command(flatten)]
-    pub place: TargetArgs,
+    pub location: TargetArgs,
     /// Decrypt with the private keys in this age-keygen file
     #[arg(long, value_name = "FILE", env = "RAFT_ARCHIVE_IDENTITY")]
     pub identity: Option<PathBuf>,
@@ -94,7 +94,7 @@ pub struct ProgramArgs {
 #[derive(Args, Debug)]
 pub struct ArchiveWriteArgs {
     #[command(flatten)]
-    pub place: TargetArgs,
+    pub location: TargetArgs,
     /// Encrypt to this age public key; can be repeated
     #[arg(long, value_name = "RECIPIENT", env = "RAFT_ARCHIVE_RECIPIENT", value_delimiter = ',')]
     pub recipient: Vec<String>,
@@ -159,7 +159,7 @@ pub struct RestoreArgs {
     #[command(flatten)]
     pub end: UntilArgs,
     #[command(flatten)]
-    pub machine: ProgramArgs,
+    pub replay: ProgramArgs,
     /// Replace FILE if it exists
     #[arg(long)]
     pub force: bool,
@@ -188,7 +188,7 @@ pub struct BackupVerifyArgs {
     #[command(flatten)]
     pub archive: ArchiveReadArgs,
     #[command(flatten)]
-    pub machine: ProgramArgs,
+    pub replay: ProgramArgs,
     /// Verify only the files needed to restore points after this time, such as 2d or
     /// 2026-12-28T14:05Z
     #[arg(long, value_name = "TIME", value_parser = datetime::parse_since, env = "RAFT_ARCHIVE_VERIFY_SINCE")]

@@ -16,7 +16,7 @@ pub struct LockArgs {
     /// Name of the lock; the keys NAME/lock-NUMBER are its queue
     pub name: OsString,
     #[command(flatten)]
-    pub holding: LockOptions,
+    pub options: LockOptions,
 }
 
 #[derive(Args, Debug)]
@@ -32,7 +32,7 @@ pub struct ElectArgs {
     /// Value that other clients see once this candidate is elected
     pub candidate: Option<OsString>,
     #[command(flatten)]
-    pub holding: LockOptions,
+    pub options: LockOptions,
 }
 
 /// Options for acquiring and holding a lock.

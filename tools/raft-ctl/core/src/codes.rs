@@ -11,36 +11,36 @@ macro_rules! codes {
     ($($variant:ident $name:literal $exit:ident $outcome:literal $meaning:literal)*) => {
         /// Why a command failed.
         #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-        pub enum Code {
+        pub enum ErrorCode {
             $(#[doc = $meaning] $variant,)*
         }
 
-        impl Code {
-            pub(crate) const ALL: &[Code] = &[$(Code::$variant),*];
+        impl ErrorCode {
+            pub(crate) const ALL: &[ErrorCode] = &[$(ErrorCode::$variant),*];
 
             /// The value of `"code"`.
             pub(crate) const fn name(self) -> &'static str {
-                match self { $(Code::$variant => $name),* }
+                match self { $(ErrorCode::$variant => $name),* }
             }
 
-            pub(crate) fn named(name: &str) -> Option<Code> {
-                Code::ALL.iter().copied().find(|code| code.name() == name)
+            pub(crate) fn from_name(name: &str) -> Option<ErrorCode> {
+                ErrorCode::ALL.iter().copied().find(|code| code.name() == name)
             }
 
             /// The exit code of the program.
-            pub(crate) const fn exit(self) -> Exit {
-                match self { $(Code::$variant => Exit::$exit),* }
+            pub(crate) const fn exit_code(self) -> Exit {
+                match self { $(ErrorCode::$variant => Exit::$exit),* }
             }
 
             /// The value of `"outcome"`.
             pub(crate) const fn outcome(self) -> &'static str {
-                match self { $(Code::$variant => $outcome),* }
+                match self { $(ErrorCode::$variant => $outcome),* }
             }
 
             /// The value of `"retry_safe"`: whether retrying the command is harmless and may
             /// succeed.
-            pub const fn retry_safe(self) -> bool {
-                matches!(self.exit(), Exit::TemporaryFailure | Exit::CannotConnect)
+            pub const fn is_retry_safe(self) -> bool {
+                matches!(self.exit_code(), Exit::TemporaryFailure | Exit::CannotConnect)
             }
         }
     };
@@ -170,8 +170,8 @@ mod tests {
 
     #[test]
     fn names_are_snake_case_and_unique() {
-        let names: BTreeSet<&str> = Code::ALL.iter().map(|code| code.name()).collect();
-        assert_eq!(names.len(), Code::ALL.len());
+        let names: BTreeSet<&str> = ErrorCode::ALL.iter().map(|code| code.name()).collect();
+        assert_eq!(names.len(), ErrorCode::ALL.len());
         for name in names {
             assert!(name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_'), "{name}");
         }
@@ -189,9 +189,9 @@ mod tests {
                 assert!(documented.insert(format!("{group}: {name}")), "{name} is listed twice");
             }
         }
-        let codes: BTreeSet<String> = Code::ALL
+        let codes: BTreeSet<String> = ErrorCode::ALL
             .iter()
-            .map(|code| format!("{}, {}: {}", code.exit().code(), code.outcome(), code.name()))
+            .map(|code| format!("{}, {}: {}", code.exit_code().code(), code.outcome(), code.name()))
             .collect();
         assert_eq!(documented, codes, "docs/output-formats.md lists different codes");
     }

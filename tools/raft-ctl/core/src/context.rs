@@ -9,7 +9,7 @@ use raft_ctl_args::{Consistency, GlobalArgs};
 use raft_ops::config::{self, Config, DEFAULT_PATHS, LoadedConfig, Overrides};
 
 use crate::client_cache::{ClientCache, ClientGuard};
-use crate::codes::Code;
+use crate::codes::ErrorCode;
 use crate::diagnose;
 use crate::error::CliError;
 
@@ -51,7 +51,7 @@ impl Context {
             config::CertificateNames::from_config_and_flag(tls, global.node_names.as_deref());
         let auth = global.auth_files().load_with(tls, names.map_err(CliError::usage)?);
         let auth = auth.map_err(|error| {
-            CliError::new(Code::Configuration, error.to_string())
+            CliError::new(ErrorCode::Configuration, error.to_string())
                 .hint("see --ca, --cert and --token-file, and [Tls] in raft.ini; nothing was sent")
         })?;
         if let Some(warning) =
@@ -171,11 +171,11 @@ pub fn load_config(global: &GlobalArgs) -> Result<LoadedConfig, CliError> {
         let [local_path, system_path] = DEFAULT_PATHS;
         let message =
             format!("no configuration found: neither {local_path} nor {system_path} exists");
-        CliError::new(Code::Configuration, message)
+        CliError::new(ErrorCode::Configuration, message)
             .hint("name one with --config FILE, or the nodes with --endpoints HOST:PORT,...")
     })?;
     config::load(&file, &Overrides::default(), std::env::vars_os()).map_err(|errors| {
-        CliError::new(Code::Configuration, format!("{} can't be used", file.display()))
+        CliError::new(ErrorCode::Configuration, format!("{} can't be used", file.display()))
             .details(errors.format_list().lines().map(str::to_owned))
             .hint("nothing was sent; `raft --check-config` shows the whole configuration")
     })
@@ -260,7 +260,7 @@ mod tests {
             assert!(single_node.fixed_endpoints);
         }
         let error = context_from_args(&["-c", path, "-n", "C"]).err().unwrap();
-        assert_eq!(error.code(), Code::Usage);
+        assert_eq!(error.code(), ErrorCode::Usage);
         assert!(error.to_json().contains("1 (A), 2 (B)"), "{}", error.to_json());
     }
 
@@ -283,7 +283,7 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), "[Nodes]\nNode1 = A\n[Node.A]\nPort = 99999\n").unwrap();
         let error = context_from_args(&["-c", file.path().to_str().unwrap()]).err().unwrap();
-        assert_eq!(error.code(), Code::Configuration);
+        assert_eq!(error.code(), ErrorCode::Configuration);
         assert!(error.to_json().contains("99999"), "{}", error.to_json());
     }
 }

@@ -10,7 +10,7 @@ use raft_client::{
 use raft_state::kv::CommandRejection;
 use raft_wire::{HelloRejection, RejectionCause, RejectionCode, StatusReply, StatusRole};
 
-use crate::codes::Code;
+use crate::codes::ErrorCode;
 use crate::commands::cluster_status::unreachable_leader_error;
 use crate::context::Context;
 use crate::error::CliError;
@@ -37,15 +37,15 @@ fn rejection_error(rejection: &RejectedError, context: &Context) -> CliError {
     match &rejection.reason {
         RejectionReason::CannotConnect => connect_error(&rejection.tried),
         RejectionReason::NoLeader => no_leader_error(context),
-        RejectionReason::TimedOut(_) => CliError::new(Code::TimedOut, text)
+        RejectionReason::TimedOut(_) => CliError::new(ErrorCode::TimedOut, text)
             .details(format_attempts(&rejection.tried))
             .hint("`raft-ctl status` shows the nodes; --timeout gives more time"),
         RejectionReason::Node { code, text } => node_error(*code, text, context),
         RejectionReason::Door { code, text } => handshake_error(*code, text),
         RejectionReason::Store(store_rejection) => store_error(*store_rejection),
-        RejectionReason::TooLarge { .. } => CliError::new(Code::TooLarge, text),
+        RejectionReason::TooLarge { .. } => CliError::new(ErrorCode::TooLarge, text),
         RejectionReason::SessionName => CliError::usage(text).hint("see --client-id"),
-        RejectionReason::Answer(_) => CliError::new(Code::Corrupt, text)
+        RejectionReason::Answer(_) => CliError::new(ErrorCode::Corrupt, text)
             .hint("raft-ctl and the nodes may have different versions; nothing was changed"),
     }
 }
@@ -55,7 +55,7 @@ fn connect_error(attempts: &[Attempt]) -> CliError {
         [attempt] => format!("{} can't be reached: {}", attempt.endpoint, attempt.result),
         _ => format!("none of {} nodes can be reached", attempts.len()),
     };
-    let error = CliError::new(Code::CannotConnect, message);
+    let error = CliError::new(ErrorCode::CannotConnect, message);
     let error = if attempts.len() > 1 { error.details(format_attempts(attempts)) } else { error };
     let pronoun = if attempts.len() > 1 { "them" } else { "it" };
     error.hint(format!(
@@ -148,7 +148,7 @@ pub fn no_leader_error(context: &Context) -> CliError {
         }
         _ => "an election is probably in progress: try again, or see `raft-ctl status`".to_owned(),
     };
-    CliError::new(Code::NoLeader, message)
+    CliError::new(ErrorCode::NoLeader, message)
         .details(details)
         .hint(format!("{hint}; nothing was written"))
 }
@@ -161,7 +161,7 @@ fn not_bootstrapped_error(statuses: &[&StatusReply]) -> CliError {
             details.push(line);
         }
     }
-    CliError::new(Code::NotFormed, "the cluster hasn't formed yet; its nodes wait for others")
+    CliError::new(ErrorCode::NotFormed, "the cluster hasn't formed yet; its nodes wait for others")
         .details(details)
         .hint("start raft on them, then `raft-ctl wait --leader`; nothing was written")
 }
@@ -182,21 +182,24 @@ pub(crate) fn rejection_code_name(code: RejectionCode, text: &str) -> &'static s
 
 /// Returns a more specific error code and a hint for rejection causes that share a wire code with
 /// others.
-fn refine_rejection(code: RejectionCode, text: &str) -> Option<(Code, &'static str)> {
+fn refine_rejection(code: RejectionCode, text: &str) -> Option<(ErrorCode, &'static str)> {
     let cause = RejectionCause::from_rejection(code, text)?;
     if cause.is_permission_denied() {
         let hint = "an admin can list the permissions with `raft-ctl role ls`, and change them";
-        return Some((Code::PermissionDenied, hint));
+        return Some((ErrorCode::PermissionDenied, hint));
     }
     if cause == RejectionCause::OtherMachine {
-        return Some((Code::Unsupported, "use the client of the program that the nodes run"));
+        return Some((ErrorCode::Unsupported, "use the client of the program that the nodes run"));
     }
     if cause == RejectionCause::VolumeFull {
-        return Some((Code::DiskFull, "delete keys, which still works, or enlarge the volumes"));
+        return Some((
+            ErrorCode::DiskFull,
+            "delete keys, which still works, or enlarge the volumes",
+        ));
     }
     let hint = "delete keys, which still works, or give the nodes more memory (MaxMemory in \
                 raft.ini, or the limit of their cgroup)";
-    (cause == RejectionCause::MemoryFull).then_some((Code::MemoryFull, hint))
+    (cause == RejectionCause::MemoryFull).then_some((ErrorCode::MemoryFull, hint))
 }
 
 fn node_error(code: RejectionCode, text: &str, context: &Context) -> CliError {
@@ -208,66 +211,66 @@ fn node_error(code: RejectionCode, text: &str, context: &Context) -> CliError {
         // A node that hasn't joined a cluster reports `NotFormed` even if its peers have
         // bootstrapped one.
         RejectionCode::NoLeader | RejectionCode::NotFormed => no_leader_error(context),
-        RejectionCode::NotLeader => error(Code::NotLeader).hint(
+        RejectionCode::NotLeader => error(ErrorCode::NotLeader).hint(
             "leave out --node to use the leader, or read from this node with --consistency stale; \
              nothing was written",
         ),
         RejectionCode::Busy => {
-            error(Code::Busy).hint("try again later, or reduce the load; nothing was written")
+            error(ErrorCode::Busy).hint("try again later, or reduce the load; nothing was written")
         }
-        RejectionCode::DiskFull => error(Code::DiskFull).hint(
+        RejectionCode::DiskFull => error(ErrorCode::DiskFull).hint(
             "free space in the leader's data directory, or make another node the leader with \
              `raft-ctl transfer-leader`; nothing was written",
         ),
-        RejectionCode::TooLarge => error(Code::TooLarge)
+        RejectionCode::TooLarge => error(ErrorCode::TooLarge)
             .hint("MaxValueSize in raft.ini sets the limit; nothing was written"),
-        RejectionCode::BadRequest => error(Code::BadRequest)
+        RejectionCode::BadRequest => error(ErrorCode::BadRequest)
             .hint("raft-ctl and the node may have different versions; nothing was written"),
-        RejectionCode::Transferring => error(Code::Transferring).hint(RETRY_HINT),
-        RejectionCode::LeadershipLost => error(Code::LeadershipLost).hint("try again"),
-        RejectionCode::TimedOut => {
-            error(Code::TimedOut).hint("`raft-ctl health` shows what is slow; nothing was written")
-        }
-        RejectionCode::Stopping => error(Code::Stopping).hint(RETRY_HINT),
-        RejectionCode::NoTarget => error(Code::NoTarget)
+        RejectionCode::Transferring => error(ErrorCode::Transferring).hint(RETRY_HINT),
+        RejectionCode::LeadershipLost => error(ErrorCode::LeadershipLost).hint("try again"),
+        RejectionCode::TimedOut => error(ErrorCode::TimedOut)
+            .hint("`raft-ctl health` shows what is slow; nothing was written"),
+        RejectionCode::Stopping => error(ErrorCode::Stopping).hint(RETRY_HINT),
+        RejectionCode::NoTarget => error(ErrorCode::NoTarget)
             .hint("`raft-ctl status` shows which nodes are up and how far behind they are"),
         RejectionCode::TransferFailed => {
-            error(Code::TransferFailed).hint("try again, or see `raft-ctl status`")
+            error(ErrorCode::TransferFailed).hint("try again, or see `raft-ctl status`")
         }
-        RejectionCode::NotYet => error(Code::NotYet).hint("try again; nothing was changed"),
-        RejectionCode::Unsupported => error(Code::Unsupported).hint(
+        RejectionCode::NotYet => error(ErrorCode::NotYet).hint("try again; nothing was changed"),
+        RejectionCode::Unsupported => error(ErrorCode::Unsupported).hint(
             "all members, learners too, must run the newer version and be connected first; nothing \
              was written",
         ),
-        RejectionCode::SnapshotGone => {
-            error(Code::SnapshotGone).hint("`raft-ctl snapshot ls` lists the retained snapshots")
-        }
-        RejectionCode::ChangeUnderWay => error(Code::ChangeUnderWay)
+        RejectionCode::SnapshotGone => error(ErrorCode::SnapshotGone)
+            .hint("`raft-ctl snapshot ls` lists the retained snapshots"),
+        RejectionCode::ChangeUnderWay => error(ErrorCode::ChangeUnderWay)
             .hint("`raft-ctl members ls` shows its progress; try again when it is complete"),
-        RejectionCode::MembersChanged => error(Code::MembersChanged)
+        RejectionCode::MembersChanged => error(ErrorCode::MembersChanged)
             .hint("check `raft-ctl members ls`, then run the command again if it still applies"),
-        RejectionCode::NoLiveQuorum => error(Code::NoLiveQuorum)
+        RejectionCode::NoLiveQuorum => error(ErrorCode::NoLiveQuorum)
             .hint("start the nodes that are down, or leave them out; nothing was changed"),
-        RejectionCode::UsedBefore => error(Code::UsedBefore).hint(
+        RejectionCode::UsedBefore => error(ErrorCode::UsedBefore).hint(
             "empty its data directory and start it with --join: then it can join as a new node",
         ),
-        RejectionCode::BadMembers => error(Code::BadMembers).hint("nothing was changed"),
-        RejectionCode::ScanExpired => error(Code::TimedOut).hint("continue from there with --from"),
+        RejectionCode::BadMembers => error(ErrorCode::BadMembers).hint("nothing was changed"),
+        RejectionCode::ScanExpired => {
+            error(ErrorCode::TimedOut).hint("continue from there with --from")
+        }
     }
 }
 
 fn handshake_error(code: HelloRejection, text: &str) -> CliError {
     match code {
         HelloRejection::PROTOCOL | HelloRejection::FEATURE_LEVEL | HelloRejection::ROLE => {
-            CliError::new(Code::Incompatible, text)
+            CliError::new(ErrorCode::Incompatible, text)
                 .hint("check that a raft node of this version listens there; nothing was written")
         }
-        HelloRejection::AUTHENTICATION => CliError::new(Code::Authentication, text)
+        HelloRejection::AUTHENTICATION => CliError::new(ErrorCode::Authentication, text)
             .hint(format!("{AUTH_HINT}; nothing was written")),
-        HelloRejection::TOO_MANY => CliError::new(Code::Busy, text)
+        HelloRejection::TOO_MANY => CliError::new(ErrorCode::Busy, text)
             .hint("MaxConnections in raft.ini sets the limit; nothing was written"),
-        HelloRejection::STOPPING => CliError::new(Code::Stopping, text).hint(RETRY_HINT),
-        _ => CliError::new(Code::WrongCluster, text).hint(
+        HelloRejection::STOPPING => CliError::new(ErrorCode::Stopping, text).hint(RETRY_HINT),
+        _ => CliError::new(ErrorCode::WrongCluster, text).hint(
             "check that --config or --endpoints names the right cluster; nothing was written",
         ),
     }
@@ -277,13 +280,13 @@ fn store_error(rejection: CommandRejection) -> CliError {
     let text = rejection.to_string();
     match rejection {
         CommandRejection::NotANumber => {
-            CliError::new(Code::NotANumber, text).hint("`raft-ctl get` shows the value")
+            CliError::new(ErrorCode::NotANumber, text).hint("`raft-ctl get` shows the value")
         }
-        CommandRejection::Overflow => CliError::new(Code::Overflow, text),
-        CommandRejection::TooManyKeys => CliError::new(Code::TooLarge, text),
-        CommandRejection::AboveWindow { .. } => CliError::new(Code::SessionWindow, text),
+        CommandRejection::Overflow => CliError::new(ErrorCode::Overflow, text),
+        CommandRejection::TooManyKeys => CliError::new(ErrorCode::TooLarge, text),
+        CommandRejection::AboveWindow { .. } => CliError::new(ErrorCode::SessionWindow, text),
         CommandRejection::SessionInUse { .. } | CommandRejection::OpeningAhead { .. } => {
-            CliError::new(Code::SessionInUse, text).hint("run the command again")
+            CliError::new(ErrorCode::SessionInUse, text).hint("run the command again")
         }
         CommandRejection::SessionForgotten | CommandRejection::NumberForgotten { .. } => {
             session_forgotten_error(rejection)
@@ -292,7 +295,7 @@ fn store_error(rejection: CommandRejection) -> CliError {
 }
 
 fn session_forgotten_error(rejection: CommandRejection) -> CliError {
-    CliError::new(Code::SessionForgotten, rejection.to_string()).hint(
+    CliError::new(ErrorCode::SessionForgotten, rejection.to_string()).hint(
         "`raft-ctl get` shows the current value. Open a new session with `raft-ctl session \
          open`, and start at sequence number 2. Use a different name if requests of the old \
          session may still be retried",
@@ -314,5 +317,5 @@ fn unknown_outcome_error(error: &UnknownOutcomeError, context: &Context) -> CliE
     };
     // With a single attempt, the message already describes it.
     let details = if error.tried.len() > 1 { format_attempts(&error.tried) } else { Vec::new() };
-    CliError::new(Code::Unknown, error.to_string()).details(details).hint(hint)
+    CliError::new(ErrorCode::Unknown, error.to_string()).details(details).hint(hint)
 }

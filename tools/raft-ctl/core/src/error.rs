@@ -7,7 +7,7 @@ use std::path::Path;
 use clap::error::ErrorKind;
 use serde::Serialize;
 
-use crate::codes::Code;
+use crate::codes::ErrorCode;
 use crate::exit::Exit;
 use crate::output::{
     BAD, BOLD, VERSION, print_note, sanitize_json, stderr_width, styled, wrap_text,
@@ -16,7 +16,7 @@ use crate::output::{
 /// The error returned by a failed command.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CliError {
-    code: Code,
+    code: ErrorCode,
     message: String,
     details: Vec<String>,
     hint: Option<String>,
@@ -45,13 +45,13 @@ struct ErrorObject<'a> {
 }
 
 impl CliError {
-    pub fn new(code: Code, message: impl Into<String>) -> CliError {
+    pub fn new(code: ErrorCode, message: impl Into<String>) -> CliError {
         CliError { code, message: message.into(), details: Vec::new(), hint: None, silent: false }
     }
 
     /// Creates an error for an invalid command line.
     pub fn usage(message: impl Into<String>) -> CliError {
-        CliError::new(Code::Usage, message)
+        CliError::new(ErrorCode::Usage, message)
     }
 
     /// Converts a clap parse error into a usage error.
@@ -75,7 +75,7 @@ impl CliError {
 
     /// Creates an error for a failed operation on the local host.
     pub fn local_io(context: impl Display, error: impl Display) -> CliError {
-        CliError::new(Code::LocalIo, format!("{context}: {error}"))
+        CliError::new(ErrorCode::LocalIo, format!("{context}: {error}"))
     }
 
     /// Creates an error for a local file. `action` is a past participle, such as "read" or
@@ -122,12 +122,12 @@ impl CliError {
         self
     }
 
-    pub fn code(&self) -> Code {
+    pub fn code(&self) -> ErrorCode {
         self.code
     }
 
     pub fn exit_code(&self) -> Exit {
-        if self.silent { Exit::Success } else { self.code.exit() }
+        if self.silent { Exit::Success } else { self.code.exit_code() }
     }
 
     pub fn message(&self) -> &str {
@@ -175,7 +175,7 @@ impl CliError {
                 message: &self.message,
                 details: &self.details,
                 hint: self.hint.as_deref(),
-                retry_safe: self.code.retry_safe(),
+                retry_safe: self.code.is_retry_safe(),
             },
         };
         let json = serde_json::to_string(&object).expect("strings and numbers always serialize");
@@ -189,7 +189,7 @@ mod tests {
 
     #[test]
     fn error_json_has_documented_format() {
-        let error = CliError::new(Code::NoLeader, "no leader: 1 of 3 voters responded")
+        let error = CliError::new(ErrorCode::NoLeader, "no leader: 1 of 3 voters responded")
             .hint("start raft on nodes 2 or 3");
         assert_eq!(
             error.to_json(),

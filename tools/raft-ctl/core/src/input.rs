@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use raft_state::kv::{MAX_COMMAND_BYTES, MAX_KEY_BYTES, MAX_SESSION_NAME_BYTES};
 
-use crate::codes::Code;
+use crate::codes::ErrorCode;
 use crate::context::Context;
 use crate::encoding::{BYTE_ORDER_MARK, Utf8Reader};
 use crate::error::CliError;
@@ -19,7 +19,7 @@ use crate::output;
 pub fn parse_key(text: &OsStr) -> Result<&[u8], CliError> {
     let bytes = text.as_bytes();
     validate_key(bytes).map_err(|message| {
-        let code = if bytes.is_empty() { Code::Usage } else { Code::TooLarge };
+        let code = if bytes.is_empty() { ErrorCode::Usage } else { ErrorCode::TooLarge };
         CliError::new(code, message).hint("nothing was sent")
     })?;
     Ok(bytes)
@@ -150,7 +150,7 @@ fn read_bounded(name: &Path, reader: impl Read) -> Result<Vec<u8>, CliError> {
     let name = name.display();
     let message =
         format!("{name} has more than {MAX_COMMAND_BYTES} bytes, the limit for any value");
-    Err(CliError::new(Code::TooLarge, message).hint("nothing was sent"))
+    Err(CliError::new(ErrorCode::TooLarge, message).hint("nothing was sent"))
 }
 
 #[cfg(test)]
@@ -160,9 +160,9 @@ mod tests {
     #[test]
     fn key_length_is_validated() {
         assert_eq!(parse_key(OsStr::new("k")).unwrap(), b"k");
-        assert_eq!(parse_key(OsStr::new("")).unwrap_err().code(), Code::Usage);
+        assert_eq!(parse_key(OsStr::new("")).unwrap_err().code(), ErrorCode::Usage);
         let long = OsString::from("x".repeat(MAX_KEY_BYTES as usize + 1));
-        assert_eq!(parse_key(&long).unwrap_err().code(), Code::TooLarge);
+        assert_eq!(parse_key(&long).unwrap_err().code(), ErrorCode::TooLarge);
     }
 
     #[test]
@@ -176,7 +176,7 @@ mod tests {
         let path = format!("@{}", file.path().display());
         assert_eq!(read(&path, false).unwrap(), b"\x00\xff\n");
         let error = read("@/nowhere/at/all", false).unwrap_err();
-        assert_eq!(error.code(), Code::LocalIo);
+        assert_eq!(error.code(), ErrorCode::LocalIo);
         assert!(error.to_json().contains("/nowhere/at/all"), "{}", error.to_json());
     }
 }

@@ -30,7 +30,7 @@ const MAX_BACKUP_AGE: Duration = Duration::from_secs(2 * 24 * 3600);
 /// The width of the code column. The message follows the indent, the code and a space, at
 /// `MESSAGE_INDENT`.
 const CODE_WIDTH: usize = 14;
-const MESSAGE_INDENT: usize = CODE_WIDTH + 3;
+pub(super) const MESSAGE_INDENT: usize = CODE_WIDTH + 3;
 
 /// A problem that makes the cluster unhealthy. The JSON output lists these as `reasons`.
 #[derive(Serialize)]

@@ -2,7 +2,7 @@
 
 use raft_client::{KeyChange, KeyHistory, Value, ValueAt};
 use raft_ctl_args::HistoryArgs;
-use raft_ctl_core::codes::Code;
+use raft_ctl_core::codes::ErrorCode;
 use raft_ctl_core::commands::kv_format;
 use raft_ctl_core::commands::watch::{EMPTY_VALUE_NOTE, EventObject};
 use raft_ctl_core::context::Context;
@@ -101,7 +101,7 @@ pub(super) fn value_at(
             let key = output::quote(key);
             let message =
                 format!("{key} is no longer known as of entry {index}, only from entry {since} on");
-            Err(CliError::new(Code::ChangesGone, message)
+            Err(CliError::new(ErrorCode::ChangesGone, message)
                 .hint("a backup may have the value; a larger RecentBytes keeps more changes"))
         }
         // `ValueAt::Future`; the enum is non-exhaustive.
@@ -109,7 +109,7 @@ pub(super) fn value_at(
             let last_index = response.read_index;
             let message =
                 format!("entry {index} isn't there yet: the log ends with entry {last_index}");
-            Err(CliError::new(Code::NotFound, message))
+            Err(CliError::new(ErrorCode::NotFound, message))
         }
     }
 }

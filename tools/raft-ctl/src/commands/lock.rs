@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use raft_client::{ClientError, Lock, holder};
 use raft_ctl_args::{ElectArgs, LockArgs, LockOptions};
-use raft_ctl_core::codes::Code;
+use raft_ctl_core::codes::ErrorCode;
 use raft_ctl_core::commands::child::POLL_INTERVAL;
 use raft_ctl_core::context::Context;
 use raft_ctl_core::diagnose;
@@ -29,7 +29,7 @@ const POSSIBLE_LOSS_CAUSES: &str =
     "its key was deleted, the cluster wasn't reached in time, or this process was paused";
 
 pub(crate) fn lock(args: &LockArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
-    acquire_and_run(&args.name, b"", &args.holding, context, out)
+    acquire_and_run(&args.name, b"", &args.options, context, out)
 }
 
 pub(crate) fn elect(
@@ -40,9 +40,9 @@ pub(crate) fn elect(
     match &args.candidate {
         Some(candidate) => {
             let value = input::read_value(Some(candidate), false)?;
-            acquire_and_run(&args.name, &value, &args.holding, context, out)
+            acquire_and_run(&args.name, &value, &args.options, context, out)
         }
-        None if args.holding.command.is_empty() => print_elected(&args.name, context, out),
+        None if args.options.command.is_empty() => print_elected(&args.name, context, out),
         None => Err(CliError::usage("CANDIDATE is missing: give it before the command")),
     }
 }
@@ -106,7 +106,7 @@ fn acquire_and_run(
         } else {
             "another client holds the lock"
         };
-        return Err(CliError::new(Code::LockHeld, message).hint("nothing was run"));
+        return Err(CliError::new(ErrorCode::LockHeld, message).hint("nothing was run"));
     }
     if out.is_json() {
         out.print_json(&json!({ "v": VERSION, "outcome": "ok", "token": lock.token() }))?;
@@ -167,11 +167,11 @@ fn lock_lost_error() -> CliError {
     let hint = format!(
         "{POSSIBLE_LOSS_CAUSES}: check whether another client has changed what the lock protects"
     );
-    CliError::new(Code::LockLost, "the lock was lost").hint(hint)
+    CliError::new(ErrorCode::LockLost, "the lock was lost").hint(hint)
 }
 
 fn queue_position_lost_error() -> CliError {
-    CliError::new(Code::SessionForgotten, "the place in the queue for the lock was lost")
+    CliError::new(ErrorCode::SessionForgotten, "the place in the queue for the lock was lost")
         .hint(format!("{POSSIBLE_LOSS_CAUSES}: the command wasn't run; try again"))
 }
 

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use raft_client::ClientError;
 use raft_ctl_args::{RoleCommand, RoleSetArgs, UserCommand};
-use raft_ctl_core::codes::Code;
+use raft_ctl_core::codes::ErrorCode;
 use raft_ctl_core::commands::cluster_status::{
     ClusterStatus, LEADER_POLL_INTERVAL, QueriedNode, STATUS_POLL_TIMEOUT,
 };
@@ -65,7 +65,7 @@ pub(crate) fn run_user(
             let tokens = permissions.user(user).into_iter().flat_map(|user| &user.tokens);
             let token = tokens.copied().find(|token| token.id() == *id).ok_or_else(|| {
                 let message = format!("user {user} has no token {id}; nothing was changed");
-                CliError::new(Code::BadPermissions, message)
+                CliError::new(ErrorCode::BadPermissions, message)
                     .hint("`raft-ctl user ls` shows the ids")
             })?;
             apply_and_print(&PermissionChange::RemoveToken { user, token }, "removed", context, out)
@@ -234,7 +234,7 @@ fn apply_change(change: &PermissionChange<'_>, context: &Context) -> Result<u64,
 }
 
 fn rejection_error(rejection: PermissionRejection) -> CliError {
-    CliError::new(Code::BadPermissions, rejection.to_string()).hint(LIST_HINT)
+    CliError::new(ErrorCode::BadPermissions, rejection.to_string()).hint(LIST_HINT)
 }
 
 /// Checks whether a change would succeed, without applying it.
@@ -252,7 +252,7 @@ fn dry_run_change(
         if identity.client.as_deref() != Some(by) {
             let message = format!("you aren't authenticated as user {by}; nothing was changed");
             let hint = "see --token-file and --cert";
-            return Err(CliError::new(Code::PermissionDenied, message).hint(hint));
+            return Err(CliError::new(ErrorCode::PermissionDenied, message).hint(hint));
         }
     }
     // This applies the change to a local copy, and fails as the cluster would.

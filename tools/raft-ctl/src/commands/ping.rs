@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use raft_client::{Client, ClientError, Endpoint, query_each_node};
 use raft_ctl_args::PingArgs;
-use raft_ctl_core::codes::Code;
+use raft_ctl_core::codes::ErrorCode;
 use raft_ctl_core::context::Context;
 use raft_ctl_core::diagnose::{short_reason, unreachable_hint};
 use raft_ctl_core::error::CliError;
@@ -41,9 +41,11 @@ pub(crate) fn run(args: &PingArgs, context: &Context, out: &mut Output) -> Resul
             let error = result.as_ref().err()?;
             Some(format!("{endpoint}  {}", short_reason(error)))
         });
-        return Err(CliError::new(Code::CannotConnect, "no node answers").details(reasons).hint(
-            unreachable_hint(results.iter().filter_map(|(_, result)| result.as_ref().err())),
-        ));
+        return Err(CliError::new(ErrorCode::CannotConnect, "no node answers")
+            .details(reasons)
+            .hint(unreachable_hint(
+                results.iter().filter_map(|(_, result)| result.as_ref().err()),
+            )));
     }
     let nodes = results.iter().map(|(endpoint, result)| node_json(endpoint, result));
     if out.is_json() {

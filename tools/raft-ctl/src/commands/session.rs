@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use raft_client::{CommandResult, SequenceOutcome, WriteResponse};
 use raft_ctl_args::SessionCommand;
-use raft_ctl_core::codes::Code;
+use raft_ctl_core::codes::ErrorCode;
 use raft_ctl_core::commands::kv_format;
 use raft_ctl_core::commands::redis_replies;
 use raft_ctl_core::context::Context;
@@ -201,7 +201,7 @@ pub(crate) fn run_outcome(context: &Context, out: &mut Output) -> Result<Exit, C
         }
         SequenceOutcome::Forgotten => {
             let text = "the cluster doesn't remember the request, or never received it";
-            return Err(CliError::new(Code::SessionForgotten, text)
+            return Err(CliError::new(ErrorCode::SessionForgotten, text)
                 .hint("`raft-ctl get` shows the current value"));
         }
     };

@@ -131,7 +131,10 @@ fn print_status(
         out.print_line(line)?;
     }
     for issue in &issues {
-        out.print_wrapped(&format!("{} {}", styled(WARN, "!"), health::format_issue(issue)), 17)?;
+        out.print_wrapped(
+            &format!("{} {}", styled(WARN, "!"), health::format_issue(issue)),
+            health::MESSAGE_INDENT,
+        )?;
     }
     health::print_notices(nodes, out)
 }

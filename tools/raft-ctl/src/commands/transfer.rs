@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use raft_client::{Client, ClientError, Options};
 use raft_ctl_args::TransferArgs;
-use raft_ctl_core::codes::Code;
+use raft_ctl_core::codes::ErrorCode;
 use raft_ctl_core::commands::cluster_status::{
     ClusterStatus, LEADER_POLL_INTERVAL, STATUS_POLL_TIMEOUT,
 };
@@ -163,7 +163,7 @@ fn check_transfer(target: Option<NodeId>, context: &Context) -> Result<(NodeId, 
     }
     if let Some(target) = target.filter(|target| !can_lead(*target, leader)) {
         let message = format!("node {target} doesn't vote, so it can't lead");
-        return Err(CliError::new(Code::NoTarget, message)
+        return Err(CliError::new(ErrorCode::NoTarget, message)
             .hint("`raft-ctl members ls` shows the voters; nothing was changed"));
     }
     Ok((leader.node.id, leader.term))

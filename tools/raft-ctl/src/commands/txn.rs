@@ -2,7 +2,7 @@
 
 use raft_client::{TransactionResult, WriteResponse};
 use raft_ctl_args::TxnArgs;
-use raft_ctl_core::codes::Code;
+use raft_ctl_core::codes::ErrorCode;
 use raft_ctl_core::commands::kv_format;
 use raft_ctl_core::context::Context;
 use raft_ctl_core::dry_run;
@@ -23,7 +23,7 @@ pub(crate) fn run(args: &TxnArgs, context: &Context, out: &mut Output) -> Result
         output::print_note(&format!("{} {warning}", styled(WARN, "warning:")));
     }
     let txn = builder.transaction().map_err(|error| {
-        CliError::new(Code::TooLarge, format!("the transaction is too large: {error}"))
+        CliError::new(ErrorCode::TooLarge, format!("the transaction is too large: {error}"))
             .hint("nothing was sent")
     })?;
     if builder == TransactionBuilder::default() {

@@ -1,7 +1,7 @@
 //! `wait`: wait for a leader, or until an entry is applied.
 
 use raft_ctl_args::WaitArgs;
-use raft_ctl_core::codes::Code;
+use raft_ctl_core::codes::ErrorCode;
 use raft_ctl_core::commands::cluster_status::ClusterStatus;
 use raft_ctl_core::context::Context;
 use raft_ctl_core::error::CliError;
@@ -77,7 +77,7 @@ fn timeout_error(nodes: &ClusterStatus, args: &WaitArgs, context: &Context) -> C
         (None, Some(leader)) => leader.message(),
         (None, None) => format!("no leader within {timeout}"),
     };
-    CliError::new(Code::TimedOut, message)
+    CliError::new(ErrorCode::TimedOut, message)
         .details(lines)
         .hint("`raft-ctl health` shows what is wrong; --timeout gives more time")
 }

@@ -6,7 +6,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use raft_ctl_core::codes::Code;
+use raft_ctl_core::codes::ErrorCode;
 use raft_ctl_core::error::CliError;
 use raft_ops::config::{CertificateNames, TlsConfig};
 use rcgen::KeyPair;
@@ -180,7 +180,7 @@ impl TlsDirectory {
             Some(revocations) if revocations.is_empty() => self.init_revocations(authority),
             Some(revocations) => Ok(revocations),
             None => Err(CliError::new(
-                Code::Configuration,
+                ErrorCode::Configuration,
                 format!(
                     "{} is missing, so revoked certificates aren't known",
                     self.revoked_path.display()
@@ -211,7 +211,7 @@ impl TlsDirectory {
     /// Loads the CA with its private key.
     pub(crate) fn load_authority(&self) -> Result<CertificateAuthority, CliError> {
         let missing_error = |path: &Path| {
-            CliError::new(Code::Configuration, format!("{} is missing", path.display())).hint(
+            CliError::new(ErrorCode::Configuration, format!("{} is missing", path.display())).hint(
                 "run this where `raft-ctl tls init` created the cluster's certificates, or \
                  restore ca.pem, ca.key and revoked.pem from where you keep them; nothing was \
                  written",
@@ -224,7 +224,7 @@ impl TlsDirectory {
         match certificates.into_iter().find(|certificate| certificate.matches_key(&key)) {
             Some(certificate) => CertificateAuthority::from_parts(certificate, key),
             None => Err(CliError::new(
-                Code::Configuration,
+                ErrorCode::Configuration,
                 format!("{} doesn't belong to ca.pem", key_path.display()),
             )
             .hint("they are from different CAs: restore the matching files")),
@@ -262,7 +262,7 @@ impl TlsDirectory {
 
 /// Builds the error for a file that must not be overwritten.
 pub(crate) fn file_exists_error(path: &Path) -> CliError {
-    CliError::new(Code::FileExists, format!("{} exists already", path.display())).hint(
+    CliError::new(ErrorCode::FileExists, format!("{} exists already", path.display())).hint(
         "it is unchanged: `raft-ctl tls renew` replaces certificates; remove a key that has none",
     )
 }
@@ -273,7 +273,7 @@ fn parse_file<T>(
 ) -> Result<Option<T>, CliError> {
     match fs::read(path) {
         Ok(text) => parse(&text).map(Some).map_err(|reason| {
-            CliError::new(Code::Corrupt, format!("{} can't be used: {reason}", path.display()))
+            CliError::new(ErrorCode::Corrupt, format!("{} can't be used: {reason}", path.display()))
         }),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(CliError::file_io(path, "read", &error)),

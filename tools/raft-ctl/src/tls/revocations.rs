@@ -70,7 +70,7 @@ impl RevocationLists {
         {
             revoked.entry(serial).or_insert(now);
         }
-        let crl = CertificateRevocationListParams {
+        let params = CertificateRevocationListParams {
             this_update: now,
             // Lists aren't published on a schedule, so this one stays valid for as long as its CA.
             next_update: authority.certificate.not_after.into(),
@@ -82,7 +82,7 @@ impl RevocationLists {
                 .collect(),
             key_identifier_method: KeyIdMethod::Sha256,
         };
-        let crl = crl.signed_by(&authority.issuer).map_err(generation_error)?;
+        let crl = params.signed_by(&authority.issuer).map_err(generation_error)?;
         self.0.insert(0, Crl { der: crl.der().to_vec(), issuer: issuer.clone(), revoked });
         Ok(())
     }

@@ -53,13 +53,13 @@ fn health_reports_missing_or_old_backup() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().to_str().unwrap();
     let run_health = || cluster.run(&["health", "--backups", path, "--json"]);
-    let file = |name: &str, age_days: i64| {
+    let create_file = |name: &str, age_days: i64| {
         let (now, age) =
             (SystemTime::now(), Duration::from_secs(age_days.unsigned_abs() * 24 * 3600));
         let file = std::fs::File::create(directory.path().join(name)).unwrap();
         file.set_modified(if age_days < 0 { now + age } else { now - age }).unwrap();
     };
-    file("unfinished.snap.new", 0);
+    create_file("unfinished.snap.new", 0);
     for (name, age_days, expected) in [
         ("other", 0, "there is no backup"),
         ("old.snap", 3, "the newest backup is 3d 0h old"),
@@ -67,7 +67,7 @@ fn health_reports_missing_or_old_backup() {
         ("future.snap", -9, "the newest backup is 3d 0h old"),
         ("new.snap", 1, ""),
     ] {
-        file(name, age_days);
+        create_file(name, age_days);
         let output = run_health();
         assert_eq!(output.code, if expected.is_empty() { 0 } else { 1 }, "{output:?}");
         let reason =

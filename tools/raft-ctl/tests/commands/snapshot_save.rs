@@ -3,7 +3,7 @@
 
 use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
-use std::process::Command as Process;
+use std::process::Command;
 use std::time::Duration;
 use std::{fs, thread};
 
@@ -232,7 +232,7 @@ fn save_ignores_signal_that_parent_ignores() {
     let (snapshot, target) = (sample_snapshot(), SaveTarget::new());
     let leader = start_leader(&snapshot, TransferFault::StallFrom(CHUNK_BYTES));
     let endpoint = leader.endpoint();
-    let mut child = Process::new("sh")
+    let mut child = Command::new("sh")
         .args(["-c", "trap '' HUP; exec \"$0\" -e \"$2\" snapshot save \"$1\""])
         .arg(env!("CARGO_BIN_EXE_raft-ctl"))
         .arg(&target.path)
@@ -255,7 +255,7 @@ fn stale_temp_file_with_same_pid_does_not_block_save() {
     let leader = start_leader(&snapshot, TransferFault::None);
     let endpoint = leader.endpoint();
     // The program replaces the shell, so it has the shell's process id.
-    let output = Process::new("sh")
+    let output = Command::new("sh")
         .args(["-c", "echo rest > \"$1.$$.tmp\" && exec \"$0\" -e \"$2\" snapshot save \"$1\""])
         .arg(env!("CARGO_BIN_EXE_raft-ctl"))
         .arg(&target.path)

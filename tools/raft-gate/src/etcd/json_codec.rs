@@ -51,11 +51,11 @@ pub(super) trait JsonCodec: Default + PartialEq {
 /// Implements [`JsonCodec`] for messages, given their declarations. Unknown fields are ignored, and
 /// null is treated as a missing field.
 macro_rules! json_fields {
-    // `@kind` extracts the enumeration name from a field's prost attributes.
-    (@kind enumeration = $name:literal $($how:tt)*) => { $name };
-    (@kind $($how:tt)*) => { "" };
+    // `@enum_name` extracts the enumeration name from a field's prost attributes.
+    (@enum_name enumeration = $name:literal $($prost_attr:tt)*) => { $name };
+    (@enum_name $($prost_attr:tt)*) => { "" };
     ($($(#[$doc:meta])* $name:ident {
-        $($(#[$field_doc:meta])* $tag:literal $field:ident: $kind:ty [$($how:tt)*],)*
+        $($(#[$field_doc:meta])* $tag:literal $field:ident: $ty:ty [$($prost_attr:tt)*],)*
     })*) => {$(
         #[allow(unused_mut, unused_variables, reason = "a message may have no fields")]
         impl $crate::etcd::json_codec::JsonCodec for $name {
@@ -65,8 +65,8 @@ macro_rules! json_fields {
                 out.push(b'{');
                 $(
                     let name = $crate::etcd::json_codec::json_field_name(stringify!($name), stringify!($field));
-                    let kind = json_fields!(@kind $($how)*);
-                    $crate::etcd::json_codec::write_field(name, &self.$field, kind, out);
+                    let enum_name = json_fields!(@enum_name $($prost_attr)*);
+                    $crate::etcd::json_codec::write_field(name, &self.$field, enum_name, out);
                 )*
                 out.push(b'}');
             }
@@ -75,12 +75,12 @@ macro_rules! json_fields {
                 // Each message field gets a variable, which is filled from the matching object
                 // member.
                 $(let mut $field = None;)*
-                while let Some(given) = object.next_key::<String>()? {
+                while let Some(key) = object.next_key::<String>()? {
                     $(
                         let name = $crate::etcd::json_codec::json_field_name(stringify!($name), stringify!($field));
-                        if $crate::etcd::json_codec::matches_field_name(&given, name) {
-                            let kind = json_fields!(@kind $($how)*);
-                            $crate::etcd::json_codec::read_field(name, &mut $field, kind, &mut object)?;
+                        if $crate::etcd::json_codec::matches_field_name(&key, name) {
+                            let enum_name = json_fields!(@enum_name $($prost_attr)*);
+                            $crate::etcd::json_codec::read_field(name, &mut $field, enum_name, &mut object)?;
                             continue;
                         }
                     )*
@@ -254,7 +254,7 @@ fn parse_integer<T: TryFrom<i128>>(scalar: Unexpected<'_>) -> Option<T> {
     T::try_from(number).ok()
 }
 
-macro_rules! integers {
+macro_rules! impl_for_integers {
     ($($integer:ty),*) => {$(
         impl JsonCodec for $integer {
             const EXPECTED: &str = "an integer of 64 bits, as a number or a string";
@@ -270,7 +270,7 @@ macro_rules! integers {
     )*};
 }
 
-integers!(i64, u64);
+impl_for_integers!(i64, u64);
 
 /// The name of an enumeration value, such as `NOT_EQUAL`. Values are numbered from 0, without gaps.
 fn enum_value_name(enum_name: &str, number: i32) -> Option<String> {

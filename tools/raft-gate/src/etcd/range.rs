@@ -47,7 +47,7 @@ impl CallContext {
         let range = RequestOp { request_range: Some(request), ..RequestOp::default() };
         let request = Request::from_operation(range);
         let build_request = || ClientRequest::etcd_read(&request, Consistency::Linearizable);
-        let attempt = |build_request| client.execute_streaming(build_request, max_buffered_bytes);
+        let attempt = |request| client.execute_streaming(request, max_buffered_bytes);
         let reply = self.run_with_retry(client, build_request, attempt, RequestSize::Small).await;
         let (reply, parts) = reply.map_err(|error| self.map_error(error))?;
         let (ReplyBody::Answer { answer: response, .. } | ReplyBody::Part { answer: response, .. }) =

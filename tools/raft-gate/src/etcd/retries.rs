@@ -151,13 +151,7 @@ impl CallContext {
         build_request: impl Fn() -> Result<ClientRequest, ClientError>,
         size: RequestSize,
     ) -> Result<ReplyBody, ClientError> {
-        self.run_with_retry(
-            client,
-            build_request,
-            |build_request| client.execute(build_request),
-            size,
-        )
-        .await
+        self.run_with_retry(client, build_request, |request| client.execute(request), size).await
     }
 
     /// Like `send_with_retry`, but calls `attempt` to pass the request to the client.

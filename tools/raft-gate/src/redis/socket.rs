@@ -101,10 +101,12 @@ impl RedisSocket {
         }
         // This also sends pending handshake messages and other TLS records.
         session.flush(&mut self.stream)?;
-        self.blocked_since = match session.wants_write() {
-            true if total_written == 0 => self.blocked_since.or(Some(now)),
-            true => Some(now),
-            false => None,
+        self.blocked_since = if !session.wants_write() {
+            None
+        } else if total_written == 0 {
+            self.blocked_since.or(Some(now))
+        } else {
+            Some(now)
         };
         Ok(total_written)
     }

@@ -233,8 +233,8 @@ impl History {
         let operation =
             Operation { client, called_us: time_us, returned_us: None, request: recorded, outcome };
         self.operations.push(operation);
-        let seq = self.operations.len() - 1;
-        CallId(u32::try_from(seq).expect("a history has fewer than 2^32 calls"))
+        let position = self.operations.len() - 1;
+        CallId(u32::try_from(position).expect("a history has fewer than 2^32 calls"))
     }
 
     /// Records that the entry `entry_id` applied a write.

@@ -307,7 +307,7 @@ fn place_all_writes(
         Vec::new()
     });
     order.indexes =
-        resolved.into_iter().map(|placements| (placements.call_id, placements.index)).collect();
+        resolved.into_iter().map(|placement| (placement.call_id, placement.index)).collect();
     order
 }
 

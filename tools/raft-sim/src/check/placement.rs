@@ -134,7 +134,7 @@ pub(super) fn resolve_conflicts(
         return all_compatible.then_some(placements);
     }
     let (mut resolved, movable): (Vec<Placement>, Vec<Placement>) =
-        placements.into_iter().partition(|placement| placement.index == placements.max_index);
+        placements.into_iter().partition(|placement| placement.index == placement.max_index);
     let mut taken: BTreeSet<u64> = resolved.iter().map(|placement| placement.index).collect();
     if taken.len() < resolved.len() {
         return None;

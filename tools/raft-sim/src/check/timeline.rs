@@ -84,13 +84,11 @@ impl KeyTimeline {
         rejected_writes: Vec<RejectedWrite>,
     ) -> KeyTimeline {
         events.sort_by_key(|event| (event.index, matches!(event.kind, TimelineEventKind::Read(_))));
-        for unknown_classes in &mut unknown_classes {
-            unknown_classes.writes.sort_unstable_by_key(|write| write.called_us);
+        for class in &mut unknown_classes {
+            class.writes.sort_unstable_by_key(|write| write.called_us);
         }
         // Increments are sorted by amount. Puts, which are possible in any state, come last.
-        unknown_classes.sort_by_key(|unknown_classes| {
-            (matches!(unknown_classes.op, WriteOp::Put(_)), unknown_classes.op)
-        });
+        unknown_classes.sort_by_key(|class| (matches!(class.op, WriteOp::Put(_)), class.op));
         let mut observed_texts: BTreeMap<InternedValue, Vec<usize>> = BTreeMap::new();
         for (position, event) in events.iter().enumerate() {
             let TimelineEventKind::InferredWrite { observed, .. } = &event.kind else { continue };
@@ -102,9 +100,8 @@ impl KeyTimeline {
                 observed_texts.entry(text).or_default().push(position);
             }
         }
-        let has_only_unknown_increments = unknown_classes
-            .iter()
-            .all(|unknown_classes| matches!(unknown_classes.op, WriteOp::Increment(_)));
+        let has_only_unknown_increments =
+            unknown_classes.iter().all(|class| matches!(class.op, WriteOp::Increment(_)));
         KeyTimeline {
             key,
             events,

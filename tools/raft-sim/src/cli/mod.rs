@@ -109,7 +109,7 @@ pub(crate) struct RunArgs {
     #[arg(long)]
     seed: Seed,
     #[command(flatten)]
-    choices: OverrideArgs,
+    overrides: OverrideArgs,
     /// Print one JSON object
     #[arg(long)]
     json: bool,
@@ -121,7 +121,7 @@ pub(crate) struct ReplayArgs {
     #[arg(long)]
     seed: Seed,
     #[command(flatten)]
-    choices: OverrideArgs,
+    overrides: OverrideArgs,
     /// Also print the nodes' log lines
     #[arg(long, short)]
     verbose: bool,
@@ -139,7 +139,7 @@ pub(crate) struct SweepArgs {
     #[arg(long)]
     all: bool,
     #[command(flatten)]
-    choices: OverrideArgs,
+    overrides: OverrideArgs,
     /// Print one JSON object
     #[arg(long)]
     json: bool,
@@ -267,7 +267,7 @@ pub(crate) struct WorkerArgs {
     last: u64,
     step: usize,
     #[command(flatten)]
-    choices: OverrideArgs,
+    overrides: OverrideArgs,
 }
 
 impl OverrideArgs {

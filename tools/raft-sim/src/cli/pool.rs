@@ -139,7 +139,7 @@ impl WorkerPool {
         let Some(worker) = &mut self.workers[slot] else { return Ok(None) };
         let seed = worker.seed;
         let status = worker.child.wait()?;
-        let finding = if worker.has_timed_out(timeout) {
+        let violation = if worker.has_timed_out(timeout) {
             format!("the simulation didn't finish within {timeout:?}")
         } else if status.code() == Some(EXIT_VIOLATION.into()) {
             // After a panic, a worker reports the seed and exits. So `seed` is already the next one, which
@@ -153,7 +153,7 @@ impl WorkerPool {
         self.workers[slot] = next_seed.map(|next| self.spawn_worker(slot, next)).transpose()?;
         Ok(Some((
             seed,
-            SeedReport { finding: Some(finding), is_unfinished: true, ..SeedReport::default() },
+            SeedReport { violation: Some(violation), is_unfinished: true, ..SeedReport::default() },
         )))
     }
 

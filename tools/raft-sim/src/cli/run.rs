@@ -1,6 +1,6 @@
 //! The `run` and `replay` commands, which simulate a single seed.
 
-use raft_sim::simulation::{RunReport, Scenario, run as run_world};
+use raft_sim::simulation::{RunReport, Scenario, run as run_simulation};
 
 use super::output::{exit_code_after_print, json_string, json_string_array, print_lines};
 use super::worker::{self, cpu_time_ms};
@@ -8,7 +8,7 @@ use super::{EXIT_OK, EXIT_VIOLATION, ReplayArgs, RunArgs, VERSION_TAG, overrides
 
 pub(super) fn run(args: &RunArgs) -> u8 {
     args.seed.warn_on_version_mismatch();
-    let overrides = args.choices.to_overrides();
+    let overrides = args.overrides.to_overrides();
     let scenario = Scenario::generate(args.seed.number, &overrides);
     let replay_command = rerun_command("replay", args.seed.number, &overrides_to_args(&overrides));
     let (seed, is_json) = (args.seed.number, args.json);
@@ -23,7 +23,7 @@ pub(super) fn run(args: &RunArgs) -> u8 {
             print_lines([format!("FOUND {message}\nreplay it with: {replay_command}")])
         });
     });
-    let report = run_world(&scenario, false);
+    let report = run_simulation(&scenario, false);
     let print_result = if args.json {
         print_lines([format_json(&report)])
     } else {
@@ -34,7 +34,7 @@ pub(super) fn run(args: &RunArgs) -> u8 {
 
 pub(super) fn replay(args: &ReplayArgs) -> u8 {
     args.seed.warn_on_version_mismatch();
-    let scenario = Scenario::generate(args.seed.number, &args.choices.to_overrides());
+    let scenario = Scenario::generate(args.seed.number, &args.overrides.to_overrides());
     if let Err(error) = print_lines([format_header(&scenario)]) {
         return exit_code_after_print(Err(error), EXIT_OK);
     }
@@ -43,7 +43,7 @@ pub(super) fn replay(args: &ReplayArgs) -> u8 {
         // If printing fails, the exit code still reports the violation.
         drop(print_lines(lines.into_iter().chain([format!("FOUND {message}")])));
     });
-    let report = run_world(&scenario, true);
+    let report = run_simulation(&scenario, true);
     let should_print = |line: &&String| args.verbose || !line.contains("  : ");
     let lines = report.timeline.iter().filter(should_print);
     exit_code_after_print(print_lines(lines.chain([&format_summary(&report)])), exit_code(&report))

@@ -35,7 +35,7 @@ struct FailingCase {
 
 pub(super) fn shrink(args: &RunArgs) -> CommandResult {
     args.seed.warn_on_version_mismatch();
-    let (seed, overrides) = (args.seed.number, args.choices.to_overrides());
+    let (seed, overrides) = (args.seed.number, args.overrides.to_overrides());
     let scenario = Scenario::generate(seed, &overrides);
     let spawn_error = |error| format!("failed to run a simulation in a subprocess: {error}");
     let Some(failure) = run_in_subprocess(seed, &overrides).map_err(spawn_error)? else {
@@ -131,8 +131,8 @@ impl FailingCase {
                 let time = Duration::from_millis(u64::try_from(time.as_millis()).ok()?);
                 let covers_failure = failure.failed_at.is_some_and(|failed_at| failed_at <= time);
                 let is_long_enough = time >= MIN_DURATION || covers_failure && !time.is_zero();
-                (time < scenario.duration && is_long_enough).then_some(())?;
-                Some(ScenarioOverrides { duration: Some(time), ..overrides })
+                (time < scenario.duration && is_long_enough)
+                    .then_some(ScenarioOverrides { duration: Some(time), ..overrides })
             }
             Reduction::Nodes(nodes) => (nodes < scenario.nodes)
                 .then_some(ScenarioOverrides { nodes: Some(nodes), ..overrides }),

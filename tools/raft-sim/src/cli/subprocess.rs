@@ -34,7 +34,7 @@ pub(super) fn run_in_subprocess(
     loop {
         if let Some((_, report)) = pool.poll_report()? {
             return Ok(report
-                .finding
+                .violation
                 .map(|message| SeedFailure { message, failed_at: report.found_at }));
         }
     }

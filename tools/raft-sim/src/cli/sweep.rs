@@ -52,7 +52,7 @@ pub(super) fn sweep(args: &SweepArgs) -> CommandResult {
     let config = PoolConfig {
         seeds: args.seeds.start..=args.seeds.end - 1,
         jobs: args.jobs.unwrap_or(cpu_count),
-        overrides: args.choices.to_overrides(),
+        overrides: args.overrides.to_overrides(),
         seed_timeout: Duration::from_secs(300),
         detach_workers: true,
     };
@@ -83,10 +83,12 @@ pub(super) fn sweep(args: &SweepArgs) -> CommandResult {
     if is_interrupted && !args.json {
         text = format!("interrupted before all seeds were run\n{text}");
     }
-    let code = match summary.violations.is_empty() {
-        false => EXIT_VIOLATION,
-        true if is_interrupted => EXIT_INTERRUPTED,
-        true => EXIT_OK,
+    let code = if !summary.violations.is_empty() {
+        EXIT_VIOLATION
+    } else if is_interrupted {
+        EXIT_INTERRUPTED
+    } else {
+        EXIT_OK
     };
     Ok(exit_code_after_print(print_lines([text]), code))
 }
@@ -95,10 +97,10 @@ impl SweepSummary {
     fn add_report(&mut self, seed: u64, report: SeedReport) {
         self.seeds += 1;
         self.steps += report.steps;
-        self.simulated_us += report.simulated.as_micros() as u64;
+        self.simulated_us += report.simulated_time.as_micros() as u64;
         self.cpu_ms += report.cpu_ms;
         self.commits += report.commits;
-        self.completed_calls += report.answered;
+        self.completed_calls += report.completed_calls;
         for (name, count) in report.markers {
             let (total_hits, seed_count) = self.markers.entry(name).or_default();
             (*total_hits, *seed_count) = (*total_hits + count, *seed_count + 1);
@@ -109,7 +111,7 @@ impl SweepSummary {
         if report.is_unfinished {
             self.unfinished.push(seed);
         }
-        if let Some(violation) = report.finding {
+        if let Some(violation) = report.violation {
             self.violations.push((seed, violation.replace('\n', "; ")));
         }
     }
@@ -163,7 +165,7 @@ impl SweepSummary {
                     "nothing was found, but some checks are undecided"
                 };
         }
-        let override_args = overrides_to_args(&args.choices.to_overrides());
+        let override_args = overrides_to_args(&args.overrides.to_overrides());
         for (seed, violation) in &self.violations {
             text += &format!("FOUND seed {seed}@{VERSION_TAG}: {violation}\n");
         }

@@ -15,16 +15,16 @@ use super::{EXIT_OK, WorkerArgs};
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct SeedReport {
     pub(super) steps: u64,
-    pub(super) simulated: Duration,
+    pub(super) simulated_time: Duration,
     pub(super) cpu_ms: u64,
     pub(super) commits: u64,
-    pub(super) answered: u64,
+    pub(super) completed_calls: u64,
     /// The number of checks that reached their step limit.
     pub(super) undecided: usize,
     /// How often each marker was reached.
     pub(super) markers: BTreeMap<String, u64>,
     /// The violation that was found, if any.
-    pub(super) finding: Option<String>,
+    pub(super) violation: Option<String>,
     /// Whether the only failure is that the simulation died or timed out, which the host may have
     /// caused.
     pub(super) is_unfinished: bool,
@@ -33,22 +33,22 @@ pub(super) struct SeedReport {
 }
 
 pub(super) fn run_worker(args: &WorkerArgs) -> u8 {
-    let overrides = args.choices.to_overrides();
+    let overrides = args.overrides.to_overrides();
     set_panic_reporter(|message| {
-        print_report(&SeedReport { finding: Some(message.to_owned()), ..SeedReport::default() })
+        print_report(&SeedReport { violation: Some(message.to_owned()), ..SeedReport::default() })
     });
     for seed in (args.first..=args.last).step_by(args.step) {
         let start_cpu_ms = cpu_time_ms();
         let report = run(&Scenario::generate(seed, &overrides), false);
         print_report(&SeedReport {
             steps: report.steps,
-            simulated: report.simulated_time,
+            simulated_time: report.simulated_time,
             cpu_ms: cpu_time_ms().saturating_sub(start_cpu_ms),
             commits: report.commits,
-            answered: report.response_count,
+            completed_calls: report.response_count,
             undecided: report.undecided_checks.len(),
             markers: report.markers.into_iter().map(|(name, count)| (name.into(), count)).collect(),
-            finding: report.violation.as_ref().map(ToString::to_string),
+            violation: report.violation.as_ref().map(ToString::to_string),
             is_unfinished: false,
             found_at: report.violation.map(|violation| violation.at),
         });

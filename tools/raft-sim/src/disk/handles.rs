@@ -39,9 +39,11 @@ pub(crate) struct SimulatedLock {
 impl SimulatedFile {
     /// Locks the disk's state. Fails if the process that opened the file has exited.
     fn lock_state(&self) -> io::Result<MutexGuard<'_, DiskState>> {
-        let state = Some(self.disk.lock_state())
-            .filter(|state| state.process_generation == self.process_generation);
-        state.ok_or_else(|| io::Error::other("the process that opened the file has exited"))
+        let state = self.disk.lock_state();
+        if state.process_generation != self.process_generation {
+            return Err(io::Error::other("the process that opened the file has exited"));
+        }
+        Ok(state)
     }
 }
 
@@ -71,7 +73,7 @@ impl Disk for SimulatedDisk {
             state.directories[dir_id as usize].entries.keys().cloned().collect();
         let subdirs =
             state.directories.iter().filter(|dir| dir.exists && dir.path.parent() == Some(path));
-        let subdir_names = subdirs.filter_map(|subdirs| subdirs.path.file_name());
+        let subdir_names = subdirs.filter_map(|dir| dir.path.file_name());
         listing.extend(subdir_names.map(|name| name.to_string_lossy().into_owned()));
         listing.sort();
         Ok(listing)

@@ -2,27 +2,27 @@
 
 use std::collections::BTreeMap;
 
-macro_rules! marks {
-    ($($(#[$doc:meta])* $mark:ident,)*) => {
+macro_rules! disk_markers {
+    ($($(#[$doc:meta])* $marker:ident,)*) => {
         /// A rare state that a disk reached.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
         pub(crate) enum DiskMarker {
-            $($(#[$doc])* $mark,)*
+            $($(#[$doc])* $marker,)*
         }
 
         impl DiskMarker {
-            pub(crate) const ALL: &[DiskMarker] = &[$(DiskMarker::$mark,)*];
+            pub(crate) const ALL: &[DiskMarker] = &[$(DiskMarker::$marker,)*];
 
             pub(crate) const fn name(self) -> &'static str {
                 match self {
-                    $(DiskMarker::$mark => stringify!($mark),)*
+                    $(DiskMarker::$marker => stringify!($marker),)*
                 }
             }
         }
     };
 }
 
-marks! {
+disk_markers! {
     /// A process exited with bytes in the cache that hadn't reached the device.
     CacheSurvivedProcess,
     /// A crash interrupted a sync.

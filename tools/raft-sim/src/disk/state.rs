@@ -130,8 +130,8 @@ impl DiskState {
     /// Returns the id of the file that `path` durably refers to at `now`.
     pub(super) fn find_on_device(&self, path: &Path, now: u64) -> io::Result<u32> {
         let name = path.file_name().and_then(|name| name.to_str());
-        let parent = self.directories_at(now);
-        let parent = parent.iter().find(|parent| path.parent() == Some(parent.path.as_path()));
+        let directories = self.directories_at(now);
+        let parent = directories.iter().find(|parent| path.parent() == Some(parent.path.as_path()));
         let file_id = parent.zip(name).and_then(|(parent, name)| parent.durable.get(name).copied());
         file_id.ok_or_else(|| io::ErrorKind::NotFound.into())
     }

@@ -60,13 +60,13 @@ impl UndoAction {
         keep_len: usize,
     ) {
         match self {
-            UndoAction::Write { file_id: file, offset, old_bytes, masks, grew } => {
-                let file = &mut files[file as usize];
+            UndoAction::Write { file_id, offset, old_bytes, masks, grew } => {
+                let file = &mut files[file_id as usize];
                 let keep_len = if grew { 0 } else { keep_len.min(old_bytes.len()) };
                 undo_write(file, offset, &old_bytes, &masks, keep_len);
             }
-            UndoAction::PageUpdate { file_id: file, before, had_writeback_error } => {
-                let file = &mut files[file as usize];
+            UndoAction::PageUpdate { file_id, before, had_writeback_error } => {
+                let file = &mut files[file_id as usize];
                 file.has_writeback_error = had_writeback_error;
                 for (page_index, page) in before {
                     if page.dirty != 0 {
@@ -75,8 +75,8 @@ impl UndoAction {
                     *file.page_mut(page_index as usize) = page;
                 }
             }
-            UndoAction::FileSync { file_id: file, masks, device_bytes } => {
-                let file = &mut files[file as usize];
+            UndoAction::FileSync { file_id, masks, device_bytes } => {
+                let file = &mut files[file_id as usize];
                 let mut saved = &device_bytes[..];
                 for (page_index, [dirty, corrupt]) in masks {
                     let page = file.page_mut(page_index as usize);
@@ -90,25 +90,23 @@ impl UndoAction {
                     file.dirty_pages.push(page_index);
                 }
             }
-            UndoAction::FileUpdate { file_id: file, before } => {
-                let file = &mut files[file as usize];
+            UndoAction::FileUpdate { file_id, before } => {
+                let file = &mut files[file_id as usize];
                 let (map_count, handle_count, busy_until) =
                     (file.map_count, file.handle_count, file.busy_until);
                 *file = FileState { map_count, handle_count, busy_until, ..*before };
             }
-            UndoAction::DirUpdate { dir_id: directory, before } => {
-                let directory = &mut directories[directory as usize];
+            UndoAction::DirUpdate { dir_id, before } => {
+                let directory = &mut directories[dir_id as usize];
                 super::directory::apply_change(&mut directory.entries, &before);
                 directory.pending.pop();
             }
-            UndoAction::DirSync { dir_id: directory, durable, pending } => {
-                let directory = &mut directories[directory as usize];
+            UndoAction::DirSync { dir_id, durable, pending } => {
+                let directory = &mut directories[dir_id as usize];
                 directory.durable = durable;
                 directory.pending = pending;
             }
-            UndoAction::CreateDir { dir_id: directory } => {
-                directories[directory as usize].exists = false
-            }
+            UndoAction::CreateDir { dir_id } => directories[dir_id as usize].exists = false,
         }
     }
 }

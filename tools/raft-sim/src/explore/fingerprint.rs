@@ -86,8 +86,8 @@ pub(super) fn hash_host(host: &ScriptHost, ignored: &[&str]) -> u128 {
         boot,
     } = disk;
     let mut text = String::with_capacity(4096);
-    let mut append = |partial_snapshot: std::fmt::Arguments<'_>| {
-        text.write_fmt(partial_snapshot).expect("writing to a String cannot fail");
+    let mut append = |args: std::fmt::Arguments<'_>| {
+        text.write_fmt(args).expect("writing to a String cannot fail");
     };
     append(format_args!(
         "{} {:?} {:?} {file_work:?} ",

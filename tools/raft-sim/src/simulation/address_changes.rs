@@ -15,8 +15,7 @@ impl Simulation {
     pub(super) fn move_host(&mut self, host_id: usize) {
         // During the bootstrap, all raft.ini files must be equal. A node that accepts no inbound
         // connections must be able to dial all its peers, so only that node may move.
-        let firewalled =
-            self.network.borrow().hosts.iter().position(|host_id| host_id.is_firewalled);
+        let firewalled = self.network.borrow().hosts.iter().position(|host| host.is_firewalled);
         let host_id = firewalled.unwrap_or(host_id);
         if !self.is_bootstrapped() || !self.can_move(host_id) {
             return;

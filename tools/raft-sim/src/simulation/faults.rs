@@ -56,12 +56,12 @@ impl FaultInjector {
         let is_randomly_timed = |fault: &Fault| !SEPARATELY_SCHEDULED_FAULTS.contains(fault);
         let mut rng = Random::stream(scenario.seed, "faults");
         // If all nodes were wiped, they would correctly bootstrap a new cluster.
-        let max_victims = match scenario.limits_data_loss {
-            true if scenario.has_fault(Fault::Changes) || scenario.has_fault(Fault::Bootstraps) => {
-                0
-            }
-            true => (scenario.nodes - 1) / 2,
-            false => scenario.nodes - 1,
+        let max_victims = if !scenario.limits_data_loss {
+            scenario.nodes - 1
+        } else if scenario.has_fault(Fault::Changes) || scenario.has_fault(Fault::Bootstraps) {
+            0
+        } else {
+            (scenario.nodes - 1) / 2
         };
         let mut victims: Vec<usize> = (0..scenario.nodes).collect();
         while victims.len() > max_victims {

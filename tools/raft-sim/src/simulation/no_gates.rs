@@ -23,7 +23,7 @@ impl Simulation {
 
     pub(super) const fn check_full_store(&self) {}
 
-    pub(super) const fn wake_gate(&self, _gate_index: usize, _connection: usize) {}
+    pub(super) const fn wake_gate(&self, _gate_index: usize, _connection_id: usize) {}
 
     pub(super) const fn on_gate_timer(&self, _gate_index: usize, _timer_generation: u64) {}
 }

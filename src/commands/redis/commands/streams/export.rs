@@ -45,50 +45,50 @@ fn elements_with_tags(
 /// Converts one [stored field](super::layout) to an element, which is a list of strings.
 fn field_to_element(field: &[u8], value: &[u8]) -> Vec<Bytes> {
     let copy = Bytes::copy_from_slice;
-    let number = |number: i64| Bytes::from(number.to_string());
+    let format_number = |number: i64| Bytes::from(number.to_string());
     let mut reader = FieldReader::new(field.get(1..).unwrap_or_default());
     match field.first() {
         Some(&tag::GROUP) => {
             let progress = GroupProgress::decode(value);
             let name = copy(reader.remaining());
-            let last_delivered_id = progress.last_delivered_id.to_text().into();
-            let entries_read = number(progress.entries_read.unwrap_or(UNKNOWN));
+            let last_delivered_id = progress.last_delivered_id.to_string().into();
+            let entries_read = format_number(progress.entries_read.unwrap_or(UNKNOWN));
             vec!["group".into(), name, last_delivered_id, entries_read]
         }
         Some(&tag::PENDING) => {
             let pending = PendingEntry::decode(value);
             let group = copy(reader.read_length_prefixed());
-            let id = id_from_field(field).to_text().into();
+            let id = id_from_field(field).to_string().into();
             let consumer = copy(pending.consumer);
-            let delivered_at = number(pending.delivered_at);
+            let delivered_at = format_number(pending.delivered_at);
             vec![
                 "pending".into(),
                 group,
                 id,
                 consumer,
                 delivered_at,
-                number(pending.delivery_count),
+                format_number(pending.delivery_count),
             ]
         }
         Some(&tag::CONSUMER) => {
             let consumer = ConsumerState::decode(value);
             let group = copy(reader.read_length_prefixed());
             let name = copy(reader.remaining());
-            let active_at = number(consumer.active_at.unwrap_or(UNKNOWN));
-            vec!["consumer".into(), group, name, number(consumer.seen_at), active_at]
+            let active_at = format_number(consumer.active_at.unwrap_or(UNKNOWN));
+            vec!["consumer".into(), group, name, format_number(consumer.seen_at), active_at]
         }
         Some(&tag::ENTRY) => {
             let entry = StreamEntry { id: id_from_field(field), body: value };
-            let mut element = vec!["entry".into(), entry.id.to_text().into()];
+            let mut element = vec!["entry".into(), entry.id.to_string().into()];
             element.extend(entry.names_and_values().map(copy));
             element
         }
         // The only remaining record type is the metadata.
         _ => {
             let head = StreamMeta::decode(value);
-            let last_id = head.last_id.to_text().into();
-            let max_deleted_id = head.max_deleted_id.to_text().into();
-            vec!["end".into(), last_id, number(head.entries_added), max_deleted_id]
+            let last_id = head.last_id.to_string().into();
+            let max_deleted_id = head.max_deleted_id.to_string().into();
+            vec!["end".into(), last_id, format_number(head.entries_added), max_deleted_id]
         }
     }
 }

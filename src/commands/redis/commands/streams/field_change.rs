@@ -8,7 +8,7 @@ use crate::redis::FieldChange;
 pub(in crate::redis) fn describe_set_field(field: &[u8], value: &[u8]) -> Option<FieldChange> {
     let (tag, rest) = field.split_first()?;
     let id = id_from_field(field);
-    let id_text = id.to_text();
+    let id_text = id.to_string();
     Some(match *tag {
         tag::ENTRY => {
             let mut args = vec![id_text.as_bytes()];
@@ -16,7 +16,7 @@ pub(in crate::redis) fn describe_set_field(field: &[u8], value: &[u8]) -> Option
             FieldChange::command("XADD", &args)
         }
         tag::GROUP => {
-            let last_delivered_id = GroupProgress::decode(value).last_delivered_id.to_text();
+            let last_delivered_id = GroupProgress::decode(value).last_delivered_id.to_string();
             FieldChange::command("XGROUP SETID", &[rest, last_delivered_id.as_bytes()])
         }
         tag::PENDING => {
@@ -32,7 +32,7 @@ pub(in crate::redis) fn describe_set_field(field: &[u8], value: &[u8]) -> Option
 pub(in crate::redis) fn describe_removal(first: &[u8], last: &[u8]) -> Option<FieldChange> {
     let (tag, rest) = first.split_first()?;
     let [first_id, last_id] =
-        [first, last].map(|field| id_from_field(field).to_text().into_bytes());
+        [first, last].map(|field| id_from_field(field).to_string().into_bytes());
     let mut reader = FieldReader::new(rest);
     let group = reader.read_length_prefixed();
     Some(match *tag {

@@ -1,6 +1,7 @@
 //! Stream entry ids. Requests and replies format an id as `milliseconds-sequence`, such as
 //! `1700000000000-3`.
 
+use std::fmt;
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
@@ -105,11 +106,13 @@ impl StreamId {
         Ok(StreamId::parse_start(start)?..=StreamId::parse_end(end)?)
     }
 
-    pub(super) fn to_text(self) -> String {
-        format!("{}-{}", self.milliseconds(), self.sequence())
-    }
-
     pub(super) fn to_reply(self) -> Reply {
-        Reply::bulk(self.to_text())
+        Reply::bulk(self.to_string())
+    }
+}
+
+impl fmt::Display for StreamId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{}", self.milliseconds(), self.sequence())
     }
 }

@@ -112,7 +112,7 @@ impl StreamHandle {
 /// Builds the reply for an id and charges it to the reply budget. Used for replies that can contain
 /// a large number of ids.
 pub(super) fn charged_id_reply(keyspace: &Keyspace<'_>, id: StreamId) -> Result {
-    keyspace.bulk_reply(id.to_text().as_bytes())
+    keyspace.bulk_reply(id.to_string().as_bytes())
 }
 
 /// Builds the reply `[id, [name, value, ...]]`.

@@ -171,7 +171,7 @@ pub(super) fn xread(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result 
         }
         resolved_ids.push(after_id);
     }
-    let retry_ids = resolved_ids.into_iter().map(|id| id.to_text().into());
+    let retry_ids = resolved_ids.into_iter().map(|id| id.to_string().into());
     request.reply_or_block(keyspace, results, retry_ids)
 }
 

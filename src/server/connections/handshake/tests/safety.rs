@@ -27,7 +27,7 @@ fn local_state(term: u64, last_index: u64) -> LocalState<'static> {
 
 fn record_match(handshaker: &mut Handshaker, term: u64, commit: u64, matched: u64) {
     let peer = PeerMatch { member: member(2), matched: Index(matched), boot: Boot(1) };
-    handshaker.record_matches((Term(term), Index(commit)), &[peer], &Configuration::default());
+    handshaker.record_matches(Term(term), Index(commit), &[peer], &Configuration::default());
 }
 
 /// Node 1's rejection, if any, of the second boot of node 2, whose log ends at `last_index` in
@@ -142,12 +142,12 @@ fn match_indexes_are_kept_for_members_and_nodes_in_latest_report() {
     let members = Configuration::new(vec![info]);
     for node_id in 2..100 {
         let peer = PeerMatch { member: member(node_id), matched: Index(5), boot: Boot(1) };
-        handshaker.record_matches((Term(3), Index(5)), &[peer], &members);
+        handshaker.record_matches(Term(3), Index(5), &[peer], &members);
     }
     let known: Vec<Member> = handshaker.matches.keys().copied().collect();
     assert_eq!(known, [member(2), member(99)]);
     // A heartbeat without a report changes nothing.
-    handshaker.record_matches((Term(3), Index(6)), &[], &members);
+    handshaker.record_matches(Term(3), Index(6), &[], &members);
     let known: Vec<Member> = handshaker.matches.keys().copied().collect();
     assert_eq!(known, [member(2), member(99)]);
 }

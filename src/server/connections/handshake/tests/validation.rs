@@ -347,7 +347,7 @@ fn member_that_lost_acknowledged_entries_is_rejected() {
     let check = |boot: u64, term: u64, last_index: u64| {
         let mut node1 = handshaker(1);
         let peer = PeerMatch { member: member(2, 100), matched: Index(15), boot: Boot(2) };
-        node1.record_matches((Term(4), Index(10)), &[peer], &members);
+        node1.record_matches(Term(4), Index(10), &[peer], &members);
         let mut hello = handshaker(2).build_hello(NodeId::new(1), &local);
         hello.party.boot = Boot(boot);
         hello.party.term = Term(term);

@@ -7,7 +7,7 @@ use raft_archive::{ArchiveError, FileError, FileErrorKind, RecoveryWindow};
 use raft_ctl_args::unix_time_hint;
 
 use super::encryption::MISSING_KEY_HINT;
-use crate::codes::Code;
+use crate::codes::ErrorCode;
 use crate::error::CliError;
 use crate::exit::Exit;
 
@@ -34,33 +34,34 @@ impl From<ArchiveError> for CliError {
         match &error {
             ArchiveError::External { source, .. } => match source.downcast_ref() {
                 Some(WrappedCliError(original)) => original.clone(),
-                None => with_code(Code::NotYet),
+                None => with_code(ErrorCode::NotYet),
             },
             ArchiveError::Storage { .. } if error.is_storage_error(ErrorKind::InvalidInput) => {
-                with_code(Code::TargetFailed).hint("start this command again with new credentials")
+                with_code(ErrorCode::TargetFailed)
+                    .hint("start this command again with new credentials")
             }
-            ArchiveError::Storage { .. } => with_code(Code::TargetFailed),
-            ArchiveError::NoLeader => with_code(Code::NoLeader),
-            ArchiveError::ClusterMismatch(_) => with_code(Code::WrongCluster).hint(
+            ArchiveError::Storage { .. } => with_code(ErrorCode::TargetFailed),
+            ArchiveError::NoLeader => with_code(ErrorCode::NoLeader),
+            ArchiveError::ClusterMismatch(_) => with_code(ErrorCode::WrongCluster).hint(
                 "the archive is unchanged; a new or restored cluster needs a TARGET of its own",
             ),
-            ArchiveError::EncryptionRequired(_) => with_code(Code::ArchiveEncrypted).hint(
+            ArchiveError::EncryptionRequired(_) => with_code(ErrorCode::ArchiveEncrypted).hint(
                 "nothing was written; pass --recipient, or --allow-plaintext to stop encrypting",
             ),
-            ArchiveError::UnsupportedVersion(_) => {
-                with_code(Code::Usage).hint("use the version of raft-ctl that wrote the archive")
-            }
-            ArchiveError::Empty(_) => {
-                with_code(Code::NotArchived).hint("check TARGET; `raft-ctl backup follow` fills it")
-            }
+            ArchiveError::UnsupportedVersion(_) => with_code(ErrorCode::Usage)
+                .hint("use the version of raft-ctl that wrote the archive"),
+            ArchiveError::Empty(_) => with_code(ErrorCode::NotArchived)
+                .hint("check TARGET; `raft-ctl backup follow` fills it"),
             ArchiveError::NotArchived { point, windows } => {
                 let hint =
                     unix_time_hint(*point).unwrap_or_else(|| "nothing was written".to_owned());
-                with_code(Code::NotArchived).details(windows.iter().map(describe_window)).hint(hint)
+                with_code(ErrorCode::NotArchived)
+                    .details(windows.iter().map(describe_window))
+                    .hint(hint)
             }
-            ArchiveError::AmbiguousTimeline { .. } => with_code(Code::Usage)
+            ArchiveError::AmbiguousTimeline { .. } => with_code(ErrorCode::Usage)
                 .hint("choose one with --timeline; `raft-ctl backup ls` shows them"),
-            ArchiveError::AmbiguousTime { .. } => with_code(Code::Usage)
+            ArchiveError::AmbiguousTime { .. } => with_code(ErrorCode::Usage)
                 .hint("give an index; `raft-ctl backup log` shows the entries"),
             ArchiveError::Unrestorable { file_errors, reached, .. } => {
                 let is_key_missing =
@@ -72,11 +73,11 @@ impl From<ArchiveError> for CliError {
                     ),
                     None => "`raft-ctl backup verify` shows what can be restored".to_owned(),
                 };
-                with_code(Code::Corrupt)
+                with_code(ErrorCode::Corrupt)
                     .details(file_errors.iter().map(FileError::to_string))
                     .hint(hint)
             }
-            _ => with_code(Code::NotYet),
+            _ => with_code(ErrorCode::NotYet),
         }
     }
 }

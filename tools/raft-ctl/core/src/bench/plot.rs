@@ -71,10 +71,12 @@ impl PlotScale {
 
 /// Formats a latency without decimal places.
 fn format_axis_label(microseconds: f64) -> String {
-    match microseconds {
-        short if short < 1e3 => format!("{short:.0} us"),
-        short if short < 1e6 => format!("{:.0} ms", short / 1e3),
-        long => format!("{:.0} s", long / 1e6),
+    if microseconds < 1e3 {
+        format!("{microseconds:.0} us")
+    } else if microseconds < 1e6 {
+        format!("{:.0} ms", microseconds / 1e3)
+    } else {
+        format!("{:.0} s", microseconds / 1e6)
     }
 }
 

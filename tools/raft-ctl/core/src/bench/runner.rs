@@ -19,7 +19,7 @@ use super::shared::SharedState;
 use super::timeline::{IntervalStats, SecondSummary, Timeline};
 use super::watchers::Watcher;
 use super::worker::{Worker, WorkerStats};
-use crate::codes::Code;
+use crate::codes::ErrorCode;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::output;
@@ -265,26 +265,29 @@ fn stalled_error(completed: u64, elapsed: Duration, total: &IntervalStats) -> Cl
         "the cluster stopped responding {} after the start; there is no result",
         output::format_duration(elapsed)
     );
-    CliError::new(Code::TimedOut, message)
+    CliError::new(ErrorCode::TimedOut, message)
         .detail(format!("{} requests had completed by then", output::format_count(completed)))
         .details(format_error_counts(total))
         .hint("`raft-ctl health` shows what is wrong; `raft-ctl bench clean` deletes the keys")
 }
 
 fn generator_error(error: &io::Error) -> CliError {
-    CliError::new(Code::LocalIo, format!("the load can't be generated: {error}"))
+    CliError::new(ErrorCode::LocalIo, format!("the load can't be generated: {error}"))
         .hint("each connection needs a file descriptor: see `ulimit -n`")
 }
 
 pub(super) fn all_failed_error(total: &IntervalStats) -> CliError {
     // If all requests failed with the same code, report that code.
     let mut names = total.errors.keys();
-    let code = names.next().filter(|_| total.errors.len() == 1).and_then(|name| Code::named(name));
+    let code = names
+        .next()
+        .filter(|_| total.errors.len() == 1)
+        .and_then(|name| ErrorCode::from_name(name));
     let hint = match code {
-        Some(Code::TooLarge) => "see --value-size, and MaxValueSize in raft.ini",
+        Some(ErrorCode::TooLarge) => "see --value-size, and MaxValueSize in raft.ini",
         _ => "`raft-ctl health` shows what is wrong",
     };
-    CliError::new(code.unwrap_or(Code::TimedOut), "no request succeeded")
+    CliError::new(code.unwrap_or(ErrorCode::TimedOut), "no request succeeded")
         .details(format_error_counts(total))
         .hint(hint)
 }

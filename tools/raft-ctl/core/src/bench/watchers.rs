@@ -10,7 +10,7 @@ use super::cluster::TargetCluster;
 use super::plan::{BenchPlan, KEY_PREFIX};
 use super::shared::{DRAIN_TIMEOUT, SharedState};
 use super::timeline::{LatencyKind, StatsRecorder};
-use crate::codes::Code;
+use crate::codes::ErrorCode;
 use crate::context::Context;
 use crate::diagnose;
 use crate::error::CliError;
@@ -38,7 +38,7 @@ impl Watcher {
             endpoints.rotate_left(1);
             Watcher::open(options.with_auth(&context.auth)).map_err(|error| match error {
                 WatchError::Failed(cause) => diagnose::to_cli_error(&cause, context),
-                other => CliError::new(Code::ChangesGone, other.to_string()),
+                other => CliError::new(ErrorCode::ChangesGone, other.to_string()),
             })
         };
         (0..plan.watchers).map(open).collect()

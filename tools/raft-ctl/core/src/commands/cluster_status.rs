@@ -13,7 +13,7 @@ use raft_model::{Index, LogTime, MemberInfo, NodeId};
 use raft_wire::{PeerReport, StatusReply, StatusRole};
 
 use super::exclusion::ExclusionReason;
-use crate::codes::Code;
+use crate::codes::ErrorCode;
 use crate::context::Context;
 use crate::diagnose::{self, short_reason, unreachable_hint};
 use crate::error::CliError;
@@ -73,7 +73,7 @@ impl UnreachableLeader<'_> {
                 output::format_duration(elapsed)
             )
         };
-        CliError::new(Code::NoLeader, self.message()).details(self.follower.heard_ago.map(format_last_contact)).hint(
+        CliError::new(ErrorCode::NoLeader, self.message()).details(self.follower.heard_ago.map(format_last_contact)).hint(
             "give --endpoints an address of each node that works from here, or run raft-ctl in the \
              cluster's network; nothing was written",
         )
@@ -161,7 +161,7 @@ impl ClusterStatus {
         if let Some(leader) = followed_leader(&cluster) {
             let node = context.global.node.as_deref().unwrap_or_default();
             let message = format!("node {node} isn't the leader: node {leader} is");
-            return Err(CliError::new(Code::NotLeader, message)
+            return Err(CliError::new(ErrorCode::NotLeader, message)
                 .hint("leave out --node to use the leader; nothing was written"));
         }
         // The timeout of the last attempt may have been too short for a response.
@@ -343,7 +343,7 @@ impl ClusterStatus {
             1 => "the node doesn't respond".to_owned(),
             count => format!("none of {count} nodes responds"),
         };
-        Err(CliError::new(Code::CannotConnect, message)
+        Err(CliError::new(ErrorCode::CannotConnect, message)
             .details(self.nodes.iter().map(format_node))
             .hint(unreachable_hint(
                 self.nodes.iter().filter_map(|node| node.response.as_ref().err()),

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use raft_ctl_args::ImportArgs;
 use serde::Serialize;
 
-use crate::codes::Code;
+use crate::codes::ErrorCode;
 use crate::context::Context;
 use crate::diagnose;
 use crate::error::CliError;
@@ -137,7 +137,7 @@ fn invalid_lines_error(summary: &ImportReport, dry_run: bool) -> CliError {
         format!("the other {} are done", output::format_count(summary.written))
     };
     CliError::new(
-        Code::BadInput,
+        ErrorCode::BadInput,
         format!("{invalid_count} of {lines} lines can't be imported; {outcome}"),
     )
     .details(format_invalid_lines(summary))
@@ -155,7 +155,7 @@ fn aborted_error(
     let error = match &abort.reason {
         StopReason::Input(error) => CliError::file_io(args.input(), "read", error),
         StopReason::TooManyErrors => {
-            CliError::new(Code::BadInput, "too many lines have failed: the import has stopped")
+            CliError::new(ErrorCode::BadInput, "too many lines have failed: the import has stopped")
         }
         StopReason::Cluster(cause) => {
             let code = diagnose::to_cli_error(cause, context).code();

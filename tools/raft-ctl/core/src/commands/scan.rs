@@ -11,7 +11,7 @@ use serde::Serialize;
 use super::collections::{self, CollectionObject};
 use super::kv_format;
 use super::scanner::KeyScanner;
-use crate::codes::Code;
+use crate::codes::ErrorCode;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::exit::Exit;
@@ -181,5 +181,5 @@ pub(super) fn parse_bound<'a>(arg_name: &str, key: &'a OsString) -> Result<&'a [
         return Ok(bytes);
     }
     let message = format!("{arg_name} has {} bytes, {MAX_KEY_BYTES} are allowed", bytes.len());
-    Err(CliError::new(Code::TooLarge, message).hint("nothing was sent"))
+    Err(CliError::new(ErrorCode::TooLarge, message).hint("nothing was sent"))
 }

@@ -15,7 +15,7 @@ use raft_model::Index;
 use raft_state::kv::{RangeQuery, Scan};
 use raft_wire::RejectionCode;
 
-use crate::codes::Code;
+use crate::codes::ErrorCode;
 use crate::context::Context;
 use crate::diagnose;
 use crate::error::CliError;
@@ -191,7 +191,7 @@ impl<'a> KeyScanner<'a> {
 }
 
 fn incomplete_scan_error(reason: &str) -> CliError {
-    CliError::new(Code::TimedOut, format!("the scan ended before its last page: {reason}"))
+    CliError::new(ErrorCode::TimedOut, format!("the scan ended before its last page: {reason}"))
         .hint("try again, or see `raft-ctl status`")
 }
 

@@ -19,7 +19,7 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 
 use super::child::{self, exit_from_status};
 use super::kv_format;
-use crate::codes::Code;
+use crate::codes::ErrorCode;
 use crate::context::Context;
 use crate::diagnose;
 use crate::error::CliError;
@@ -216,7 +216,7 @@ fn run_command(
 fn watch_error(error: WatchError, next: Option<Index>, context: &Context) -> CliError {
     match &error {
         WatchError::Gone { .. } | WatchError::Anew => {
-            CliError::new(Code::ChangesGone, error.to_string()).hint(
+            CliError::new(ErrorCode::ChangesGone, error.to_string()).hint(
                 "run `raft-ctl scan --json`, then watch with --since set to its read_index + 1",
             )
         }

@@ -14,7 +14,7 @@ use raft_wire::{
 };
 use serde::ser::{Serialize, SerializeMap, Serializer};
 
-use crate::codes::Code;
+use crate::codes::ErrorCode;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::{Output, VERSION, print_note};
@@ -62,7 +62,7 @@ fn print_messages(source: impl BufRead, path: &Path, out: &mut Output) -> Result
 
 fn invalid_capture_error(path: &Path, error: &WireError) -> CliError {
     let corrupt_error =
-        |message: &str| CliError::new(Code::Corrupt, format!("{}: {message}", path.display()));
+        |message: &str| CliError::new(ErrorCode::Corrupt, format!("{}: {message}", path.display()));
     match error {
         WireError::Foreign(ForeignProtocol::Tls(_)) => {
             corrupt_error("the connection is encrypted with TLS")

@@ -8,7 +8,7 @@ use std::collections::HashSet;
 
 use super::probe::{ClusterProbe, Permission};
 use super::source::{ImportRecord, ImportSource, SourceItem};
-use crate::codes::Code;
+use crate::codes::ErrorCode;
 use crate::error::CliError;
 use crate::progress::Progress;
 use crate::{input, output};
@@ -137,7 +137,9 @@ impl CheckReport {
     fn skip_key(&mut self, record: &ImportRecord) -> Result<(), CliError> {
         if self.skipped_keys.len() == MAX_SKIPPED_KEYS {
             let message = format!("more than {MAX_SKIPPED_KEYS} keys or values are too long");
-            return Err(CliError::new(Code::NotImportable, message).hint("nothing was written"));
+            return Err(
+                CliError::new(ErrorCode::NotImportable, message).hint("nothing was written")
+            );
         }
         self.skipped_keys.insert(record.key.clone());
         Ok(())

@@ -26,7 +26,7 @@ use super::check::{CheckReport, MAX_LISTED};
 use super::fingerprint::ValueFingerprint;
 use super::lookup::{self, LookupMode};
 use super::source::{ImportRecord, ImportSource, RecordExpiry, RecordValue, now_ms};
-use crate::codes::Code;
+use crate::codes::ErrorCode;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::{diagnose, output};
@@ -105,7 +105,7 @@ impl ComparisonReport {
         });
         let keys_differ = output::pluralize(count, "key differs", "keys differ");
         let message = format!("{keys_differ} between {source_name} and the cluster");
-        Err(CliError::new(Code::Differs, message)
+        Err(CliError::new(ErrorCode::Differs, message)
             .details(details)
             .hint("if clients have changed neither of them, run the import again"))
     }
@@ -278,7 +278,7 @@ impl SourceComparator<'_> {
             return Ok(fingerprint);
         }
         let message = format!("{} can't be read completely", output::quote_short(key));
-        Err(CliError::new(Code::TimedOut, message).hint("--compare repeats the comparison"))
+        Err(CliError::new(ErrorCode::TimedOut, message).hint("--compare repeats the comparison"))
     }
 }
 

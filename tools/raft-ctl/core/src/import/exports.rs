@@ -16,7 +16,7 @@ pub(super) use self::parser::is_export;
 use self::parser::{ExportEntry, ParseEvent, ParsePosition, STOP_PARSING, parse};
 use super::rereadable::RereadableFile;
 use super::source::{ImportRecord, ImportSource, ItemSink, RecordExpiry, RecordValue, SourceItem};
-use crate::codes::Code;
+use crate::codes::ErrorCode;
 use crate::error::CliError;
 use crate::output;
 
@@ -96,7 +96,7 @@ impl ExportSource {
             return self.file.read_error(&error.into());
         }
         let message = format!("{} isn't a complete etcd or Consul export: {error}", self.file.name);
-        CliError::new(Code::BadInput, message)
+        CliError::new(ErrorCode::BadInput, message)
             .hint("export the keys again; the whole file is checked before anything is written")
     }
 }

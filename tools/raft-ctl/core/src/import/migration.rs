@@ -27,7 +27,7 @@ use super::probe::{ClusterProbe, Permission, delete_first_keys, scan_first_key};
 use super::source::ImportSource;
 use super::writer::RecordWriter;
 use super::{lookup, session};
-use crate::codes::Code;
+use crate::codes::ErrorCode;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::output::{self, GOOD, Output, Seconds, VERSION, styled};
@@ -108,7 +108,7 @@ impl Migration<'_> {
         let keys = format_key_count(existing);
         if !self.args.replace {
             let message = format!("the cluster has {keys} already in the source's key range");
-            return Err(CliError::new(Code::NotImportable, message)
+            return Err(CliError::new(ErrorCode::NotImportable, message)
                 .detail("--follow would keep keys that were deleted from the source earlier")
                 .hint("nothing was written; --replace deletes them first"));
         }
@@ -149,7 +149,7 @@ impl Migration<'_> {
         } else {
             "nothing was written; the source has no other keys".to_owned()
         };
-        Err(CliError::new(Code::NotImportable, message).hint(hint))
+        Err(CliError::new(ErrorCode::NotImportable, message).hint(hint))
     }
 
     /// Steps 2 to 6.

@@ -15,7 +15,7 @@ use super::redis::{self, ImportMode};
 use super::remote::{RemoteServer, StoreKind};
 use super::rereadable::{READ_BUFFER_BYTES, RereadableFile, spool};
 use super::source::ImportSource;
-use crate::codes::Code;
+use crate::codes::ErrorCode;
 use crate::context::Context;
 use crate::error::CliError;
 
@@ -96,7 +96,7 @@ fn open_file(args: &ImportArgs, context: &Context) -> Result<ImportInput, CliErr
     }
     if head.trim_ascii().is_empty() {
         let message = format!("{name} is empty, as after an export that has failed");
-        return Err(CliError::new(Code::BadInput, message).hint("nothing was written"));
+        return Err(CliError::new(ErrorCode::BadInput, message).hint("nothing was written"));
     }
     if !is_rereadable {
         file = spool(Cursor::new(head).chain(file))?;

@@ -9,7 +9,7 @@ use raft_state::kv::{
 };
 
 use super::source::{ImportRecord, RecordValue};
-use crate::codes::Code;
+use crate::codes::ErrorCode;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::{diagnose, dry_run, input, output};
@@ -84,7 +84,9 @@ impl ClusterProbe<'_> {
                 Permission::ReadWrite => "read and write",
             };
             let message = format!("the user may not {action} {}", output::quote_short(key));
-            return Err(CliError::new(Code::PermissionDenied, message).hint("nothing was written"));
+            return Err(
+                CliError::new(ErrorCode::PermissionDenied, message).hint("nothing was written")
+            );
         };
         self.granted.push((prefix.to_vec(), required));
         Ok(())
@@ -153,7 +155,9 @@ impl ClusterProbe<'_> {
         let result = self.check_without_effect(&put);
         match result.map_err(|client_error| diagnose::to_cli_error(&client_error, self.context)) {
             Ok(()) => self.max_accepted_bytes = value_bytes,
-            Err(error) if error.code() == Code::TooLarge => self.min_rejected_bytes = value_bytes,
+            Err(error) if error.code() == ErrorCode::TooLarge => {
+                self.min_rejected_bytes = value_bytes
+            }
             Err(error) => return Err(error),
         }
         Ok(())

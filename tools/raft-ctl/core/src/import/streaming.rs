@@ -10,7 +10,7 @@ use super::lines::{ImportLine, LineError, LineReader};
 use super::pool::WorkerPool;
 use super::probe::{ClusterProbe, Permission};
 use super::source::RecordValue;
-use crate::codes::Code;
+use crate::codes::ErrorCode;
 use crate::context::Context;
 use crate::diagnose;
 use crate::error::CliError;
@@ -130,7 +130,7 @@ fn probe_line(
         RecordValue::String(_) | RecordValue::Absent => Permission::Write,
     };
     match active_probe.rejection_reason(&line.record, permission) {
-        Err(error) if error.code() != Code::PermissionDenied => {
+        Err(error) if error.code() != ErrorCode::PermissionDenied => {
             log::warn!("permissions and limits aren't checked: {}", error.message());
             *probe = None;
             Ok(None)

@@ -5,7 +5,7 @@ use std::thread;
 use super::lines::ImportLine;
 use super::pool::{POLL_INTERVAL, WorkerPool};
 use super::source::ImportRecord;
-use crate::codes::Code;
+use crate::codes::ErrorCode;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::{diagnose, output};
@@ -79,13 +79,13 @@ impl<'a> RecordWriter<'a> {
         if let Some(rejected) = self.pool.stats.rejected().first() {
             let key = output::quote_short(&rejected.key);
             let reason = format!("the cluster rejected {key}: {}", rejected.line.reason);
-            return Err(import_stopped_error(Code::BadInput, &reason));
+            return Err(import_stopped_error(ErrorCode::BadInput, &reason));
         }
         Ok(())
     }
 }
 
-fn import_stopped_error(code: Code, reason: &str) -> CliError {
+fn import_stopped_error(code: ErrorCode, reason: &str) -> CliError {
     CliError::new(code, format!("the import stopped: {reason}"))
         .hint("some keys may be imported; run the command again, with --replace if it has --follow")
 }

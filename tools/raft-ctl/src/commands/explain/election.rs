@@ -56,7 +56,7 @@ pub(super) struct Election {
 }
 
 impl LeaderChange<'_> {
-    pub(super) fn to_election(&self) -> Election {
+    pub(super) fn to_election(self) -> Election {
         let cause = self.diagnose();
         let candidacy_at = self.candidacy().map(|candidacy| candidacy.at);
         // The values of `lost_at` and `at`, as far as the events show them.

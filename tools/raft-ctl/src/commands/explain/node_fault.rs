@@ -223,7 +223,7 @@ impl NodeFault<'_> {
 
     /// The cause of an incident in which the leader had this fault, and writes stopped at
     /// `stopped_at`.
-    pub(super) fn to_leader_cause(&self, leader: u16, stopped_at: i64) -> Cause {
+    pub(super) fn to_leader_cause(self, leader: u16, stopped_at: i64) -> Cause {
         let stopped_at = match self {
             // A leader rejects writes as soon as its disk is full.
             NodeFault::FullDisk(full_span) => stopped_at.min(full_span.start),

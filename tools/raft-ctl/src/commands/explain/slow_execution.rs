@@ -123,10 +123,12 @@ impl<'a> SlowExecutionSeries<'a> {
 
     fn to_pause(&self) -> WritePause {
         let has_scripts = !self.longest_runs.is_empty();
-        let (code, work) = match has_scripts {
-            true => (CauseCode::SlowScript, self.describe_scripts()),
-            false if !self.methods.is_empty() => (CauseCode::SlowMachine, self.describe_methods()),
-            false => (CauseCode::SlowCommand, "slow commands of Redis or etcd clients".to_owned()),
+        let (code, work) = if has_scripts {
+            (CauseCode::SlowScript, self.describe_scripts())
+        } else if !self.methods.is_empty() {
+            (CauseCode::SlowMachine, self.describe_methods())
+        } else {
+            (CauseCode::SlowCommand, "slow commands of Redis or etcd clients".to_owned())
         };
         let message = format!("{} was running {work}", format_leader(self.leader));
         let time = format_timestamp(self.span.start);

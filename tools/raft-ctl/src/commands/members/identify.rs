@@ -5,7 +5,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use raft_client::{AttemptResult, Client, ClientError, Endpoint, RejectionReason, query_each_node};
-use raft_ctl_core::codes::Code;
+use raft_ctl_core::codes::ErrorCode;
 use raft_ctl_core::commands::cluster_status::LEADER_POLL_INTERVAL;
 use raft_ctl_core::context::Context;
 use raft_ctl_core::diagnose::short_reason;
@@ -117,9 +117,9 @@ fn no_response_error(
         } else {
             "see its log for details; nothing was changed"
         };
-        return CliError::new(Code::CannotConnect, message).hint(hint);
+        return CliError::new(ErrorCode::CannotConnect, message).hint(hint);
     }
-    let error = |message| CliError::new(Code::CannotConnect, message);
+    let error = |message| CliError::new(ErrorCode::CannotConnect, message);
     let error = match failures {
         [only_failure] => {
             error(format!("the new node doesn't respond: {}", format_failure(only_failure)))
@@ -152,7 +152,7 @@ fn feature_level_error(status: &StatusReply, level: u32, leader: &StatusReply) -
     let required = leader.feature_level;
     let message =
         format!("node {id} supports feature level {level}, and the cluster has {required}");
-    CliError::new(Code::Unsupported, message)
+    CliError::new(ErrorCode::Unsupported, message)
         .hint("start the node with the version that the members run; nothing was changed")
 }
 
@@ -168,7 +168,7 @@ fn check_can_join(
     if let Some(other_cluster) = status.cluster.filter(|_| !is_same_cluster) {
         let message =
             format!("node {id} at {dialed} is a member of another cluster, {other_cluster}");
-        return Err(CliError::new(Code::WrongCluster, message).hint(
+        return Err(CliError::new(ErrorCode::WrongCluster, message).hint(
             "its data may be what you want to keep: `raft-ctl health` compares both clusters. If \
              it isn't, move its directory away and start it with --join; nothing was changed",
         ));
@@ -176,7 +176,7 @@ fn check_can_join(
     let advertised: Address = status.address.parse().map_err(|reason| {
         let message =
             format!("node {id} at {dialed} advertises the address {:?}: {reason}", status.address);
-        CliError::new(Code::BadMembers, message).hint("correct its Host and Port")
+        CliError::new(ErrorCode::BadMembers, message).hint("correct its Host and Port")
     })?;
     let note = (advertised != *dialed).then(|| {
         format!("node {id} responds at {dialed}, but advertises {advertised} to its peers")

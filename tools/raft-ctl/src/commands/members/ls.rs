@@ -107,11 +107,14 @@ fn member_json<'a>(info: &'a MemberInfo, nodes: &'a ClusterStatus) -> MemberJson
         error: node.and_then(QueriedNode::down_reason),
         matched: progress.map(|(matched, _)| matched),
         behind: progress.map(|(_, behind)| behind),
-        state: match up {
-            true if is_leader => ("LEADER", Some(GOOD)),
-            true => ("up", None),
-            false if info.standing == MemberRole::Learner => ("DOWN", Some(WARN)),
-            false => ("DOWN", Some(BAD)),
+        state: if up && is_leader {
+            ("LEADER", Some(GOOD))
+        } else if up {
+            ("up", None)
+        } else if info.standing == MemberRole::Learner {
+            ("DOWN", Some(WARN))
+        } else {
+            ("DOWN", Some(BAD))
         },
     }
 }

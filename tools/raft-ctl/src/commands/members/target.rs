@@ -1,6 +1,6 @@
 //! Computes the target of a membership change from the current members and the command line.
 
-use raft_ctl_core::codes::Code;
+use raft_ctl_core::codes::ErrorCode;
 use raft_ctl_core::commands::cluster_status::ClusterStatus;
 use raft_ctl_core::commands::member_list::format_members;
 use raft_ctl_core::context::Context;
@@ -108,7 +108,7 @@ impl<'a> TargetMembership<'a> {
             let actual_id = new_node.member.id;
             let address = new_node.address;
             let message = format!("node {actual_id} responds at {address}, not node {id}");
-            return Err(CliError::new(Code::WrongCluster, message).hint(format!(
+            return Err(CliError::new(ErrorCode::WrongCluster, message).hint(format!(
                 "start the new node as node {id}, or use `members add` and `members rm`; nothing \
                  was changed"
             )));
@@ -168,7 +168,7 @@ impl<'a> TargetMembership<'a> {
             Some(_) => {
                 let message =
                     format!("node {id} is already a member, with a different data directory");
-                return Err(CliError::new(Code::BadMembers, message).hint(format!(
+                return Err(CliError::new(ErrorCode::BadMembers, message).hint(format!(
                     "to replace it with the new node, run `raft-ctl members replace {id}`; nothing \
                      was changed"
                 )));

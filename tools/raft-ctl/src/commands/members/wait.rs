@@ -4,7 +4,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use raft_client::Endpoint;
-use raft_ctl_core::codes::Code;
+use raft_ctl_core::codes::ErrorCode;
 use raft_ctl_core::commands::cluster_status::{ClusterStatus, STATUS_POLL_TIMEOUT};
 use raft_ctl_core::context::Context;
 use raft_ctl_core::error::CliError;
@@ -43,7 +43,7 @@ pub(super) fn wait_for_completion(
             let configuration = &leader.configuration;
             if !is_same_membership(&configuration.target_members(), &target.members) {
                 let message = "another membership change has replaced this one";
-                return Err(CliError::new(Code::MembersChanged, message)
+                return Err(CliError::new(ErrorCode::MembersChanged, message)
                     .hint("`raft-ctl members ls` shows the current members"));
             }
             let index = leader.configuration_index;
@@ -130,7 +130,7 @@ fn timeout_error(leader: Option<&StatusReply>, context: &Context) -> CliError {
     let timeout = output::format_exact_duration(context.timeout_or(DEFAULT_TIMEOUT));
     let message = format!("the change has started, but isn't complete after {timeout}");
     let details = leader.map(describe_progress);
-    CliError::new(Code::Unknown, message).details(details).hint(
+    CliError::new(ErrorCode::Unknown, message).details(details).hint(
         "the cluster will finish it. Run the same command again to wait, or `raft-ctl members ls` \
          to see the progress; `raft-ctl members rm` of a node that doesn't catch up undoes the \
          change",

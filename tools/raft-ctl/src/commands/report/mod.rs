@@ -22,7 +22,7 @@ use raft_ctl_core::parallel::parallel_map;
 use raft_ops::config::LoadedConfig;
 use serde::Serialize;
 
-pub(crate) use self::redact::redact_error as redacted_error;
+pub(crate) use self::redact::redact_error;
 use super::events::{self, ClusterEvents, Event};
 use super::explain;
 use super::health::{self, HealthIssue};

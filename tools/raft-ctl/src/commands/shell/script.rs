@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use raft_ctl_args::ShellArgs;
-use raft_ctl_core::codes::Code;
+use raft_ctl_core::codes::ErrorCode;
 use raft_ctl_core::encoding::{BYTE_ORDER_MARK, INVALID_BYTE, Utf8Reader};
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
@@ -96,7 +96,7 @@ impl<R: BufRead> CommandReader<R> {
     ) -> Result<Option<(u64, Vec<OsString>)>, CliError> {
         loop {
             let first_line = self.lines_read + 1;
-            let mut words = WordSplitter::default();
+            let mut splitter = WordSplitter::default();
             let mut remaining = MAX_COMMAND_BYTES;
             let mut is_complete = false;
             while !is_complete {
@@ -106,7 +106,7 @@ impl<R: BufRead> CommandReader<R> {
                 result.map_err(|error| CliError::file_io(source_name, "read", &error))?;
                 remaining = remaining.checked_sub(line.len()).ok_or_else(|| {
                     let message = format!("the command in line {first_line} is too long");
-                    CliError::new(Code::TooLarge, message).hint("give a long value as @FILE")
+                    CliError::new(ErrorCode::TooLarge, message).hint("give a long value as @FILE")
                 })?;
                 if self.source.is_utf16() && line.contains(&INVALID_BYTE) {
                     let message = format!("the command in line {first_line} isn't valid UTF-16");
@@ -114,10 +114,10 @@ impl<R: BufRead> CommandReader<R> {
                 }
                 let bom = if self.lines_read == 0 { BYTE_ORDER_MARK } else { "" };
                 let text = line.strip_prefix(bom.as_bytes()).unwrap_or(&line);
-                is_complete = line.is_empty() || words.feed_line(text);
+                is_complete = line.is_empty() || splitter.feed_line(text);
                 self.lines_read += u64::from(!line.is_empty());
             }
-            let words = words.finish().ok_or_else(|| {
+            let words = splitter.finish().ok_or_else(|| {
                 CliError::usage(format!("a quote in line {first_line} isn't closed"))
                     .hint("this command wasn't run")
             })?;

@@ -70,13 +70,13 @@ fn revoke_previous_authorities(pki: &ClusterPki, out: &mut Output) -> Result<(),
         )));
     }
     directory.write_certificates(CA_STEM, slice::from_ref(&authority), IfExists::Replace)?;
-    match out.is_json() {
-        true => {
-            let names = &[CA_STEM.to_owned()];
-            let revoked = directory.read_revocations()?.unwrap_or_default().revoked_count();
-            WrittenFilesJson::Revocations { names, revoked }.print_json(directory, out)
-        }
-        false if directory.dry_run => out.print_line("ca.pem would keep only the current CA"),
-        false => out.print_line("ca.pem has only the current CA. Copy it to every host."),
+    if out.is_json() {
+        let names = &[CA_STEM.to_owned()];
+        let revoked = directory.read_revocations()?.unwrap_or_default().revoked_count();
+        WrittenFilesJson::Revocations { names, revoked }.print_json(directory, out)
+    } else if directory.dry_run {
+        out.print_line("ca.pem would keep only the current CA")
+    } else {
+        out.print_line("ca.pem has only the current CA. Copy it to every host.")
     }
 }

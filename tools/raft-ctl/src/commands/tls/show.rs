@@ -1,6 +1,6 @@
 //! `tls show`: lists the subject, expiry date and problems of each certificate.
 
-use raft_ctl_core::codes::Code;
+use raft_ctl_core::codes::ErrorCode;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
 use raft_ctl_core::output::{BAD, Output, Table, VERSION};
@@ -21,10 +21,10 @@ pub(super) fn run(pki: &ClusterPki, out: &mut Output) -> Result<Exit, CliError> 
     let rows = check_certificates(pki)?;
     if rows.is_empty() {
         let message = format!("there are no certificates in {}", directory.path.display());
-        return Err(CliError::new(Code::Configuration, message)
+        return Err(CliError::new(ErrorCode::Configuration, message)
             .hint("`raft-ctl -c raft.ini tls init` creates them"));
     }
-    let all_valid = rows.iter().all(|rows| rows.problems.is_empty());
+    let all_valid = rows.iter().all(|row| row.problems.is_empty());
     if out.is_json() {
         let directory = directory.path.display().to_string();
         out.print_json(&CertificateListJson { v: VERSION, directory, certificates: &rows })?;

@@ -162,7 +162,8 @@ impl ClusterLoad<'_> {
             let load = node_load(&current.nodes, node, report.map(|report| &report.node), baseline);
             nodes.push(NodeLoad { heartbeats_per_second: heartbeat_rate(node), ..load });
             for fields in report.iter().flat_map(|report| &report.clients) {
-                let is_same_client = |b: &&Fields| b.get("address") == fields.get("address");
+                let is_same_client =
+                    |other: &&Fields| other.get("address") == fields.get("address");
                 let previous = previous_report.and_then(|previous_report| {
                     previous_report.clients.iter().find(is_same_client)
                 });

@@ -6,7 +6,7 @@ use std::panic;
 use std::process;
 use std::time::Duration;
 
-use raft_ctl_core::codes::Code;
+use raft_ctl_core::codes::ErrorCode;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
 use raft_ctl_core::output;
@@ -98,5 +98,5 @@ fn restore(original: &Termios) -> io::StdoutLock<'static> {
 }
 
 fn terminal_error(error: Errno) -> CliError {
-    CliError::new(Code::LocalIo, format!("the terminal can't be used: {error}"))
+    CliError::new(ErrorCode::LocalIo, format!("the terminal can't be used: {error}"))
 }

@@ -82,7 +82,7 @@ pub(super) fn read_with_stale_fallback(
 ) -> Result<Value, CliError> {
     if has_quorum {
         let result = handler(request, &context);
-        let is_unavailable = result.as_ref().is_err_and(|error| error.code().retry_safe());
+        let is_unavailable = result.as_ref().is_err_and(|error| error.code().is_retry_safe());
         if !is_unavailable {
             return result;
         }

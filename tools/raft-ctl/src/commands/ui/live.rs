@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::thread;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
-use raft_ctl_core::codes::Code;
+use raft_ctl_core::codes::ErrorCode;
 use raft_ctl_core::commands::backup;
 use raft_ctl_core::commands::cluster_status::ClusterStatus;
 use raft_ctl_core::context::Context;
@@ -179,7 +179,7 @@ impl ClusterMonitor<'_> {
             Ok(changed) => changed.map(EventTimeline::from_events),
             Err(error) => {
                 let reason = error.message().to_owned();
-                if error.code() == Code::PermissionDenied {
+                if error.code() == ErrorCode::PermissionDenied {
                     self.denial = Some(PermissionDenial {
                         denied_at: Instant::now(),
                         reason: reason.clone(),

@@ -16,7 +16,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use raft_ctl_core::codes::Code;
+use raft_ctl_core::codes::ErrorCode;
 use raft_ctl_core::context::Context;
 use raft_ctl_core::error::CliError;
 use serde_json::{Value, json};
@@ -152,12 +152,12 @@ impl UiServer {
     async fn handle_request(&self, request: Parts, peer: LoopbackPeer) -> Response {
         if !auth::is_local_request(&request.headers) {
             let message = "the page is served only as localhost, and to no other site";
-            return error_response(StatusCode::FORBIDDEN, Code::PermissionDenied, message);
+            return error_response(StatusCode::FORBIDDEN, ErrorCode::PermissionDenied, message);
         }
         if request.method != Method::GET {
             return error_response(
                 StatusCode::METHOD_NOT_ALLOWED,
-                Code::Usage,
+                ErrorCode::Usage,
                 "the web UI is read-only",
             );
         }
@@ -174,7 +174,7 @@ impl UiServer {
                 TicketExchange::OtherUser => {
                     return error_response(
                         StatusCode::FORBIDDEN,
-                        Code::PermissionDenied,
+                        ErrorCode::PermissionDenied,
                         OTHER_USER_MESSAGE,
                     );
                 }
@@ -184,7 +184,7 @@ impl UiServer {
         }
         if !self.auth.has_token(&request.headers) {
             let message = "open the last link that `raft-ctl ui` has printed";
-            return error_response(StatusCode::UNAUTHORIZED, Code::PermissionDenied, message);
+            return error_response(StatusCode::UNAUTHORIZED, ErrorCode::PermissionDenied, message);
         }
         let query = request.uri.query().unwrap_or_default().as_bytes();
         let query: QueryParams = form_urlencoded::parse(query).into_owned().collect();
@@ -193,7 +193,7 @@ impl UiServer {
             "/api/prefixes" => self.read_keys(keys::list_prefixes, query).await,
             "/api/keys" => self.read_keys(keys::list_keys, query).await,
             "/api/key" => self.read_keys(keys::get_key, query).await,
-            _ => error_response(StatusCode::NOT_FOUND, Code::Usage, "there is no such page"),
+            _ => error_response(StatusCode::NOT_FOUND, ErrorCode::Usage, "there is no such page"),
         }
     }
 
@@ -213,7 +213,7 @@ impl UiServer {
     async fn read_keys(&self, handler: keys::KeyHandler, query: QueryParams) -> Response {
         let Ok(permit) = Arc::clone(&self.read_permits).try_acquire_owned() else {
             let message = "too many requests read keys at once; try again";
-            return error_response(StatusCode::SERVICE_UNAVAILABLE, Code::Busy, message);
+            return error_response(StatusCode::SERVICE_UNAVAILABLE, ErrorCode::Busy, message);
         };
         let context = self.context.clone();
         let has_quorum = self.live.borrow().has_quorum;
@@ -240,14 +240,14 @@ fn json_response(result: Result<Value, CliError>) -> Response {
         Err(error) => error,
     };
     let status = match error.code() {
-        Code::PermissionDenied => StatusCode::FORBIDDEN,
-        Code::Usage | Code::TooLarge => StatusCode::BAD_REQUEST,
+        ErrorCode::PermissionDenied => StatusCode::FORBIDDEN,
+        ErrorCode::Usage | ErrorCode::TooLarge => StatusCode::BAD_REQUEST,
         _ => StatusCode::SERVICE_UNAVAILABLE,
     };
     build_response(status, MIME_JSON, error.to_json())
 }
 
-fn error_response(status: StatusCode, code: Code, message: &str) -> Response {
+fn error_response(status: StatusCode, code: ErrorCode, message: &str) -> Response {
     build_response(status, MIME_JSON, CliError::new(code, message).to_json())
 }
 

@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::io::{Read, Write};
 use std::path::Path;
-use std::process::{Command as Process, Stdio};
+use std::process::{Command, Stdio};
 use std::thread;
 
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
@@ -49,16 +49,16 @@ pub(crate) fn split_args(line: &str) -> Vec<&str> {
 }
 
 /// Builds a `raft-ctl` command with an empty environment.
-pub(crate) fn raft_ctl_command(args: &[&str]) -> Process {
-    let mut command = Process::new(RAFT_CTL_BIN);
+pub(crate) fn raft_ctl_command(args: &[&str]) -> Command {
+    let mut command = Command::new(RAFT_CTL_BIN);
     command.args(args).env_clear().current_dir("/");
     command
 }
 
 /// Builds a command that a test will send signals to. It would otherwise inherit the test's ignored
 /// signals, for example under `nohup` or in a script's background job.
-pub(crate) fn command_with_default_signals(program: &str) -> Process {
-    let mut command = Process::new("/usr/bin/env");
+pub(crate) fn command_with_default_signals(program: &str) -> Command {
+    let mut command = Command::new("/usr/bin/env");
     // Go through `sh`, since `env` would mistake a path that contains `=` for a variable.
     command.args(["--default-signal", "/bin/sh", "-c", "exec \"$0\" \"$@\"", program]);
     command
@@ -113,7 +113,7 @@ pub(crate) fn open_pty() -> (File, File) {
 pub(crate) fn run_on_terminal(
     columns: u16,
     keystrokes: Option<&str>,
-    command: &mut Process,
+    command: &mut Command,
 ) -> (i32, String) {
     raft_test_support::deadline::start();
     let (mut master, slave) = open_pty();

@@ -154,11 +154,11 @@ fn txn_strategy() -> impl Strategy<Value = TxnRequest> {
 /// Splits a stream into messages, feeding it in chunks of the given length.
 fn split_messages(
     stream: &[u8],
-    chunk: usize,
+    chunk_len: usize,
     mut first_message_len: impl FnMut(&[u8]) -> Option<usize>,
 ) -> Vec<Bytes> {
     let (mut buffer, mut messages) = (Vec::new(), Vec::new());
-    for chunk in stream.chunks(chunk) {
+    for chunk in stream.chunks(chunk_len) {
         buffer.extend_from_slice(chunk);
         while let Some(length) = first_message_len(&buffer) {
             messages.push(buffer.drain(..length).collect());

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use raft_commands::redis::table::{CommandSpec, KeySpec};
 use raft_commands::redis::{ArgError, Args, Reply};
 
-use super::subcommand::{help_reply, parse_subcommand, subcommands_for as subcommands_of};
+use super::subcommand::{help_reply, parse_subcommand, subcommands_for};
 use super::table::{all_commands, find};
 
 /// Handles `COMMAND [subcommand [argument ...]]`. The default subcommand is `INFO`.
@@ -88,7 +88,7 @@ fn command_docs(
         let argument = [("name", Reply::bulk(usage)), ("type", Reply::bulk("string"))];
         fields.push(("arguments", Reply::Array(vec![Reply::map(argument)])));
     }
-    let subcommands = subcommands_of(name)
+    let subcommands = subcommands_for(name)
         .map(|(_, spec)| command_docs(spec.name, group, spec.usage.trim_start(), spec.summary));
     let subcommands: Vec<(Reply, Reply)> = subcommands.collect();
     if !subcommands.is_empty() {

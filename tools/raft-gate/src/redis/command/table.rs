@@ -5,9 +5,7 @@
 //! positions, usage and summary.
 
 use bytes::Bytes;
-use raft_commands::redis::table::{
-    self, ALL_KEYS as ALL_ARE_KEYS, CommandMode, CommandSpec, KeySpec, NO_KEYS,
-};
+use raft_commands::redis::table::{self, ALL_KEYS, CommandMode, CommandSpec, KeySpec, NO_KEYS};
 
 /// Node commands that only the gate may send.
 const INTERNAL_COMMANDS: [&str; 6] = [
@@ -56,7 +54,7 @@ const TRANSACTIONS: &[CommandSpec] = &[
     CommandSpec::gate_command(
         "watch",
         -2,
-        ALL_ARE_KEYS,
+        ALL_KEYS,
         ("key [key ...]", "Aborts the next transaction if one of these keys changes."),
     ),
 ];
@@ -91,13 +89,13 @@ const PUBSUB: &[CommandSpec] = &[
     CommandSpec::gate_command(
         "ssubscribe",
         -2,
-        ALL_ARE_KEYS,
+        ALL_KEYS,
         ("shardchannel [shardchannel ...]", "Listens to shard channels."),
     ),
     CommandSpec::gate_command(
         "sunsubscribe",
         -1,
-        ALL_ARE_KEYS,
+        ALL_KEYS,
         ("[shardchannel ...]", "Stops listening to shard channels."),
     ),
 ];

@@ -263,10 +263,12 @@ impl Gate {
             // The event loop closes the connection when it next serves the client.
             self.wake(*id);
         }
-        match is_legacy_form {
-            true if victims.is_empty() => Err(ArgError::Other("No such client")),
-            true => Ok(Reply::OK),
-            false => Ok(Reply::count(victims.len())),
+        if !is_legacy_form {
+            Ok(Reply::count(victims.len()))
+        } else if victims.is_empty() {
+            Err(ArgError::Other("No such client"))
+        } else {
+            Ok(Reply::OK)
         }
     }
 

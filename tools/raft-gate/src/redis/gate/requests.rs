@@ -93,7 +93,10 @@ impl Gate {
         };
         let reply = match outcome {
             Ok(Disposition::Reply(reply)) => reply,
-            Ok(Disposition::Started) => return self.record_in_flight(slot, request_bytes),
+            Ok(Disposition::Started) => {
+                self.record_in_flight(slot, request_bytes);
+                return Ok(());
+            }
             Ok(Disposition::Deferred) => return Err(request),
             Err(arg_error) => {
                 self.poison_transaction(slot);
@@ -129,18 +132,18 @@ impl Gate {
         match self.unsent_batch(slot) {
             Some(batch) if !matches!(request, Request::Malformed(_)) => {
                 batch.add(id, BatchCommand::LocalReply(reply));
-                self.record_in_flight(slot, request.memory_bytes())
+                self.record_in_flight(slot, request.memory_bytes());
+                Ok(())
             }
             _ => Err(request),
         }
     }
 
-    /// Accounts for the memory of a request that is now in flight. Always returns `Ok`.
-    fn record_in_flight(&mut self, slot: usize, request_bytes: usize) -> StartResult {
+    /// Accounts for the memory of a request that is now in flight.
+    fn record_in_flight(&mut self, slot: usize, request_bytes: usize) {
         let client = &mut self.clients[slot];
         client.uses_cluster = true;
         client.in_flight_bytes += request_bytes;
-        Ok(())
     }
 
     /// If the client is inside `MULTI`, makes its `EXEC` fail, because one of the commands was

@@ -98,7 +98,9 @@ impl UserTable {
         user.client_count -= 1;
         if user.client_count == 0 {
             let user = self.entries.remove(id.slot);
-            user.token.map(|token| self.by_token.remove(&token));
+            if let Some(token) = user.token {
+                self.by_token.remove(&token);
+            }
         }
     }
 

@@ -55,10 +55,14 @@ pub(super) fn write_burst(process: &SimProcess) -> Result<(), ArchiveError> {
         let now = process.scheduler.now();
         let mut command = sim.rng.next_u64().to_le_bytes().to_vec();
         command.resize(if is_large { LARGE_COMMAND_BYTES } else { command.len() }, 0);
-        match sim.rng.permille(50) {
-            _ if !sim.cluster.is_up() => {}
-            true => _ = sim.cluster.take_snapshot(now),
-            false => sim.cluster.write(&command, now),
+        let should_snapshot = sim.rng.permille(50);
+        if !sim.cluster.is_up() {
+            continue;
+        }
+        if should_snapshot {
+            _ = sim.cluster.take_snapshot(now);
+        } else {
+            sim.cluster.write(&command, now);
         }
     }
     process.wait_random_secs(1, 40)

@@ -166,11 +166,11 @@ impl ArchiverIo for SimProcess {
 impl SimConnection {
     fn call_leader<T>(
         &mut self,
-        response: impl FnOnce(&ClusterModel, Time) -> T,
+        handler: impl FnOnce(&ClusterModel, Time) -> T,
     ) -> Result<T, ArchiveError> {
         let (outage_count, response) = self
             .process
-            .call_cluster(|cluster, now| (cluster.outage_count, response(cluster, now)))?;
+            .call_cluster(|cluster, now| (cluster.outage_count, handler(cluster, now)))?;
         let is_intact = std::mem::replace(&mut self.outage_count, outage_count) == outage_count;
         (is_intact || self.process.sim().rng.flip_coin())
             .then_some(response)

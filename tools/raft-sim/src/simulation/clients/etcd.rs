@@ -319,7 +319,7 @@ impl EtcdWorker {
         let range_request =
             request.txn.as_ref().and_then(|txn| txn.success[0].request_range.as_ref());
         let range_request = range_request.expect("a read has one range");
-        if etcd_response.text == COMPACTED.message {
+        if etcd_response.message == COMPACTED.message {
             recorder::mark("world", "a revision is compacted");
         }
         let range_response = etcd_response.txn.iter().flat_map(|txn| &txn.responses).next();

@@ -50,11 +50,11 @@ impl SimClient {
             if let Some((name, _)) = &self.session {
                 history.payments.last_session_seq = Some((name.clone(), self.next_seq));
             }
-            let (request, id) = self.next_payment();
-            return (request, CallPurpose::Payment { id, started_us: time_us });
+            let (request, payment_id) = self.next_payment();
+            return (request, CallPurpose::Payment { id: payment_id, started_us: time_us });
         }
-        let (roll, id) = (self.rng.below(100), self.rng.below(self.key_count));
-        let (key, counter_key) = (format!("k{id}"), format!("n{id}"));
+        let (roll, key_id) = (self.rng.below(100), self.rng.below(self.key_count));
+        let (key, counter_key) = (format!("k{key_id}"), format!("n{key_id}"));
         self.value_count += 1;
         let padding = self.rng.log_uniform(1, self.value_bytes) as usize;
         // Some values are padded with zeros, because zeros look like bytes that were never written.
@@ -75,15 +75,12 @@ impl SimClient {
             _ => return self.next_read(roll, time_us, key, counter_key, history),
         };
         let session = self.session.clone();
-        let id = session.as_ref().map(|(name, opened_at)| SessionSeq {
+        let seq = session.as_ref().map(|(name, opened_at)| SessionSeq {
             session: SessionId { name, opened_at: *opened_at },
             seq: self.next_seq,
         });
-        let call = history.record_call(
-            time_us,
-            self.index as u32 + 1,
-            Request::Write { operation, seq: id },
-        );
+        let call =
+            history.record_call(time_us, self.index as u32 + 1, Request::Write { operation, seq });
         self.next_seq += u64::from(session.is_some());
         let request = self.sequencer.write_request(operation).expect("values are short");
         (request, CallPurpose::Recorded(call))

@@ -299,7 +299,7 @@ mod tests {
     /// Processes all events up to `deadline`.
     fn run_until(network: &mut Network, deadline: u64) {
         while let Some(next_index) =
-            (0..network.scheduled_events.len()).min_by_key(|at| network.scheduled_events[*at].0)
+            (0..network.scheduled_events.len()).min_by_key(|i| network.scheduled_events[*i].0)
             && network.scheduled_events[next_index].0 <= deadline
         {
             let (at, event) = network.scheduled_events.swap_remove(next_index);

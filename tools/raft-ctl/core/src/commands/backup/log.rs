@@ -9,7 +9,7 @@ use raft_model::Index;
 
 use super::{Archive, warn_if_multiple_timelines};
 use crate::archive::{FullBackupFile, Identities};
-use crate::codes::Code;
+use crate::codes::ErrorCode;
 use crate::commands::entries::{
     ColumnLayout, EntryDate, EntryFilter, EntryPrinter, EntryReplayer, EntrySelector,
 };
@@ -129,7 +129,7 @@ fn start_replay(
     let name = name.ok_or_else(|| ArchiveError::Empty(target.to_string()))?;
     let backup =
         FullBackupFile::download(target, name, identities, &mut |_| {})?.map_err(|error| {
-            CliError::new(Code::Corrupt, error.to_string())
+            CliError::new(ErrorCode::Corrupt, error.to_string())
                 .hint("use a different --from to start the replay from another full backup")
         })?;
     state::load_store(&backup.path()).map(EntryReplayer::new)

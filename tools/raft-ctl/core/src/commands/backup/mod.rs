@@ -16,7 +16,7 @@ use raft_ctl_args::{ArchiveReadArgs, BackupCommand, GlobalArgs, TargetArgs};
 
 pub use self::follow::archive_age;
 use crate::archive::{Identities, open_target};
-use crate::codes::Code;
+use crate::codes::ErrorCode;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::exit::Exit;
@@ -49,12 +49,12 @@ pub fn run(
 impl Archive {
     fn open(args: &ArchiveReadArgs) -> Result<Archive, CliError> {
         let identities = args.identity.as_deref().map(Identities::load).transpose()?;
-        let mut timelines = list_timelines(&args.place)?;
+        let mut timelines = list_timelines(&args.location)?;
         timelines.retain(|timeline| {
             args.timeline.is_none_or(|requested| requested == timeline.number())
         });
         if timelines.is_empty() {
-            return Err(CliError::new(Code::NotArchived, "the archive has no such timeline")
+            return Err(CliError::new(ErrorCode::NotArchived, "the archive has no such timeline")
                 .hint("`raft-ctl backup ls` lists its timelines"));
         }
         Ok(Archive { timelines, identities: identities.unwrap_or_default() })

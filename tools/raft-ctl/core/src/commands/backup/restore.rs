@@ -10,7 +10,7 @@ use serde::Serialize;
 
 use super::replay_machine::ReplayMachine;
 use super::{Archive, warn_if_multiple_timelines};
-use crate::codes::Code;
+use crate::codes::ErrorCode;
 use crate::commands::snapshot::file::{SaveTarget, TempSnapshotFile};
 use crate::error::CliError;
 use crate::exit::Exit;
@@ -41,7 +41,7 @@ pub(super) fn run(
     let file = (!global.dry_run).then(|| TempSnapshotFile::create(target)).transpose()?;
     let archive = Archive::open(&args.archive)?;
     let (mut replayer, outcome) =
-        replay_archive(&archive, args.end.until, args.machine.program.as_deref())?;
+        replay_archive(&archive, args.end.until, args.replay.program.as_deref())?;
     if let Some(time) = outcome.idle_until {
         replayer.machine.idle_until(time);
     }
@@ -82,7 +82,7 @@ fn save_snapshot(
     if let Err(error) = file.read_back()? {
         let message =
             format!("the data read back from disk differs from what was written: {error}");
-        return Err(CliError::new(Code::Corrupt, message).hint("the file was removed"));
+        return Err(CliError::new(ErrorCode::Corrupt, message).hint("the file was removed"));
     }
     file.publish()?;
     Ok(hash)

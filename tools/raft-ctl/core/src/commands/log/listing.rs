@@ -6,7 +6,7 @@ use raft_state::kv::Machine;
 use raft_storage::LogItem;
 
 use super::source::LogSource;
-use crate::codes::Code;
+use crate::codes::ErrorCode;
 use crate::commands::entries::{
     ColumnLayout, EntryFilter, EntryPrinter, EntryReplayer, EntrySelector,
 };
@@ -119,7 +119,7 @@ fn load_state_before(source: &LogSource, first: Index) -> Result<Machine, CliErr
                 return Ok(machine);
             }
             // The snapshot may be corrupt, or the node may have just removed it.
-            Err(error) if error.code() != Code::Usage => {
+            Err(error) if error.code() != ErrorCode::Usage => {
                 log::warn!("{}", error.summary());
                 last_error = error;
             }

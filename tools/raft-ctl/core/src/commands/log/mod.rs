@@ -19,7 +19,7 @@ use raft_model::Index;
 use raft_storage::{ErrorClass, Inspector, RealDisk, StorageError};
 use serde::Serialize;
 
-use crate::codes::Code;
+use crate::codes::ErrorCode;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::Output;
@@ -67,13 +67,13 @@ impl From<StorageError> for CliError {
 /// Converts a storage error into a CLI error, with a hint that suits a read-only tool.
 pub(super) fn storage_error(error: &StorageError) -> CliError {
     let code = match error.class() {
-        ErrorClass::Corrupt => Code::Corrupt,
-        ErrorClass::Configuration => Code::Usage,
+        ErrorClass::Corrupt => ErrorCode::Corrupt,
+        ErrorClass::Configuration => ErrorCode::Usage,
         ErrorClass::Disk
         | ErrorClass::NoSpace
         | ErrorClass::InUse
         | ErrorClass::Identity
-        | ErrorClass::Memory => Code::LocalIo,
+        | ErrorClass::Memory => ErrorCode::LocalIo,
     };
     let cli_error = CliError::new(code, error.to_string());
     match error {

@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 
 use super::source::{LogSource, print_json_result};
-use crate::codes::Code;
+use crate::codes::ErrorCode;
 use crate::commands::entries::SelectedEntry;
 use crate::error::CliError;
 use crate::exit::Exit;
@@ -49,7 +49,7 @@ fn not_found_error(index: Index, source: &LogSource) -> CliError {
         Some((first, last)) => format!("holds {first}..{last}"),
         None => "is empty".to_owned(),
     };
-    CliError::new(Code::NotFound, format!("there is no entry {index}: the log {contents}"))
+    CliError::new(ErrorCode::NotFound, format!("there is no entry {index}: the log {contents}"))
 }
 
 fn print_text(

@@ -11,7 +11,7 @@ use serde::Serialize;
 use serde_json::{Map, Value};
 
 use crate::archive::WallTime;
-use crate::codes::Code;
+use crate::codes::ErrorCode;
 use crate::commands::entries::{EntryDate, EntryFilter};
 use crate::context::data_directory;
 use crate::error::CliError;
@@ -104,13 +104,18 @@ impl LogSource {
             return Ok(());
         }
         let path = output::shell_quote(self.path.as_os_str().as_encoded_bytes());
-        let error = CliError::new(Code::Corrupt, format!("{} is damaged", self.path.display()))
-            .details(
-                corruption.iter().copied().take(MAX_LISTED_CORRUPTIONS).map(describe_corruption),
-            )
-            .hint(format!(
-                "only intact entries were read; `raft-ctl log verify {path}` says what to do"
-            ));
+        let error =
+            CliError::new(ErrorCode::Corrupt, format!("{} is damaged", self.path.display()))
+                .details(
+                    corruption
+                        .iter()
+                        .copied()
+                        .take(MAX_LISTED_CORRUPTIONS)
+                        .map(describe_corruption),
+                )
+                .hint(format!(
+                    "only intact entries were read; `raft-ctl log verify {path}` says what to do"
+                ));
         if self.view.may_have_stale_entries() {
             return Err(error.detail(
                 "a later leader's blocks may be lost, so the entries before them may never have been committed",

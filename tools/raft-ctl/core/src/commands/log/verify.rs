@@ -187,15 +187,14 @@ fn describe_corruption(corruption: &Corruption, source: &LogSource) -> String {
         Some((first, None)) => format!("entries from {} on", output::format_count(first.0)),
         None => "something".to_owned(),
     };
-    let advice = match corruption.is_repairable_from_peers() {
-        _ if source.directory.is_none() => {
-            "verify the whole directory to distinguish this from a torn tail after a crash"
-        }
-        true if source.is_live() => {
-            "restart the node while the others are up, and it repairs itself"
-        }
-        true => "start the node while the others are up, and it repairs itself",
-        false => "keep this directory as it is: no other node has this data",
+    let advice = if source.directory.is_none() {
+        "verify the whole directory to distinguish this from a torn tail after a crash"
+    } else if !corruption.is_repairable_from_peers() {
+        "keep this directory as it is: no other node has this data"
+    } else if source.is_live() {
+        "restart the node while the others are up, and it repairs itself"
+    } else {
+        "start the node while the others are up, and it repairs itself"
     };
     format!("{label}: {entries} that may have been acknowledged; {advice}")
 }

@@ -11,7 +11,7 @@ use serde::Serialize;
 use super::plan::{self, RecoveryPlan, RetainedNode};
 use super::survivor::{Survivor, recovery_error};
 use super::{display, probe};
-use crate::codes::Code;
+use crate::codes::ErrorCode;
 use crate::commands::log::storage_error;
 use crate::error::CliError;
 use crate::exit::Exit;
@@ -116,7 +116,7 @@ fn check_plan_hash(plan: RecoveryPlan, args: &RecoverApplyArgs) -> Result<Recove
              `raft-ctl recover plan` shows the current plan; nothing was changed"
         }
     };
-    Err(CliError::new(Code::PlanChanged, message).hint(hint))
+    Err(CliError::new(ErrorCode::PlanChanged, message).hint(hint))
 }
 
 /// Returns the plan with this hash, if the directory has a copy of it.
@@ -148,7 +148,7 @@ fn build_tasks<'a>(
             .find(|survivor| survivor.node == node && survivor.incarnation == incarnation);
         let Some(survivor) = survivor else {
             let message = format!("{}: the plan doesn't keep node {node}", directory.display());
-            return Err(CliError::new(Code::PlanChanged, message).hint(
+            return Err(CliError::new(ErrorCode::PlanChanged, message).hint(
                 "leave its directory as it is, and don't give it here; nothing was changed",
             ));
         };

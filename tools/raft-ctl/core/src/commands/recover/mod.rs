@@ -19,7 +19,7 @@ use serde::Serialize;
 
 use self::plan::RecoveryPlan;
 use self::survivor::Survivor;
-use crate::codes::Code;
+use crate::codes::ErrorCode;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::Output;
@@ -97,7 +97,7 @@ fn write_new_file(path: &Path, bytes: &[u8]) -> Result<(), CliError> {
     });
     result.map_err(|error| match error.kind() {
         ErrorKind::AlreadyExists => {
-            CliError::new(Code::FileExists, format!("{} exists already", path.display()))
+            CliError::new(ErrorCode::FileExists, format!("{} exists already", path.display()))
                 .hint("give another name, or move that file away; nothing was written")
         }
         _ => CliError::file_io(path, "written", &error),

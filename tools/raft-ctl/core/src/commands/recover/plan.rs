@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::quorum::{is_quorum, may_have_committed};
 use super::survivor::{self, LogPosition, MemberRecord, Survivor};
 use super::to_json_bytes;
-use crate::codes::Code;
+use crate::codes::ErrorCode;
 use crate::error::CliError;
 use crate::output::VERSION;
 
@@ -154,7 +154,7 @@ impl Survivor {
 }
 
 fn no_plan_error(message: impl Into<String>) -> CliError {
-    CliError::new(Code::NoPlan, message)
+    CliError::new(ErrorCode::NoPlan, message)
 }
 
 /// Checks that the survivors are distinct nodes of the same cluster and epoch.
@@ -243,7 +243,7 @@ fn check_majority_lost(base: &Survivor, survivors: &[Survivor]) -> Result<(), Cl
     }
     let message =
         format!("{surviving_voters} of {} voters survive, which is a majority", voters.count());
-    Err(CliError::new(Code::NotLost, message)
+    Err(CliError::new(ErrorCode::NotLost, message)
         .hint("start them: the cluster continues without any loss; nothing was changed"))
 }
 

@@ -5,7 +5,7 @@ use std::net::{TcpStream, ToSocketAddrs};
 use std::time::Duration;
 
 use super::survivor::MemberRecord;
-use crate::codes::Code;
+use crate::codes::ErrorCode;
 use crate::error::CliError;
 use crate::parallel::parallel_map;
 
@@ -24,7 +24,7 @@ pub(super) fn ensure_unreachable<'a>(
     }
     let message =
         "something listens at the address of a member, so not all nodes are stopped or lost";
-    Err(CliError::new(Code::NotLost, message).details(reachable).hint(
+    Err(CliError::new(ErrorCode::NotLost, message).details(reachable).hint(
         "don't give up a node that runs: with it there may be a majority. Stop it. If another \
          program listens there, skip this check with --no-probe; nothing was changed",
     ))

@@ -13,7 +13,7 @@ use raft_model::{
 use raft_storage::{DirectorySummary, Inspector, RealDisk, StorageError};
 use serde::{Deserialize, Serialize};
 
-use crate::codes::Code;
+use crate::codes::ErrorCode;
 use crate::commands::log::storage_error;
 use crate::commands::member_list::member_role_name;
 use crate::error::CliError;
@@ -177,7 +177,7 @@ impl Survivor {
         let summary = inspector.and_then(|inspector| inspector.summarize());
         let summary = summary.map_err(|error| recovery_error(&error))?;
         Survivor::from_summary(&summary).map_err(|reason| {
-            CliError::new(Code::NoPlan, format!("{}: {reason}", directory.display()))
+            CliError::new(ErrorCode::NoPlan, format!("{}: {reason}", directory.display()))
         })
     }
 
@@ -305,9 +305,9 @@ impl Survivor {
 /// Converts a storage error into a CLI error for a command that needs a stopped node.
 pub(super) fn recovery_error(error: &StorageError) -> CliError {
     match error {
-        StorageError::InUse { .. } => CliError::new(Code::InUse, error.to_string())
+        StorageError::InUse { .. } => CliError::new(ErrorCode::InUse, error.to_string())
             .hint("stop the node: nothing may change while a new epoch is planned and begun"),
-        StorageError::Changed { .. } => CliError::new(Code::PlanChanged, error.to_string())
+        StorageError::Changed { .. } => CliError::new(ErrorCode::PlanChanged, error.to_string())
             .hint("`raft-ctl recover plan` shows the current plan"),
         StorageError::Corrupt(_) => storage_error(error).hint(
             "recovery needs undamaged directories. If an older snapshot is intact, start and stop \

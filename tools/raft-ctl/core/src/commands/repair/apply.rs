@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use super::plan::{self, RepairPlan};
 use super::{find_sources, repair_error};
-use crate::codes::Code;
+use crate::codes::ErrorCode;
 use crate::context::Context;
 use crate::dry_run;
 use crate::error::CliError;
@@ -44,7 +44,7 @@ pub(super) fn run(
     let (plan, mut repair) = plan::build_plan(directory)?;
     if plan.hash != hash {
         let message = format!("the plan has the hash {}, not {hash}", plan.hash);
-        return Err(CliError::new(Code::PlanChanged, message).hint(
+        return Err(CliError::new(ErrorCode::PlanChanged, message).hint(
             "the directory has changed since: `raft-ctl repair plan` shows the current damage; \
              nothing was changed",
         ));
@@ -83,7 +83,7 @@ fn unrepairable_error(plan: &RepairPlan, repaired: usize) -> CliError {
             output::pluralize(repaired as u64, "segment was", "segments were")
         ),
     };
-    CliError::new(Code::Corrupt, "the damage can't be repaired")
+    CliError::new(ErrorCode::Corrupt, "the damage can't be repaired")
         .details(details)
         .detail(repaired)
         .hint(REJOIN_ADVICE)
@@ -104,7 +104,7 @@ fn repair_segment(
                 1 => "1 segment was rebuilt; no node that is up has the rest".to_owned(),
                 count => format!("{count} segments were rebuilt; no node that is up has the rest"),
             };
-            Err(CliError::new(Code::NoLeader, message).details(diagnostics).hint(
+            Err(CliError::new(ErrorCode::NoLeader, message).details(diagnostics).hint(
                 "start the other nodes, wait for a leader (`raft-ctl wait --leader`), and run the \
                  command again",
             ))

@@ -8,7 +8,7 @@ use raft_ctl_args::RepairCommand;
 use raft_server::repair::RepairClient;
 use raft_storage::{LogRepair, RealDisk, StorageError};
 
-use crate::codes::Code;
+use crate::codes::ErrorCode;
 use crate::commands::cluster_status::ClusterStatus;
 use crate::commands::log::storage_error;
 use crate::context::Context;
@@ -25,7 +25,7 @@ pub fn run(command: &RepairCommand, context: &Context, out: &mut Output) -> Resu
 
 fn repair_error(error: StorageError) -> CliError {
     match error {
-        StorageError::InUse { .. } => CliError::new(Code::InUse, error.to_string())
+        StorageError::InUse { .. } => CliError::new(ErrorCode::InUse, error.to_string())
             .hint("a running node has read its whole log, and found it intact; stop the node to check it again"),
         _ => storage_error(&error),
     }

@@ -13,7 +13,7 @@ use raft_client::Client;
 use raft_model::SnapshotId;
 
 use super::inventory::{DownloadSource, SnapshotInventory};
-use crate::codes::Code;
+use crate::codes::ErrorCode;
 use crate::context::Context;
 use crate::diagnose;
 use crate::error::CliError;
@@ -60,7 +60,7 @@ pub(in crate::commands) fn download_snapshot<E: From<CliError>>(
         let source = &download.sources[0];
         if chunk.len() as u64 > id.bytes - download.offset {
             let message = format!("{} sent more bytes than the snapshot has", source.name);
-            return Err(CliError::new(Code::Corrupt, message)
+            return Err(CliError::new(ErrorCode::Corrupt, message)
                 .hint("raft-ctl and the nodes may be of different versions; nothing was written")
                 .into());
         }
@@ -89,7 +89,8 @@ impl SnapshotDownload<'_> {
                 Err(client_error) => diagnose::to_cli_error(&client_error, self.context),
             };
             let source = self.sources.pop_front().expect("the current source is in the queue");
-            let is_transient = error.code() != Code::SnapshotGone && error.code().retry_safe();
+            let is_transient =
+                error.code() != ErrorCode::SnapshotGone && error.code().is_retry_safe();
             if is_transient {
                 self.sources.push_back(source);
                 failures_in_round += 1;
@@ -124,7 +125,7 @@ impl SnapshotDownload<'_> {
             }
         }
         Err(match last_error.code() {
-            Code::SnapshotGone => self.deleted_error(),
+            ErrorCode::SnapshotGone => self.deleted_error(),
             _ => last_error.detail(self.describe_progress()).hint(
                 "nothing was written; `raft-ctl snapshot ls` shows which nodes keep snapshots",
             ),
@@ -137,7 +138,7 @@ impl SnapshotDownload<'_> {
             self.excluded.last().map_or("the node", |source| &source.name),
             super::display::format_id(self.id)
         );
-        CliError::new(Code::SnapshotGone, message)
+        CliError::new(ErrorCode::SnapshotGone, message)
             .detail(self.describe_progress())
             .hint("nothing was written; run the command again to save a newer snapshot")
     }

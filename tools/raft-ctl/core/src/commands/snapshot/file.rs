@@ -14,7 +14,7 @@ use rustix::fs::{Advice, CWD, RenameFlags, fadvise, renameat_with};
 use rustix::io::Errno;
 use signal_hook::low_level::emulate_default_handler;
 
-use crate::codes::Code;
+use crate::codes::ErrorCode;
 use crate::error::CliError;
 use crate::signals;
 
@@ -64,7 +64,7 @@ impl SaveTarget {
 }
 
 fn file_exists_error(path: &Path) -> CliError {
-    CliError::new(Code::FileExists, format!("{} exists already", path.display()))
+    CliError::new(ErrorCode::FileExists, format!("{} exists already", path.display()))
         .hint("nothing was changed: choose another name, or replace it with --force")
 }
 
@@ -130,7 +130,7 @@ impl TempSnapshotFile {
     pub(in crate::commands) fn publish(mut self) -> Result<(), CliError> {
         let SaveTarget { path, directory, force } = &self.target;
         let result =
-            if force { fs::rename(&self.path, path) } else { rename_no_replace(&self.path, path) };
+            if *force { fs::rename(&self.path, path) } else { rename_no_replace(&self.path, path) };
         result.map_err(|error| match error.kind() {
             io::ErrorKind::AlreadyExists => file_exists_error(path),
             _ => CliError::file_io(path, "moved into place", &error),
@@ -177,7 +177,7 @@ fn rename_no_replace(from: &Path, to: &Path) -> io::Result<()> {
 fn mismatch_error(id: SnapshotId, sender: &str, reason: &str) -> CliError {
     let message =
         format!("{sender} sent something other than snapshot {}: {reason}", describe_snapshot(id));
-    CliError::new(Code::Corrupt, message).hint(
+    CliError::new(ErrorCode::Corrupt, message).hint(
         "the file was removed; save from another node with --node N, and run `raft-ctl snapshot \
          verify` on the first node's own file",
     )

@@ -12,7 +12,7 @@ use super::display::{SnapshotJson, format_hash, format_id};
 use super::file::{SaveTarget, TempSnapshotFile};
 use super::inventory::{DownloadSource, SnapshotInventory};
 use super::{download, trigger};
-use crate::codes::Code;
+use crate::codes::ErrorCode;
 use crate::commands::cluster_status::{ClusterStatus, QueriedNode};
 use crate::context::Context;
 use crate::dry_run;
@@ -130,7 +130,7 @@ fn no_snapshot_error(inventory: &SnapshotInventory, index: Option<Index>) -> Cli
     let node_errors = inventory
         .by_node()
         .filter_map(|(node, response)| Some(format!("{}  {}", node.name(), response.err()?)));
-    CliError::new(Code::NoSnapshot, message).details(node_errors).hint(match index {
+    CliError::new(ErrorCode::NoSnapshot, message).details(node_errors).hint(match index {
         Some(_) => {
             "`raft-ctl snapshot ls` lists the snapshots that nodes keep; nothing was written"
         }
@@ -151,7 +151,7 @@ fn mismatch_error(index: Index, candidates: &[(&QueriedNode, RetainedSnapshot)])
             format_hash(id)
         )
     });
-    CliError::new(Code::SnapshotsDiffer, message).details(lines).hint(
+    CliError::new(ErrorCode::SnapshotsDiffer, message).details(lines).hint(
         "keep all data directories as they are; `raft-ctl hash` compares the nodes' states, and \
          --node N saves the snapshot of that node once a majority has its state; nothing was \
          written",

@@ -10,7 +10,7 @@ use raft_state::kv::{LoadError, Loader, Machine, Scan, State};
 use raft_state::machine::custom;
 use raft_storage::{PayloadError, RealDisk, SnapshotFile};
 
-use crate::codes::Code;
+use crate::codes::ErrorCode;
 use crate::error::CliError;
 use crate::progress::Progress;
 
@@ -78,6 +78,6 @@ fn load_error(path: &Path, error: &LoadError) -> CliError {
 }
 
 fn corruption_error(path: &Path, error: &dyn std::error::Error) -> CliError {
-    CliError::new(Code::Corrupt, format!("{}: {error}", path.display()))
+    CliError::new(ErrorCode::Corrupt, format!("{}: {error}", path.display()))
         .hint("use the snapshot of the same entry from another node; nothing was changed")
 }

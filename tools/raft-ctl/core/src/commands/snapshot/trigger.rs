@@ -7,7 +7,7 @@ use raft_wire::{IntendedAction, RetainedSnapshot};
 use serde::Serialize;
 
 use super::display::{SnapshotJson, format_hash, format_id};
-use crate::codes::Code;
+use crate::codes::ErrorCode;
 use crate::commands::cluster_status::ClusterStatus;
 use crate::context::Context;
 use crate::diagnose;
@@ -84,7 +84,7 @@ pub(in crate::commands) fn take_snapshot_with_timeout(
     result.map_err(|client_error| {
         let error = diagnose::to_cli_error(&client_error, context);
         match error.code() {
-            Code::TimedOut => error.hint(
+            ErrorCode::TimedOut => error.hint(
                 "the snapshot may still be finished: `raft-ctl snapshot ls` shows it then; \
                  --timeout waits longer",
             ),

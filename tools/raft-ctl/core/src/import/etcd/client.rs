@@ -17,7 +17,7 @@ use tokio_rustls::TlsConnector;
 use super::grpc::{
     GrpcStream, MAX_MESSAGE_BYTES, RpcError, block_on_with_timeout, transient_error,
 };
-use crate::codes::Code;
+use crate::codes::ErrorCode;
 use crate::error::CliError;
 use crate::import::remote::RemoteServer;
 
@@ -77,7 +77,7 @@ impl EtcdClient {
             RpcError::TooLarge => format!("a message has more than {MAX_MESSAGE_BYTES} bytes"),
         };
         let message = format!("{} can't be read: {reason}", self.remote);
-        CliError::new(Code::SourceFailed, message).hint(hint)
+        CliError::new(ErrorCode::SourceFailed, message).hint(hint)
     }
 
     /// Repeats `attempt` on a new connection after each transient error, until the timeout.
@@ -104,11 +104,11 @@ impl EtcdClient {
     }
 
     /// Makes a unary call, without retries.
-    pub(super) fn call<Answer: Message + Default>(
+    pub(super) fn call<M: Message + Default>(
         &mut self,
         method: &str,
         request: &impl Message,
-    ) -> Result<Answer, RpcError> {
+    ) -> Result<M, RpcError> {
         let mut stream = self.open_stream(method)?;
         // Sending fails if etcd has already rejected the call. Its response is then more
         // informative than this error.

@@ -93,16 +93,15 @@ impl GrpcStream {
     }
 
     /// Returns the next message, or `None` if it hasn't arrived within `timeout`.
-    pub(super) fn receive<Answer: Message + Default>(
+    pub(super) fn receive<M: Message + Default>(
         &mut self,
         timeout: Duration,
-    ) -> Result<Option<Answer>, RpcError> {
+    ) -> Result<Option<M>, RpcError> {
         let runtime = self.runtime.clone();
         let Some(result) = block_on_with_timeout(&runtime, timeout, self.next_message()) else {
             return Ok(None);
         };
-        let message =
-            Answer::decode(result?).map_err(|error| RpcError::Permanent(error.to_string()))?;
+        let message = M::decode(result?).map_err(|error| RpcError::Permanent(error.to_string()))?;
         Ok(Some(message))
     }
 

@@ -6,7 +6,7 @@
 //! has many keys, and shorter once they are all read. For example:
 //!
 //! ```text
-//! from            scope      answer
+//! from            scope      response
 //! ""              ""         /pods/a1 to /pods/a9, and very many more: narrow the scope
 //! /pods/a9\0      /pods/a    the rest of these: widen the scope
 //! /pods/b         /pods/     ...

@@ -18,7 +18,7 @@ use raft_state::kv::KeyRange;
 
 use super::grpc::{GrpcStream, RpcError};
 use super::{EtcdSource, fetch_latest_revision, paginator};
-use crate::codes::Code;
+use crate::codes::ErrorCode;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::import::probe::{ClusterProbe, Permission};
@@ -260,6 +260,6 @@ impl EtcdWatcher<'_> {
         let key = output::quote_short(&record.key);
         let message = format!("the import stopped at a change of {key}: {reason}");
         let hint = "the cluster lacks later changes; run the command again with --replace";
-        Err(CliError::new(Code::TooLarge, message).hint(hint))
+        Err(CliError::new(ErrorCode::TooLarge, message).hint(hint))
     }
 }

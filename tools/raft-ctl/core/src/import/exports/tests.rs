@@ -70,10 +70,14 @@ fn random_exports_are_parsed_and_truncated_ones_are_rejected() {
         assert!(is_export(&bytes[..]), "seed {seed}");
         assert_eq!(read_items(&bytes), Ok(items), "seed {seed}");
         let offset = rng.random_range(0..bytes.len());
-        assert_eq!(read_items(&bytes[..offset]).unwrap_err().code(), Code::BadInput, "seed {seed}");
+        assert_eq!(
+            read_items(&bytes[..offset]).unwrap_err().code(),
+            ErrorCode::BadInput,
+            "seed {seed}"
+        );
         bytes[offset] = rng.random();
         if let Err(error) = read_items(&bytes) {
-            assert_eq!(error.code(), Code::BadInput, "seed {seed}");
+            assert_eq!(error.code(), ErrorCode::BadInput, "seed {seed}");
         }
     }
 }

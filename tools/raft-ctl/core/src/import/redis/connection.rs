@@ -7,7 +7,7 @@ use std::time::Duration;
 use rustls::{ClientConnection, StreamOwned};
 
 use super::resp::{ReadResp, encode_command};
-use crate::codes::Code;
+use crate::codes::ErrorCode;
 use crate::error::CliError;
 use crate::import::remote::RemoteServer;
 
@@ -81,7 +81,7 @@ impl RedisServer {
             ErrorKind::WouldBlock => "it doesn't respond".to_owned(),
             _ => error.to_string(),
         };
-        let cli_error = CliError::new(Code::SourceFailed, format!("{}: {cause}", self.remote));
+        let cli_error = CliError::new(ErrorCode::SourceFailed, format!("{}: {cause}", self.remote));
         if cause.contains("NOAUTH") || cause.contains("WRONGPASS") {
             return cli_error.hint("log in with redis://USER@HOST:PORT and --from-password-file");
         }

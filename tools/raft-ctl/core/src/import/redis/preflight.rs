@@ -5,7 +5,7 @@ use std::io;
 
 use super::connection::{RedisConnection, RedisServer, ServerInfo};
 use super::resp::is_error_reply;
-use crate::codes::Code;
+use crate::codes::ErrorCode;
 use crate::error::CliError;
 use crate::output;
 
@@ -20,7 +20,7 @@ const MAX_COMMAND_LIST_WIDTH: usize = 200;
 /// Fails unless the server has all keys, and their latest values.
 pub(super) fn check_role(info: &ServerInfo, server: &RedisServer) -> Result<(), CliError> {
     let not_importable = |role: &str, hint: &str| {
-        CliError::new(Code::NotImportable, format!("{} is {role}", server.remote)).hint(hint)
+        CliError::new(ErrorCode::NotImportable, format!("{} is {role}", server.remote)).hint(hint)
     };
     // Valkey has renamed the field.
     let mode = info.get("redis_mode").or(info.get("server_mode"));

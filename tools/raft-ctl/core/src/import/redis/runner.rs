@@ -9,7 +9,7 @@ use bytes::Bytes;
 use raft_client::{ClientError, Pipeline};
 use raft_commands::redis::{Batch, Call, CallOutcome, Database, Reply};
 
-use crate::codes::Code;
+use crate::codes::ErrorCode;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::import::session::{self, MAX_IDLE_TIME};
@@ -77,7 +77,10 @@ impl BatchRunner<'_> {
                 self.send_queued().map_err(|error| diagnose::to_cli_error(&error, self.context))?;
             let outcomes = CallOutcome::decode_all(&response).unwrap_or_default();
             if outcomes.is_empty() || outcomes.len() > self.queued.calls.len() {
-                return Err(CliError::new(Code::Differs, "the leader's response can't be decoded"));
+                return Err(CliError::new(
+                    ErrorCode::Differs,
+                    "the leader's response can't be decoded",
+                ));
             }
             let executed = self.queued.calls.drain(..outcomes.len());
             for (call, outcome) in executed.zip(outcomes) {
@@ -142,5 +145,5 @@ pub(super) fn apply_error(command: &[Bytes], reason: &str) -> CliError {
     // Only the name and the key are shown, since a value may be secret.
     let name_and_key: Vec<_> = command.iter().take(2).map(|arg| output::quote_short(arg)).collect();
     let message = format!("the command {} can't be applied: {reason}", name_and_key.join(" "));
-    CliError::new(Code::Differs, message)
+    CliError::new(ErrorCode::Differs, message)
 }

@@ -12,7 +12,7 @@ use raft_wire::{HelloRejection, LogPage, LogRequest, StatusRole};
 
 use super::followers::FollowerReader;
 use crate::archive::wall_time;
-use crate::codes::Code;
+use crate::codes::ErrorCode;
 use crate::commands::cluster_status::ClusterStatus;
 use crate::context::Context;
 use crate::diagnose;
@@ -109,7 +109,7 @@ impl NodeConnection {
         let snapshots = self.request(Client::snapshots)?;
         let newest = snapshots
             .first()
-            .ok_or_else(|| CliError::new(Code::NotYet, "the leader has no snapshot"))?;
+            .ok_or_else(|| CliError::new(ErrorCode::NotYet, "the leader has no snapshot"))?;
         cluster_hash_from_snapshot(&self.request(|client| client.snapshot_chunk(newest.id, 0))?)
     }
 
@@ -127,8 +127,8 @@ impl NodeConnection {
 
 fn cluster_hash_from_snapshot(first_chunk: &[u8]) -> Result<ClusterHash, CliError> {
     let header = SnapshotHeader::from_prefix(first_chunk);
-    let header =
-        header.ok_or_else(|| CliError::new(Code::Corrupt, "a node's snapshot can't be read"))?;
+    let header = header
+        .ok_or_else(|| CliError::new(ErrorCode::Corrupt, "a node's snapshot can't be read"))?;
     Ok(ClusterHash::from_bootstrap_entry(&header.founding.batch().bytes()))
 }
 

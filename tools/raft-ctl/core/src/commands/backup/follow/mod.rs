@@ -86,7 +86,7 @@ pub(super) fn run_full_backup(
     out: &mut Output,
 ) -> Result<Exit, CliError> {
     // Require an existing archive, so that a mistyped TARGET doesn't look like a successful repair.
-    Timeline::read_all(&open_target(&args.place.target)?)?;
+    Timeline::read_all(&open_target(&args.location.target)?)?;
     // Fail now if the cluster is down, since the archiver would wait for it.
     LeaderClient::find(context)?;
     let handle = ArchiverHandle::start(args, ONE_SHOT_CONFIG, context)?;
@@ -143,7 +143,7 @@ impl ArchiverHandle {
             allows_plaintext: args.allow_plaintext,
             ..config
         };
-        let target = open_target(&args.place.target)?;
+        let target = open_target(&args.location.target)?;
         // A target that fails at startup is probably misconfigured, so exit instead of retrying.
         target.list_files(FULL_BACKUP_DIR)?;
         let (event_tx, event_rx) = channel();

@@ -51,7 +51,7 @@ pub(super) fn run(args: &BackupVerifyArgs, out: &mut Output) -> Result<Exit, Cli
     // files.
     let mut newest_good_backup = None;
     for (age, timeline) in timelines.iter().rev().enumerate() {
-        let machine = ReplayMachine::start(args.machine.program.as_deref(), &identities)?;
+        let machine = ReplayMachine::start(args.replay.program.as_deref(), &identities)?;
         let mut result = verifier::verify_timeline(timeline, &identities, machine)?;
         result.file_errors.retain(|error| age == 0 || error.kind != FileErrorKind::Overdue);
         newest_good_backup = newest_good_backup.or(result

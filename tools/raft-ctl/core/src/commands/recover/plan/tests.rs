@@ -101,8 +101,8 @@ fn surviving_majority_needs_no_recovery_but_learners_do_not_count() {
     let survivors =
         [new_survivor(1, &[0, 1], &three_voters), new_survivor(2, &[0, 1], &three_voters)];
     let error = plan_error(&survivors, &[]);
-    assert_eq!(error.code(), Code::NotLost);
-    assert_eq!(plan_error(&survivors, &[1]).code(), Code::NotLost, "--keep must not matter");
+    assert_eq!(error.code(), ErrorCode::NotLost);
+    assert_eq!(plan_error(&survivors, &[1]).code(), ErrorCode::NotLost, "--keep must not matter");
     let with_learners =
         json!([member_json(1, "voter"), member_json(2, "learner"), member_json(3, "learner")]);
     let plan = build_plan(
@@ -122,9 +122,9 @@ fn keep_list_must_include_most_up_to_date_survivor() {
     assert_eq!((plan.seats.len(), plan.left_out), (1, vec![2]));
     assert_eq!(plan.given_up.len(), 4);
     let error = plan_error(&survivors, &[2]);
-    assert_eq!(error.code(), Code::NoPlan);
+    assert_eq!(error.code(), ErrorCode::NoPlan);
     assert!(error.to_json().contains("node 1 has the most up-to-date log"), "{}", error.to_json());
-    assert_eq!(plan_error(&survivors, &[1, 3]).code(), Code::Usage);
+    assert_eq!(plan_error(&survivors, &[1, 3]).code(), ErrorCode::Usage);
     // If both logs are equal, either node may continue alone.
     let equal_logs =
         [new_survivor(1, &[0, 1], &five_voters), new_survivor(2, &[0, 1], &five_voters)];
@@ -137,9 +137,9 @@ fn inconsistent_survivors_are_rejected() {
     let five_voters = voters(&[1, 2, 3, 4, 5]);
     let node1 = new_survivor(1, &[0, 1, 1], &five_voters);
     let node2 = new_survivor(2, &[0, 1], &five_voters);
-    assert_eq!(plan_error(&[node1.clone(), node1.clone()], &[]).code(), Code::Usage);
+    assert_eq!(plan_error(&[node1.clone(), node1.clone()], &[]).code(), ErrorCode::Usage);
     let other_cluster = Survivor { cluster: hex_id(8), ..node2.clone() };
-    assert_eq!(plan_error(&[node1.clone(), other_cluster], &[]).code(), Code::NoPlan);
+    assert_eq!(plan_error(&[node1.clone(), other_cluster], &[]).code(), ErrorCode::NoPlan);
     let later_epoch = Survivor { epoch: 2, ..node2.clone() };
     let error = plan_error(&[node1.clone(), later_epoch], &[]);
     assert!(error.to_json().contains("recovery-<epoch>.json"), "{}", error.to_json());
@@ -158,7 +158,7 @@ fn followers_must_not_form_quorum_without_base() {
     let node2 = new_survivor(2, &[0, 1], &old_voters);
     let node3 = new_survivor(3, &[0, 1], &old_voters);
     let error = plan_error(&[node1.clone(), node2.clone(), node3.clone()], &[]);
-    assert_eq!(error.code(), Code::NoPlan);
+    assert_eq!(error.code(), ErrorCode::NoPlan);
     assert!(error.to_json().contains("leave node 2 out"), "{}", error.to_json());
     build_plan(&[node1.clone(), node2.clone()], &[]).unwrap();
     build_plan(&[node1, node2, node3], &[1, 2]).unwrap();

@@ -17,7 +17,7 @@ use std::io::{self, Read, Seek, SeekFrom};
 use bytes::Bytes;
 use crc::{CRC_64_REDIS, Crc, Table};
 
-use crate::codes::Code;
+use crate::codes::ErrorCode;
 use crate::error::CliError;
 
 // The first bytes of the table above.
@@ -93,7 +93,7 @@ impl<R: Read + Seek> RdbInput<R> {
     /// Builds the error for corruption detected at the current position.
     pub(super) fn corruption_error(&self, reason: impl Display) -> CliError {
         let message = format!("the Redis dump is damaged before byte {}: {reason}", self.position);
-        CliError::new(Code::BadInput, message).hint("`redis-check-rdb` may give more details")
+        CliError::new(ErrorCode::BadInput, message).hint("`redis-check-rdb` may give more details")
     }
 
     pub(super) fn remaining_bytes(&self) -> u64 {

@@ -27,7 +27,7 @@ use raft_state::kv::MapKind;
 pub(super) use self::input::{CHECKSUM_BYTES, encode_number};
 use self::input::{RdbInput, Result};
 use self::value::RdbDialect;
-use crate::codes::Code;
+use crate::codes::ErrorCode;
 use crate::error::CliError;
 use crate::output;
 
@@ -119,7 +119,7 @@ impl<R: Read + Seek> RdbReader<R> {
         if !is_intact {
             let message = "the checksum of the Redis dump is wrong: it is truncated or damaged";
             let hint = "an append-only file can't be imported; `redis-cli --rdb FILE` makes a dump";
-            return Err(CliError::new(Code::BadInput, message).hint(hint));
+            return Err(CliError::new(ErrorCode::BadInput, message).hint(hint));
         }
         let dialect =
             if header.starts_with(b"VALKEY") { RdbDialect::Valkey } else { RdbDialect::Redis };
@@ -219,6 +219,6 @@ impl<R: Read + Seek> RdbReader<R> {
 fn unknown_type_error(key: &RdbKey) -> CliError {
     let name = output::quote_truncated(&key.name, MAX_NAME_WIDTH);
     let message = format!("the key {name} has a type that the cluster lacks ({})", key.value_type);
-    CliError::new(Code::NotImportable, message)
+    CliError::new(ErrorCode::NotImportable, message)
         .hint("the dump can't be read beyond it: delete such keys in Redis first")
 }
