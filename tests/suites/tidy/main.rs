@@ -15,7 +15,7 @@ use imports::{Import, file_module_path, find_imports};
 const LAYERS: &[(&str, &str)] = &[
     (
         "src/server/",
-        "identity repair advice bootstrap memory driver connections exit outside monitoring data shell process replay lib",
+        "identity repair advice bootstrap memory driver connections exit io_trait monitoring data shell process replay lib",
     ),
     // `messages` and `enumerations` are the exported macros of `etcd`.
     ("src/state/", "machine kv messages enumerations etcd lib"),
@@ -27,7 +27,7 @@ const LAYERS: &[(&str, &str)] = &[
     ),
     (
         "tools/raft-gate/src/",
-        "exit restart keepalive metrics files audit cluster etcd redis server cli fuzzing lib main",
+        "exit restart keepalive metrics credentials audit cluster etcd redis server cli fuzzing lib main",
     ),
 ];
 
@@ -311,6 +311,8 @@ fn the_core_uses_no_clock_randomness_file_socket_or_thread() {
     let mut violations = Vec::new();
     for source in load_sources().into_iter().filter(|source| source.crate_dir == "consensus") {
         for (line_number, line) in code_lines(&source.text) {
+            // A module such as `apply_backlog` is not the `log` crate.
+            let line = line.replace("backlog::", "");
             for banned in BANNED_IN_CORE.iter().filter(|banned| line.contains(**banned)) {
                 violations.push(format!("{}:{line_number}: {banned} in the core", source.path));
             }
