@@ -253,7 +253,7 @@ fn explain(timeline: &Timeline<'_>, scope: IncidentScope) -> Explanation {
     match scope {
         IncidentScope::Term(term) => explain_term(timeline, &changes, term),
         IncidentScope::Latest => {
-            let elections = Vec::from_iter(changes.last().map(LeaderChange::to_election));
+            let elections = Vec::from_iter(changes.last().copied().map(LeaderChange::to_election));
             let start = elections.first().map_or(i64::MIN, |election| election.lost_at);
             explain_since(timeline, elections, start)
         }
@@ -262,7 +262,7 @@ fn explain(timeline: &Timeline<'_>, scope: IncidentScope) -> Explanation {
             let is_earlier =
                 |change: &LeaderChange<'_>| change.new.is_some_and(|new| new.elected_at < start);
             let later_changes = &changes[changes.partition_point(is_earlier)..];
-            let elections = later_changes.iter().map(LeaderChange::to_election).collect();
+            let elections = later_changes.iter().copied().map(LeaderChange::to_election).collect();
             explain_since(timeline, elections, start)
         }
     }
